@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: which sites count as gone, by what an agent finds out of the others."""
+"""P8: how an agent decides that another site is dead."""
 
 from types import SimpleNamespace
 
@@ -15,7 +15,7 @@ HOUR = 3600.0
 
 
 class Syncs(dict):
-    """The exchange with the others of paris."""
+    """The sync state of paris for each of its peers."""
 
     def __init__(self):
         super().__init__(
@@ -39,7 +39,7 @@ class Syncs(dict):
 
 
 class Watch:
-    """Paris watches the others, on a clock of its own."""
+    """Runs the dead site detector of paris on a fake clock."""
 
     def __init__(self, monkeypatch):
         self.now = 1000.0
@@ -55,11 +55,11 @@ class Watch:
         )
 
     def look(self, hours):
-        """Look every ten minutes; return who is absent then."""
+        """Poll every ten minutes and return the dead sites at the end."""
         for _ in range(round(6 * hours)):
             self.now += HOUR / 6
-            found = self.absent.look(SITES)
-        return {*found}
+            dead = self.absent.look(SITES)
+        return {*dead}
 
 
 @pytest.fixture
@@ -71,7 +71,8 @@ def test_p8_a_silent_site_is_gone_after_a_day_and_no_restart_counts(watch):
     watch.look(1)
     watch.syncs['lyon'].reachable = False
     assert watch.look(20) == set()
-    # The agent is off for long, and nobody was tried when it is back.
+    # The agent restarts after a long outage and has not contacted any peer
+    # yet.
     watch.now += 100 * HOUR
     watch.syncs['lyon'].reachable = None
     watch.start()

@@ -27,7 +27,7 @@ LABELS = {
 def test_every_metric_is_documented_as_it_is():
     text = (DOCS / 'metrics.rst').read_text()
     assert re.findall(r'^``glance_geo_(\S+)``\n  (.*)', text, re.M) == [
-        (its.form, its.text) for its in metric_families.ALL
+        (family.form, family.text) for family in metric_families.ALL
     ]
 
 
@@ -38,10 +38,10 @@ def test_only_metrics_and_labels_that_exist_are_named():
         *ROOT.glob('etc/grafana/*'),
     ]
     named = [
-        found
+        match
         for file in files
-        # The client's package is no metric.
-        for found in re.findall(
+        # glance_geo_client is a package, not a metric.
+        for match in re.findall(
             r'\b(glance_geo_(?!client)[a-z_]+)(\{.*?\})?', file.read_text()
         )
     ]

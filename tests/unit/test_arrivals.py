@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks that come are stored, whatever the disk does."""
+"""Received chunks are stored, even after disk errors."""
 
 import queue
 
@@ -13,36 +13,34 @@ from tests.support import chunks
 store = chunks.store  # a fixture
 
 
-def test_p8_a_writer_that_can_not_end_leaves_nothing_behind(
-    store, monkeypatch
-):
-    """Or else nothing that was written since could be collected."""
-    arrivals = ChunkBatchWriter(store, list, lambda arrivals, error: None)
-    arrivals.unknown('', [bytes(32)])
+def test_p8_writer_that_fails_to_close_leaves_no_session(store, monkeypatch):
+    """Otherwise no later write could be garbage-collected."""
+    writer = ChunkBatchWriter(store, list, lambda writer, error: None)
+    writer.unknown('', [bytes(32)])
 
     def is_full(session):
         raise errors.StoreFull('no room')
 
     with monkeypatch.context() as full:
         full.setattr(store.epochs, 'end', is_full)
-        kept = arrivals._sessions[''].session  # as a traceback does
+        session = writer._sessions[''].session  # as a traceback does
         with pytest.raises(errors.StoreFull):
-            arrivals.close_idle_sessions(force=True)
-    assert kept._lock.closed
+            writer.close_idle_sessions(force=True)
+    assert session._lock.closed
     assert not list(store.directory.sessions.iterdir())
 
 
-def test_p2_storing_goes_on_if_nobody_could_be_told_of_a_chunk(store):
-    """There is one writer: all later reads would wait for it for ever."""
+def test_p2_writer_continues_after_a_callback_fails(store):
+    """There is only one writer thread, so all later reads would hang."""
     failures = queue.Queue()
 
-    def kept(arrivals):
+    def kept(writer):
         raise errors.StoreFull('no room to note it')
 
-    arrivals = ChunkBatchWriter(
+    writer = ChunkBatchWriter(
         store, kept, lambda _, error: failures.put(error)
     )
     for data in (b'first', b'second'):
-        arrivals.put(name_of(data), data, '', None)
+        writer.put(name_of(data), data, '', None)
         assert isinstance(failures.get(timeout=60), errors.StoreFull)
-    arrivals.close_idle_sessions(force=True)
+    writer.close_idle_sessions(force=True)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P6, P7: what sites sign of their writes is passed on, and nothing else."""
+"""P6, P7: sites relay signed attestations of writes and reject invalid ones."""
 
 import pytest
 
@@ -20,47 +20,47 @@ FIRST, SECOND = 'rennes.1-0123456789ab', 'rennes.2-0123456789ab'
 
 @pytest.fixture(scope='module')
 def make(tmp_path_factory):
-    """Make what a site has signed, and knows of others."""
-    folder = tmp_path_factory.mktemp('keys')
-    identity.create_authority(folder / 'ca')
+    """Return a factory for the attestation store of a site."""
+    directory = tmp_path_factory.mktemp('keys')
+    identity.create_authority(directory / 'ca')
 
-    def made(name, authority='ca'):
-        if not (folder / authority).exists():
-            identity.create_authority(folder / authority)
-        keys = folder / f'{name}-{authority}'
+    def create(name, authority='ca'):
+        if not (directory / authority).exists():
+            identity.create_authority(directory / authority)
+        keys = directory / f'{name}-{authority}'
         if not keys.exists():
             identity.create_node(
-                folder / authority, keys, name, name, ['127.0.0.1']
+                directory / authority, keys, name, name, ['127.0.0.1']
             )
         credentials = Credentials(
             name, *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key'))
         )
-        found = Attestations(name)
-        found.signer = lambda: credentials.signer
-        return found
+        attestations = Attestations(name)
+        attestations.signer = lambda: credentials.signer
+        return attestations
 
-    return made
-
-
-def told(source, own, mine, than):
-    return list(source.frames(own, mine, than))
+    return create
 
 
-def test_p6_what_a_site_signed_goes_from_site_to_site(make):
-    """As long as somebody lacks the writes."""
+def attestation_frames(source, own, vector, peer_vector):
+    return list(source.frames(own, vector, peer_vector))
+
+
+def test_p6_attestation_is_relayed_between_sites(make):
+    """It is relayed only to peers that lack the writes."""
     rennes, nantes, paris = make('rennes'), make('nantes'), make('paris')
-    mine = {FIRST: 5}
+    vector = {FIRST: 5}
     for source, own, to in (
         (rennes, FIRST, nantes),
         (nantes, 'nantes.1-0123456789ab', paris),
     ):
-        assert not told(source, own, mine, mine)
-        (frame,) = told(source, own, mine, {FIRST: 4})
+        assert not attestation_frames(source, own, vector, vector)
+        (frame,) = attestation_frames(source, own, vector, {FIRST: 4})
         to.take(frame)
         assert to.of('rennes') == LatestWrite(FIRST, 5)
 
 
-def test_p6_what_a_site_signed_last_counts(make):
+def test_p6_latest_attestation_wins(make):
     rennes, paris = make('rennes'), make('paris')
     frames = {
         latest: rennes.own(LatestWrite(*latest))
@@ -72,14 +72,14 @@ def test_p6_what_a_site_signed_last_counts(make):
     assert paris.of('rennes') == LatestWrite(SECOND, 6)
 
 
-def test_p7_what_another_authority_certified_is_not_taken(make):
+def test_p7_attestation_from_another_ca_is_ignored(make):
     paris = make('paris')
     paris.take(make('rennes', 'other').own(LatestWrite(FIRST, 5)))
     assert paris.of('rennes') is None
 
 
-def test_p7_a_site_takes_nothing_of_itself(make):
-    """Its data may have been put back since."""
+def test_p7_site_ignores_its_own_attestation(make):
+    """Its metadata may have been restored from a backup since it signed."""
     rennes = make('rennes')
     rennes.take(make('rennes').own(LatestWrite(FIRST, 5)))
     assert rennes.of('rennes') is None
@@ -96,20 +96,20 @@ def test_p7_a_site_takes_nothing_of_itself(make):
         [FIRST, 5, 'x', b''],
     ],
 )
-def test_p7_what_is_malformed_ends_the_exchange(make, found):
+def test_p7_malformed_attestation_aborts_the_rpc(make, found):
     with pytest.raises(errors.PeerMisbehaved):
         make('paris').take(MARK + framing.pack(found))
 
 
-def test_p7_nobody_has_another_check_signatures_without_end(make):
-    testimony = ClaimVerifier(
+def test_p7_number_of_signature_checks_is_limited(make):
+    verifier = ClaimVerifier(
         'nantes', 'paris', {}, lambda site: None, make('paris')
     )
     frame = MARK + framing.pack([FIRST, 5, b'', b''])
     for _ in range(fields.SITES_MAXIMUM):
-        assert testimony.consume_attestation(frame)
+        assert verifier.consume_attestation(frame)
     with pytest.raises(errors.PeerMisbehaved):
-        testimony.consume_attestation(frame)
+        verifier.consume_attestation(frame)
 
 
 @pytest.mark.parametrize(
@@ -117,16 +117,18 @@ def test_p7_nobody_has_another_check_signatures_without_end(make):
     [
         ({SECOND: 6}, True),
         ({SECOND: 7}, False),
-        # It has left that name.
+        # The site no longer writes under that incarnation.
         ({FIRST: 99}, True),
         ({'rennes.': 1}, True),
         ({'rennes.': 2}, False),
         ({'rennes.3-0123456789ab': 1}, False),
     ],
 )
-def test_p4_what_was_signed_needs_no_question(make, claim, is_believed):
+def test_p4_attested_claim_needs_no_verification_request(
+    make, claim, is_believed
+):
     paris, asked = make('paris'), []
     paris.take(make('rennes').own(LatestWrite(SECOND, 6)))
-    testimony = ClaimVerifier('nantes', 'paris', {}, asked.append, paris)
-    testimony.verified_vector(claim)
+    verifier = ClaimVerifier('nantes', 'paris', {}, asked.append, paris)
+    verifier.verified_vector(claim)
     assert asked == ([] if is_believed else ['rennes'])

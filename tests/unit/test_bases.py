@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which images that are here others may be told by."""
+"""Selection of local images as delta bases for a transfer."""
 
 import io
 import random
@@ -27,7 +27,7 @@ DATA = random.Random(7).randbytes(4_000_000)
 
 
 def stored(store, image, data, project=''):
-    """Store an image that is known to be whole; return its manifest."""
+    """Store an image, mark it complete and return its manifest."""
     found = upload(
         store,
         image,
@@ -42,15 +42,15 @@ def stored(store, image, data, project=''):
 
 
 def with_other(part, seed):
-    """Return the image with other bytes at the end: so much of it."""
+    """Return the image data with its last fraction ``part`` replaced."""
     kept = int(len(DATA) * (1 - part))
     return DATA[:kept] + random.Random(seed).randbytes(len(DATA) - kept)
 
 
 class Holders:
-    """Says that somebody has all images, and somebody else some of each.
+    """Reports one complete and one partial source for every image.
 
-    :ivar tenants: image -> its project; others are public
+    :ivar tenants: maps an image to its project; other images are public
     """
 
     def __init__(self):
@@ -76,14 +76,13 @@ def holders():
 
 
 def found(store, holders, manifest, project=''):
-    likenesses = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
+    finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     return [
-        its.replica.image
-        for its in likenesses.find('wanted', manifest, project)
+        base.replica.image for base in finder.find('wanted', manifest, project)
     ]
 
 
-def test_the_most_alike_come_first(store, holders):
+def test_most_similar_images_come_first(store, holders):
     stored(store, 'unlike', random.Random(8).randbytes(4_000_000))
     for part in (5, 1, 3):
         stored(store, f'other-{part}', with_other(part / 10, part))
@@ -93,43 +92,43 @@ def test_the_most_alike_come_first(store, holders):
     assert found(store, holders, wanted) == ['other-3', 'other-5']
 
 
-def test_images_that_begin_together_have_the_others_read_once(
+def test_concurrent_searches_sketch_each_image_once(
     store, holders, monkeypatch
 ):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    likenesses = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
-    sketch, made = similarity.sketch, []
+    finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
+    sketch, sketched = similarity.sketch, []
 
     def slow(segments):
-        made.append(segments)
-        time.sleep(0.05)  # enough for the other one to begin as well
+        sketched.append(segments)
+        time.sleep(0.05)  # long enough for the other thread to start
         return sketch(segments)
 
     monkeypatch.setattr(similarity, 'sketch', slow)
     both = [
-        threading.Thread(target=likenesses.find, args=('wanted', wanted, ''))
+        threading.Thread(target=finder.find, args=('wanted', wanted, ''))
         for _ in range(2)
     ]
-    for each in both:
-        each.start()
-    for each in both:
-        each.join()
-    assert len(made) == 3
+    for thread in both:
+        thread.start()
+    for thread in both:
+        thread.join()
+    assert len(sketched) == 3
 
 
-def test_what_is_like_an_image_is_looked_for_until_it_is_found():
-    looked, there, now = threading.Semaphore(0), [], [0.0]
+def test_search_is_repeated_until_a_base_is_found():
+    looked, available, now = threading.Semaphore(0), [], [0.0]
 
     def find():
-        found = list(there)
+        found = list(available)
         looked.release()
         return found
 
     bases = DeltaBaseSelector(find, lambda copy: copy, lambda: now[0])
     assert bases.for_node('paris') == [] and looked.acquire(timeout=10)
-    # The image before came a moment ago, and was not counted yet.
-    there.append(SimilarImage('before', frozenset(['paris'])))
+    # The previous image has just arrived and was not counted yet.
+    available.append(SimilarImage('before', frozenset(['paris'])))
     assert bases.for_node('paris') == [] and not looked.acquire(timeout=0.05)
     deadline = time.monotonic() + 10
     while not bases.for_node('paris'):
@@ -145,25 +144,25 @@ def test_what_is_like_an_image_is_looked_for_until_it_is_found():
     assert bases.for_node('paris') == [] and not looked.acquire(timeout=0.05)
 
 
-def test_only_who_has_all_of_one_is_to_hear_of_it(store, holders):
+def test_only_complete_sources_are_offered_a_base(store, holders):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    likenesses = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
-    (its,) = likenesses.find('wanted', wanted, '')
-    assert its.sources == {'paris/paris'}
+    finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
+    (base,) = finder.find('wanted', wanted, '')
+    assert base.sources == {'paris/paris'}
 
 
-def test_p7_what_other_projects_have_makes_no_difference(store, holders):
+def test_p7_images_of_other_projects_are_not_bases(store, holders):
     stored(store, 'own', with_other(0.1, 1), 'one')
     stored(store, 'foreign', with_other(0.2, 2), 'two')
     stored(store, 'public', with_other(0.3, 3))
     wanted = stored(store, 'wanted', DATA, 'one')
     assert found(store, holders, wanted, 'one') == ['own', 'public']
-    # Of what all see, everybody can tell how fast it comes.
+    # Any user can observe the transfer speed of a public image.
     assert found(store, holders, wanted, '') == ['public']
 
 
-def test_p7_nor_where_all_projects_share_chunks(store, holders):
+def test_p7_project_isolation_holds_with_shared_chunks(store, holders):
     for number, image in enumerate(('own', 'foreign', 'public'), 1):
         stored(store, image, with_other(number / 10, number))
     wanted = stored(store, 'wanted', DATA)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decisions which sites hold an image are replicated records (P4)."""
+"""The replica set of an image is a replicated record (P4)."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,16 +16,16 @@ NAMES = [f's{n}' for n in range(6)]
 names = st.sets(st.sampled_from(NAMES))
 
 
-def decide(log, *sites):
-    found = replica_set.to_document(ReplicaSet(sites, 'geo_replicas=2', 2))
-    return log.update(
-        'placement', ID, lambda present: {replica_set.FIELD: found}
+def decide(records, *sites):
+    result = replica_set.to_document(ReplicaSet(sites, 'geo_replicas=2', 2))
+    return records.update(
+        'placement', ID, lambda present: {replica_set.FIELD: result}
     )
 
 
-def decided(log):
+def decided(records):
     return replica_set.from_document(
-        resolved_values(log.get('placement', ID)).get(replica_set.FIELD)
+        resolved_values(records.get('placement', ID)).get(replica_set.FIELD)
     )
 
 
@@ -52,64 +52,72 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
 
 
 def test_a_decision_is_stored_as_it_was_made():
-    log = RecordStore(MemoryBackend(), 'paris')
-    record = decide(log, 'paris', 'brest')
+    records = RecordStore(MemoryBackend(), 'paris')
+    record = decide(records, 'paris', 'brest')
     again = codec.decode(codec.encode(record))
-    assert again == record == log.get('placement', ID)
+    assert again == record == records.get('placement', ID)
     assert digests.digest(again) == digests.digest(record)
     validation.check_record(again)
-    assert decided(log) == ReplicaSet(('paris', 'brest'), 'geo_replicas=2', 2)
+    assert decided(records) == ReplicaSet(
+        ('paris', 'brest'), 'geo_replicas=2', 2
+    )
 
 
-def test_a_decision_goes_with_its_image():
-    log = RecordStore(MemoryBackend(), 'paris')
-    log.create('image', ID, lambda present: {'owner': 'one'})
-    record = decide(log, 'paris')
-    assert not log.is_deleted_or_expired(record) and not log.is_dead(record)
-    record = log.update('placement', ID, lambda _: {replica_set.FIELD: None})
-    assert log.is_deleted_or_expired(record)
-    entry = log.backend.get(f'placement/{ID}')
-    assert not log.compact_tombstone(
+def test_decision_is_deleted_with_its_image():
+    records = RecordStore(MemoryBackend(), 'paris')
+    records.create('image', ID, lambda present: {'owner': 'one'})
+    record = decide(records, 'paris')
+    assert not records.is_deleted_or_expired(record) and not records.is_dead(
+        record
+    )
+    record = records.update(
+        'placement', ID, lambda _: {replica_set.FIELD: None}
+    )
+    assert records.is_deleted_or_expired(record)
+    entry = records.backend.get(f'placement/{ID}')
+    assert not records.compact_tombstone(
         record, entry.token
-    )  # it may come back yet
+    )  # the image may still be restored
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-    image = log.update('image', ID, lambda present: deletion)
-    assert log.compact_tombstone(image, log.backend.get(f'image/{ID}').token)
-    assert log.compact_tombstone(record, entry.token)
-    assert log.backend.get(f'placement/{ID}') is None
+    image = records.update('image', ID, lambda present: deletion)
+    assert records.compact_tombstone(
+        image, records.backend.get(f'image/{ID}').token
+    )
+    assert records.compact_tombstone(record, entry.token)
+    assert records.backend.get(f'placement/{ID}') is None
 
 
 @given(names, names, st.none() | st.sampled_from(NAMES), st.uuids().map(str))
-def test_one_site_decides_and_it_is_the_home_if_it_can(
-    sites, silent, home, image
-):
+def test_home_is_the_coordinator_if_reachable(sites, silent, home, image):
     silent &= sites
-    found = replica_set.coordinator_site(image, home, sites, silent)
-    # Who reaches only half of them is cut off himself.
+    result = replica_set.coordinator_site(image, home, sites, silent)
+    # A site that reaches only half of the sites is itself partitioned.
     able = sites - silent if 2 * len(silent) < len(sites) else sites
-    assert found in able if able else found is None
+    assert result in able if able else result is None
     if home in able:
-        assert found == home
-    # Who goes changes nothing unless he decided.
-    for gone in able - {found}:
+        assert result == home
+    # Removing a site other than the coordinator changes nothing.
+    for gone in able - {result}:
         assert (
             replica_set.coordinator_site(image, home, able - {gone}, ())
-            == found
+            == result
         )
 
 
-def test_homes_are_found_without_a_look_at_all_sites(monkeypatch):
-    # Each site asks for thousands of images whenever a site changes.
+def test_home_is_selected_without_hashing_all_sites(monkeypatch):
+    # Each site does this for thousands of images when a site changes.
     monkeypatch.setattr(replica_set, 'hashlib', None)
     assert replica_set.coordinator_site(ID, 's1', NAMES, {'s2'}) == 's1'
 
 
 @given(names, st.text(max_size=20), st.integers(0, 9), st.integers(0, 9))
-def test_decisions_are_told_as_they_are(sites, why, copies, lacking):
-    found = ReplicaSet(tuple(sorted(sites)), why, copies, lacking)
-    assert replica_set.from_document(replica_set.to_document(found)) == found
-    assert not found.replaces(
-        ReplicaSet(found.sites, 'nearer', copies, lacking)
+def test_replica_set_round_trips_through_its_document(
+    sites, why, copies, lacking
+):
+    result = ReplicaSet(tuple(sorted(sites)), why, copies, lacking)
+    assert replica_set.from_document(replica_set.to_document(result)) == result
+    assert not result.replaces(
+        ReplicaSet(result.sites, 'nearer', copies, lacking)
     )
 
 
@@ -117,13 +125,14 @@ sizes = st.integers(0, 1 << 50)
 
 
 @given(sizes, st.none() | sizes)
-def test_room_is_told_about_right_and_seldom(free, before):
-    told = capacity.advertised_free_space(free, before)
-    assert told <= free * 4 / 3
-    assert told >= free / 2 - (1 << 26)
-    assert capacity.advertised_free_space(free, told) == told
-    # A little more or less is no news.
+def test_advertised_free_space_is_approximate_and_stable(free, before):
+    advertised = capacity.advertised_free_space(free, before)
+    assert advertised <= free * 4 / 3
+    assert advertised >= free / 2 - (1 << 26)
+    assert capacity.advertised_free_space(free, advertised) == advertised
+    # A small change is not advertised.
     assert (
-        capacity.advertised_free_space(free * 9 // 10, told) in (told, 0)
-        or told != free
+        capacity.advertised_free_space(free * 9 // 10, advertised)
+        in (advertised, 0)
+        or advertised != free
     )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunk store: what is stored comes back, and only that (P1, P2, P8)."""
+"""The chunk store returns exactly the data that was stored (P1, P2, P8)."""
 
 import hashlib
 import io
@@ -100,11 +100,11 @@ def test_p2_a_corrupt_chunk_is_fetched_again(store, tmp_path):
     pack.write_bytes(packs.MAGIC + bytes(pack.stat().st_size))
     good = ChunkStore(tmp_path / 'good')
     put(good, data)
-    asked = []
+    requested = []
 
     class Healer:
         def ensure(self, image_id, manifest, names, reading=None):
-            asked.extend(names)
+            requested.extend(names)
             session = store.session()
             found, _ = good.view([IMAGE], manifest).load(names)
             for name in session.unknown(names):
@@ -114,7 +114,7 @@ def test_p2_a_corrupt_chunk_is_fetched_again(store, tmp_path):
             session.commit((image_id, manifest, 'copy'))
 
     assert get(store, stored, source=Healer()) == data
-    assert asked
+    assert requested
     assert get(store, stored) == data
     good.close()
 
@@ -138,11 +138,11 @@ def test_p2_decompression_is_bounded():
         compression.unpack(name_of(big), codec, stored, 100)
 
 
-def test_p8_collection_keeps_what_is_referred_to(store):
+def test_p8_gc_keeps_referenced_chunks(store):
     shared = data_of(1_500_000, holes=False)
     kept = put(store, shared + data_of(500_000, 2, False))
     put(store, shared + data_of(500_000, 3, False), OTHER)
-    # Not listed is not enough: the record may be on its way, or restored.
+    # A missing record is not enough: it may arrive later or be restored.
     store.release_obsolete(OTHER, frozenset(), deleted=False)
     assert store.collect().chunks == 0
     store.release_obsolete(OTHER, frozenset(), deleted=True)
@@ -151,7 +151,7 @@ def test_p8_collection_keeps_what_is_referred_to(store):
     assert get(store, kept) == shared + data_of(500_000, 2, False)
 
 
-def test_p8_a_deletion_asked_for_goes_once_metadata_agrees(store):
+def test_p8_requested_deletion_waits_for_the_metadata(store):
     stored = put(store, data_of(300_000, holes=False))
     store.refs.queue_check(IMAGE, stored.manifest, '0' * 16)
     store.release_obsolete(IMAGE, {(stored.manifest, '0' * 16)}, deleted=False)
@@ -167,7 +167,7 @@ def test_p8_an_upload_may_rely_on_a_chunk_while_it_is_collected(store):
     store.refs.drop(IMAGE, first.manifest, '0' * 16)
     session = store.session()
     names = [row[0] for row in store.index.query('SELECT name FROM chunks')]
-    assert session.unknown(names) == []  # all are here: relied on now
+    assert session.unknown(names) == []  # the session now relies on them
     store.collect()
     assert set(store.index.locate(names, [0])) == set(names)
     session.commit((IMAGE, first.manifest, '1' * 16))
@@ -176,7 +176,7 @@ def test_p8_an_upload_may_rely_on_a_chunk_while_it_is_collected(store):
     assert get(store, first) == data
 
 
-def test_p8_an_image_deleted_during_a_scan_is_not_taken_for_lost(
+def test_p8_image_deleted_during_a_scan_is_not_reported_lost(
     store, monkeypatch
 ):
     """An image is uploaded and deleted between the queries of the scan."""
@@ -200,7 +200,7 @@ def test_p8_an_image_deleted_during_a_scan_is_not_taken_for_lost(
     assert consistency.lost_references(store) == {}
 
 
-def test_p8_uploads_reads_and_collections_at_once(store, rng):
+def test_p8_concurrent_uploads_reads_and_gc(store, rng):
     shared = data_of(400_000, holes=False)
     failures = []
     stop = threading.Event()
@@ -235,9 +235,9 @@ def test_p8_uploads_reads_and_collections_at_once(store, rng):
 
 
 def test_p1_a_writer_killed_as_it_began_leaves_nothing(store):
-    """Found by the long run of kills."""
-    for folder in ('packs', 'sessions'):
-        (store.path / folder / 'dead.new').write_bytes(b'')
+    """Regression test from the long test that kills processes."""
+    for directory in ('packs', 'sessions'):
+        (store.path / directory / 'dead.new').write_bytes(b'')
     alive = store.session()
     store.collect()
     assert not list(store.path.glob('*/*.new'))
@@ -251,13 +251,13 @@ def test_p1_a_writer_killed_as_it_began_leaves_nothing(store):
     )
 
 
-def test_a_folder_of_something_else_is_refused(tmp_path):
+def test_directory_with_another_format_is_refused(tmp_path):
     (tmp_path / 'format').write_text('something else\n')
     with pytest.raises(errors.StoreUnusable, match='something else'):
         ChunkStore(tmp_path)
 
 
-def test_a_folder_that_is_a_file_is_refused(tmp_path):
+def test_store_path_that_is_a_file_is_refused(tmp_path):
     (tmp_path / 'file').write_text('')
     with pytest.raises(errors.StoreUnusable, match='geo_store_datadir'):
         ChunkStore(tmp_path / 'file')
@@ -278,16 +278,16 @@ def test_a_pure_python_chunker_is_refused(tmp_path, monkeypatch):
         ChunkStore(tmp_path / 'c')
 
 
-def test_a_reader_that_lacks_something_fetches_ahead(store, tmp_path):
-    """Not window by window: each request costs a round trip."""
+def test_reader_with_missing_chunks_reads_ahead(store, tmp_path):
+    """Fetching one window at a time would cost a round trip for each."""
     data = data_of(8_000_000, holes=False)
     good = ChunkStore(tmp_path / 'good')
     stored = put(good, data)
-    asked = []
+    requested = []
 
     class Source:
         def ensure(self, image_id, manifest, names, reading=None):
-            asked.append(len(names))
+            requested.append(len(names))
             store.add_replica(image_id, manifest, '')
             found, _ = good.view([IMAGE], manifest).load(names)
             session = store.session()
@@ -298,28 +298,28 @@ def test_a_reader_that_lacks_something_fetches_ahead(store, tmp_path):
             session.commit()
 
     assert get(store, stored, source=Source()) == data
-    assert max(asked) > 60 and len(asked) < 10
+    assert max(requested) > 60 and len(requested) < 10
     good.close()
 
 
-def test_p2_a_read_goes_on_though_nobody_can_be_told_where_it_is(
+def test_p2_read_continues_if_progress_reports_fail(
     store, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(download, '_REPORT_SECONDS', -1.0)
     data = data_of(8_000_000, holes=False)
     good = ChunkStore(tmp_path / 'good')
     stored = put(good, data)
-    untold = []
+    failed_reports = []
 
     class Source:
-        """It gives what is missing, and then its agent ends."""
+        """Returns the missing chunks, and then its agent stops."""
 
         def ensure(self, image_id, manifest, names, reading=None):
             if not names:
-                untold.append(reading)
+                failed_reports.append(reading)
                 raise errors.ImageDataUnavailable('no agent')
             return good.view([IMAGE], manifest).load(names)[0]
 
     assert get(store, stored, source=Source()) == data
-    assert untold
+    assert failed_reports
     good.close()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The openstack plugin: its help, what it imports, and odd answers."""
+"""The openstack plugin: help texts, imports and unexpected responses."""
 
 import hashlib
 import shlex
@@ -95,7 +95,7 @@ def test_odd_answers_are_explained(requests_mock, answer, said):
 
 
 def within(scope, names='abc'):
-    """Return the sites of a scope, for a user at the site b."""
+    """Return the sites of a scope for a user at site b."""
     token = fixture.V3Token()
     service = token.add_service('image')
     for name in names:
@@ -129,8 +129,8 @@ def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
         raise errors.RequestRejected('not yours', 403)
 
     names = [f's{number}' for number in range(500)]
-    found = within('&'.join(names), names)
-    assert not found.run_on_selected(fail) and not found.report()
+    selection = within('&'.join(names), names)
+    assert not selection.run_on_selected(fail) and not selection.report()
     assert capsys.readouterr().err == f'{", ".join(names)}: not yours\n'
 
 
@@ -154,20 +154,24 @@ def test_a_write_that_may_be_done_is_not_repeated(
     requests_mock.get('/v2/images', json={})
     requests_mock.post('http://a/v2/images', **answer)
     second = requests_mock.post('http://b/v2/images', json={'id': IMAGE})
-    given = Write(), SimpleNamespace(wait=False, wait_timeout=1), within('a|b')
+    arguments = (
+        Write(),
+        SimpleNamespace(wait=False, wait_timeout=1),
+        within('a|b'),
+    )
     if is_repeated:
-        assert write_commands.run(*given) == 0
+        assert write_commands.run(*arguments) == 0
     else:
         with pytest.raises(
             errors.ClientError, match='may have been partly applied'
         ):
-            write_commands.run(*given)
+            write_commands.run(*arguments)
     assert second.called == is_repeated
 
 
 @pytest.fixture
 def save(requests_mock, tmp_path, monkeypatch):
-    """Saves from sites that have some data each; returns who was asked."""
+    """Return a function that downloads and reports the requested ranges."""
     monkeypatch.setattr(download, '_RANGE', 300)
     image = {
         'id': IMAGE,
@@ -179,20 +183,22 @@ def save(requests_mock, tmp_path, monkeypatch):
     requests_mock.get('/v2/images', json={})
     requests_mock.get(f'/v2/images/{IMAGE}', json=image)
 
-    def run(scope, **held):
-        asked = []
+    def run(scope, **data_by_site):
+        requested = []
 
         def content(request, context):
             part = request.headers.get('Range', 'bytes=0-999')
             first, last = map(int, part[6:].split('-'))
             context.status_code = 206 if 'Range' in request.headers else 200
-            asked.append(f'{request.hostname}{first}')
-            return held[request.hostname][first : last + 1]
+            requested.append(f'{request.hostname}{first}')
+            return data_by_site[request.hostname][first : last + 1]
 
         requests_mock.get(f'/v2/images/{IMAGE}/file', content=content)
-        given = SimpleNamespace(image=IMAGE, filename=str(tmp_path / 'out'))
-        return download.run(None, given, within(scope)), ' '.join(
-            sorted(asked)
+        arguments = SimpleNamespace(
+            image=IMAGE, filename=str(tmp_path / 'out')
+        )
+        return download.run(None, arguments, within(scope)), ' '.join(
+            sorted(requested)
         )
 
     return run

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: an incarnation that ended with a gap is closed once all that there is
-of it is here; never before, and never while somebody writes under it."""
+"""P4: an incarnation that ended with a gap is sealed only after all its
+surviving writes have arrived, and never while a site writes under it.
+"""
 
 import pytest
 from geolab import uploads
@@ -34,58 +35,57 @@ from tests.support.closing import (
 )
 
 
-def gap(made, id='i'):
-    """Let rennes have of paris only what an audit brought; paris is put back
-    to before."""
-    kept = snapshot(made['paris'])
-    write(made['paris'], 'lost')
-    write(made['paris'], id)
-    old = made['paris'].incarnation
-    leak(made, 'rennes', 'paris', f'image/{id}')
-    put_back(made, 'paris', kept)
-    made['paris'].renew_incarnation()
+def gap(stores, id='i'):
+    """Give rennes one write of paris by anti-entropy, then roll paris back."""
+    backup = snapshot(stores['paris'])
+    write(stores['paris'], 'lost')
+    write(stores['paris'], id)
+    old = stores['paris'].incarnation
+    leak(stores, 'rennes', 'paris', f'image/{id}')
+    put_back(stores, 'paris', backup)
+    stores['paris'].renew_incarnation()
     return old
 
 
-def test_p4_nothing_is_closed_while_a_site_is_cut_off():
-    made = sites(*SITES[:3])
-    old = gap(made)
-    near = {site: made[site] for site in ('paris', 'rennes')}
+def test_p4_nothing_is_sealed_during_a_partition():
+    stores = sites(*SITES[:3])
+    old = gap(stores)
+    near = {site: stores[site] for site in ('paris', 'rennes')}
     meet(near, rounds=5)
-    assert not is_closed(made['paris'], old)
+    assert not is_closed(stores['paris'], old)
     assert still_sent(near)
-    meet(made, rounds=3)
-    assert is_closed(made['nantes'], old)
-    assert not still_sent(made)
+    meet(stores, rounds=3)
+    assert is_closed(stores['nantes'], old)
+    assert not still_sent(stores)
 
 
-def test_p4_tombstones_do_not_wait_for_what_is_closed():
-    made = sites(*SITES[:3])
-    gap(made)
-    meet(made, rounds=4)
-    uploads.delete(made['nantes'], 'i')
-    meet(made)
-    for to in made:
-        for source in made:
+def test_p4_tombstone_gc_does_not_wait_for_sealed_incarnations():
+    stores = sites(*SITES[:3])
+    gap(stores)
+    meet(stores, rounds=4)
+    uploads.delete(stores['nantes'], 'i')
+    meet(stores)
+    for to in stores:
+        for source in stores:
             if to != source:
-                gossip(made, to, source)
-    found = tombstone_gc.TombstoneStats()
-    tombstone_gc.collect(made['nantes'], list(made), 0, found)
-    assert (found.waiting, found.collected) == (0, 1)
+                gossip(stores, to, source)
+    stats = tombstone_gc.TombstoneStats()
+    tombstone_gc.collect(stores['nantes'], list(stores), 0, stats)
+    assert (stats.waiting, stats.collected) == (0, 1)
 
 
-def test_p4_nothing_is_closed_over_what_a_site_could_not_send():
-    """It is not absent: it may still be mended, or come."""
-    made = sites(*SITES[:3])
-    kept = snapshot(made['paris'])
+def test_p4_unreadable_record_prevents_sealing():
+    """The record is not lost: it may still be repaired or arrive later."""
+    stores = sites(*SITES[:3])
+    backup = snapshot(stores['paris'])
     for id in ('lost', 'i', 'j'):
-        write(made['paris'], id)
-    old = made['paris'].incarnation
+        write(stores['paris'], id)
+    old = stores['paris'].incarnation
     for id in ('i', 'j'):
-        leak(made, 'rennes', 'paris', f'image/{id}')
-    put_back(made, 'paris', kept)
-    made['paris'].renew_incarnation()
-    dot = (old, made['rennes'].seen_at('image/i')[old])
+        leak(stores, 'rennes', 'paris', f'image/{id}')
+    put_back(stores, 'paris', backup)
+    stores['paris'].renew_incarnation()
+    dot = (old, stores['rennes'].seen_at('image/i')[old])
 
     def damage(frames):
         return [
@@ -96,132 +96,131 @@ def test_p4_nothing_is_closed_over_what_a_site_could_not_send():
         ]
 
     for _ in range(4):
-        pull_records(made['paris'], Peer(made['rennes'], damage))
+        pull_records(stores['paris'], Peer(stores['rennes'], damage))
         for to, source in (('paris', 'nantes'), ('nantes', 'paris')):
-            bring(made, to, source)
-    assert made['paris'].get('image', 'j') is not None
-    assert made['paris'].get('image', 'i') is None
-    assert not is_closed(made['paris'], old)
-    meet(made, rounds=3)
-    assert made['paris'].get('image', 'i') is not None
-    assert is_closed(made['paris'], old)
+            bring(stores, to, source)
+    assert stores['paris'].get('image', 'j') is not None
+    assert stores['paris'].get('image', 'i') is None
+    assert not is_closed(stores['paris'], old)
+    meet(stores, rounds=3)
+    assert stores['paris'].get('image', 'i') is not None
+    assert is_closed(stores['paris'], old)
 
 
-def test_p4_a_site_whose_present_name_was_closed_takes_another():
-    """Its memory was put back to when it wrote under that name: nobody would
-    ask for what it writes."""
-    made = sites(*SITES[:2])
-    write(made['paris'], 'before')
-    meet(made)
-    kept = snapshot(made['paris'])
-    old = gap(made)
-    meet(made, rounds=4)
-    assert is_closed(made['rennes'], old)
-    put_back(made, 'paris', kept)
-    assert made['paris'].incarnation == old
+def test_p4_site_renews_its_incarnation_if_it_was_sealed():
+    """The site was rolled back to that incarnation, and no peer would request
+    new writes under it.
+    """
+    stores = sites(*SITES[:2])
+    write(stores['paris'], 'before')
+    meet(stores)
+    backup = snapshot(stores['paris'])
+    old = gap(stores)
+    meet(stores, rounds=4)
+    assert is_closed(stores['rennes'], old)
+    put_back(stores, 'paris', backup)
+    assert stores['paris'].incarnation == old
     for number in range(9):
-        write(made['paris'], f'after{number}')
-    meet(made, rounds=4)
-    assert made['paris'].incarnation != old
-    assert not made['paris'].stale_reason
+        write(stores['paris'], f'after{number}')
+    meet(stores, rounds=4)
+    assert stores['paris'].incarnation != old
+    assert not stores['paris'].stale_reason
     for number in range(9):
-        assert made['rennes'].get('image', f'after{number}') is not None
-    check_closed(made)
+        assert stores['rennes'].get('image', f'after{number}') is not None
+    check_closed(stores)
 
 
-def test_p4_the_present_name_is_never_closed():
-    """Also where an audit brought what the data has not any more."""
-    made = sites(*SITES[:2])
-    kept = snapshot(made['paris'])
+def test_p4_current_incarnation_is_never_sealed():
+    """This holds even if anti-entropy returns a write lost in a rollback."""
+    stores = sites(*SITES[:2])
+    backup = snapshot(stores['paris'])
     for id in ('lost', 'i'):
-        write(made['paris'], id)
-    leak(made, 'rennes', 'paris', 'image/i')
-    put_back(made, 'paris', kept)
-    present = made['paris'].incarnation
-    leak(made, 'paris', 'rennes', 'image/i')
+        write(stores['paris'], id)
+    leak(stores, 'rennes', 'paris', 'image/i')
+    put_back(stores, 'paris', backup)
+    present = stores['paris'].incarnation
+    leak(stores, 'paris', 'rennes', 'image/i')
     for _ in range(3):
-        bring(made, 'paris', 'rennes')
-        assert not is_closed(made['paris'], made['paris'].incarnation)
-    # A record that has seen a write which is not here shows that this is an
-    # older copy, though its sender's vector does not name that write.
-    assert made['paris'].incarnation != present
-    check_closed(made)
+        bring(stores, 'paris', 'rennes')
+        assert not is_closed(stores['paris'], stores['paris'].incarnation)
+    # A record that depends on a missing local write reveals the rollback,
+    # although the sender's vector does not include that write.
+    assert stores['paris'].incarnation != present
+    check_closed(stores)
 
 
-def test_p4_a_site_that_hears_of_a_retirement_while_it_is_asked():
-    """What it answers is of before: it may have taken in more since."""
-    made = sites(*SITES)
-    write(made['paris'], 'lost')
-    write(made['paris'], 'i')
-    leak(made, 'nantes', 'paris', 'image/i')
-    retirement.retire(made['lyon'], 'paris', 'lyon', force=True)
-    bring(made, 'nantes', 'lyon')
-    gossip(made, 'nantes', 'lyon')
+def test_p4_retirement_during_a_pull_does_not_seal_early():
+    """The response predates the retirement, so the site may have more now."""
+    stores = sites(*SITES)
+    write(stores['paris'], 'lost')
+    write(stores['paris'], 'i')
+    leak(stores, 'nantes', 'paris', 'image/i')
+    retirement.retire(stores['lyon'], 'paris', 'lyon', force=True)
+    bring(stores, 'nantes', 'lyon')
+    gossip(stores, 'nantes', 'lyon')
 
     def meanwhile(frames):
-        write(made['paris'], 'late')
+        write(stores['paris'], 'late')
         for source in ('paris', 'lyon'):
-            bring(made, 'rennes', source)
-        gossip(made, 'nantes', 'rennes')
+            bring(stores, 'rennes', source)
+        gossip(stores, 'nantes', 'rennes')
         return frames
 
-    pull_records(made['nantes'], Peer(made['rennes'], meanwhile))
+    pull_records(stores['nantes'], Peer(stores['rennes'], meanwhile))
     for _ in range(3):
-        bring(made, 'nantes', 'lyon')
-        check_closed(made)
-    meet(made)
-    assert not still_sent(made)
-    check_closed(made)
+        bring(stores, 'nantes', 'lyon')
+        check_closed(stores)
+    meet(stores)
+    assert not still_sent(stores)
+    check_closed(stores)
 
 
-def test_p4_a_mark_of_a_peer_on_ones_own_names_proves_nothing():
-    made = sites(*SITES[:3])
-    old = gap(made)
-    paris, rennes = made['paris'], made['rennes']
+def test_p4_peer_cannot_seal_our_own_incarnation():
+    stores = sites(*SITES[:3])
+    old = gap(stores)
+    paris, rennes = stores['paris'], stores['rennes']
     meet({'paris': paris, 'rennes': rennes})
     rennes.advance({old: vectors.SEALED})
-    bring(made, 'paris', 'rennes')
+    bring(stores, 'paris', 'rennes')
     assert paris.vector()[old] == 1
 
 
-def test_p7_no_record_has_seen_a_write_with_a_mark():
-    made = Record(
+def test_p7_record_context_must_not_contain_a_seal():
+    record = Record(
         'image',
         'i',
         Creation(1, 'paris', 'n'),
         {'paris.1': vectors.SEALED | 3},
     )
     with pytest.raises(errors.RecordInvalid):
-        validation.check_record(made)
+        validation.check_record(record)
     assert validation.parse_vector({'paris.1': vectors.SEALED | 3})
 
 
-def test_p4_what_a_retired_site_alone_has_of_a_closed_name_is_exported():
-    made = sites(*SITES[:3])
-    kept = snapshot(made['paris'])
-    write(made['paris'], 'a')
-    write(made['paris'], 'b')
-    leak(made, 'rennes', 'paris', 'image/b')
-    leak(made, 'nantes', 'paris', 'image/a')
-    old = made['paris'].incarnation
-    put_back(made, 'paris', kept)
-    made['paris'].renew_incarnation()
-    retirement.retire(made['paris'], 'nantes', 'paris', force=True)
-    bring(made, 'rennes', 'paris')
-    meet(made, rounds=3)
-    assert is_closed(made['rennes'], old)
+def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
+    stores = sites(*SITES[:3])
+    backup = snapshot(stores['paris'])
+    write(stores['paris'], 'a')
+    write(stores['paris'], 'b')
+    leak(stores, 'rennes', 'paris', 'image/b')
+    leak(stores, 'nantes', 'paris', 'image/a')
+    old = stores['paris'].incarnation
+    put_back(stores, 'paris', backup)
+    stores['paris'].renew_incarnation()
+    retirement.retire(stores['paris'], 'nantes', 'paris', force=True)
+    bring(stores, 'rennes', 'paris')
+    meet(stores, rounds=3)
+    assert is_closed(stores['rennes'], old)
     assert [
         record.key
         for record in bootstrap.unseen(
-            made['nantes'], made['rennes'].expanded_vector()
+            stores['nantes'], stores['rennes'].expanded_vector()
         )
     ] == ['image/a']
 
 
-def test_p4_a_round_knows_what_was_written_while_the_vector_was_read(
-    monkeypatch,
-):
-    """Such a write has not seen a deletion that the vector has."""
+def test_p4_round_includes_writes_made_while_reading_the_vector(monkeypatch):
+    """Such a write has not seen a deletion that the vector includes."""
     (paris,) = sites('paris').values()
     beyond = paris._gap_digests
 
@@ -236,7 +235,7 @@ def test_p4_a_round_knows_what_was_written_while_the_vector_was_read(
     assert entered.least[paris.incarnation] == last - 1
 
 
-def test_a_vector_with_marks_joins_and_compares_as_any():
+def test_sealed_vectors_join_and_compare_normally():
     closed = {'a.1': vectors.SEALED | 3}
     assert join(closed, {'a.1': 9}) == closed
     assert includes(closed, {'a.1': 9})

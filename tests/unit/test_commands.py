@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``glance-geo`` answers to people, programs and monitoring."""
+"""Output of ``glance-geo`` for people, scripts and monitoring systems."""
 
 import json
 
@@ -35,7 +35,7 @@ class Shown(output.ShowOne):
 
 
 @pytest.mark.parametrize('name', sorted(COMMANDS))
-def test_every_command_answers_programs_too(name):
+def test_every_command_has_machine_readable_output(name):
     kind = COMMANDS[name].load()
     assert issubclass(kind, command.Command)
     assert issubclass(kind, (output.Lister, output.ShowOne)), kind
@@ -43,7 +43,7 @@ def test_every_command_answers_programs_too(name):
     assert kind.__doc__
 
 
-def test_programs_get_names_without_blanks():
+def test_json_keys_contain_no_spaces():
     code, text = run(Listed, '-f', 'json')
     assert code == 2
     assert json.loads(text) == [
@@ -60,7 +60,7 @@ def test_programs_get_names_without_blanks():
         ]
 
 
-def test_a_table_fits_and_has_nothing_of_python():
+def test_table_fits_and_contains_no_python_syntax():
     _, text = run(Shown)
     assert max(map(len, text.splitlines())) <= 100
     assert not set("{}[]'") & set(text)
@@ -76,10 +76,10 @@ _VALUES = st.recursive(
 
 @given(_VALUES.filter(lambda value: isinstance(value, list | dict)))
 def test_any_nested_value_is_readable(value):
-    made = cells.Cell(value)
-    assert isinstance(made, columns.FormattableColumn)
-    assert isinstance(made.human_readable(), str)
-    assert made.machine_readable() == value
+    cell = cells.Cell(value)
+    assert isinstance(cell, columns.FormattableColumn)
+    assert isinstance(cell.human_readable(), str)
+    assert cell.machine_readable() == value
 
 
 def peer(site, **changes):
@@ -224,28 +224,28 @@ def status(**changes):
         ),
     ],
 )
-def test_the_check_says_what_needs_an_operator(changes, level, said):
-    found, text = health.summary(status(**changes))
-    assert (found, said in text) == (level, True), text
+def test_check_reports_problems_with_their_severity(changes, level, said):
+    actual_level, text = health.summary(status(**changes))
+    assert (actual_level, said in text) == (level, True), text
     assert '\n' not in text
 
 
 @pytest.fixture
 def agent(monkeypatch):
-    answers = {}
+    response = {}
 
     class Agent:
         def call(self, path, body):
-            if not answers:
+            if not response:
                 raise errors.Unreachable('glance-geo-agent does not answer')
-            return answers
+            return response
 
     monkeypatch.setattr(check.local, 'local_agent', lambda conf: Agent())
     monkeypatch.setattr(check.references, 'unmatched', lambda *_: ())
-    return answers
+    return response
 
 
-def test_the_check_ends_with_what_monitoring_expects(agent):
+def test_check_exit_code_follows_monitoring_conventions(agent):
     assert run(check.Check) == (
         2,
         'CRITICAL: glance-geo-agent does not answer\n',
@@ -262,7 +262,7 @@ def test_the_check_ends_with_what_monitoring_expects(agent):
     assert code == 1 and json.loads(text)['level'] == 'WARNING'
 
 
-def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
+def test_site_list_shows_state_and_vouching_site(agent, monkeypatch):
     agent.update(
         status(
             sites=['lille', 'lyon', 'metz', 'nantes', 'paris', 'rennes'],
@@ -274,7 +274,7 @@ def test_the_sites_are_listed_with_who_let_them_in(agent, monkeypatch):
                 peer('rennes', rtt_ms=1.5, estimated_rtt_ms=2.5, error=None),
                 peer('metz', estimated_rtt_ms=12.5, error='timed out'),
             ],
-            # What it finds out when it is asked.
+            # The results of the agent's on-demand probes.
             rennes={'state': 'alive', 'reached_by': None},
             metz={'state': 'suspect', 'reached_by': 'rennes'},
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks are stored alike, however zstandard was built."""
+"""Compression works with every build of zstandard."""
 
 from types import SimpleNamespace
 
@@ -15,6 +15,11 @@ def test_a_build_without_batches_compresses_one_by_one(rng, monkeypatch):
     monkeypatch.setattr(zstandard, 'backend_features', set())
     chunks = [b'text ' * 999, rng.randbytes(5000)]
     stored = compression.compress_all(chunks)
-    assert [its[0] for its in stored] == [compression.ZSTD, compression.RAW]
-    for data, its in zip(chunks, stored, strict=True):
-        assert compression.unpack(name_of(data), *its, len(data)) == data
+    assert [compressed[0] for compressed in stored] == [
+        compression.ZSTD,
+        compression.RAW,
+    ]
+    for data, compressed in zip(chunks, stored, strict=True):
+        assert (
+            compression.unpack(name_of(data), *compressed, len(data)) == data
+        )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is computed when an image is read can't be set, whoever writes it."""
+"""No writer can set the properties that are computed when an image is read."""
 
 import json
 from pathlib import Path
@@ -21,8 +21,8 @@ OWNER = caller('one')
 
 @pytest.fixture
 def data_api():
-    made = api.load('memory://', site='paris')
-    made.image_create(
+    created = api.load('memory://', site='paris')
+    created.image_create(
         OWNER,
         {
             'id': ID,
@@ -33,7 +33,7 @@ def data_api():
             'properties': {'os': 'linux'},
         },
     )
-    return made
+    return created
 
 
 def properties(data_api, context=OWNER, id=ID):
@@ -43,13 +43,13 @@ def properties(data_api, context=OWNER, id=ID):
         for row in data_api.image_get_all(context, {'deleted': False})
         if row['id'] == id
     )
-    found = {
+    values = {
         p['name']: p['value'] for p in image['properties'] if not p['deleted']
     }
-    assert found == {
+    assert values == {
         p['name']: p['value'] for p in listed['properties'] if not p['deleted']
     }
-    return found
+    return values
 
 
 def create(data_api, name):
@@ -90,7 +90,7 @@ def exclusive(data_api, name):
 
 
 def by_a_peer(data_api, name):
-    """Store the field itself, as one that computes nothing would."""
+    """Store the field directly, like a peer that does not compute it."""
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
         other.records.merge(record)
@@ -109,7 +109,7 @@ def by_a_peer(data_api, name):
     'write', [create, update, replace, atomically, exclusive, by_a_peer]
 )
 @pytest.mark.parametrize('name', COMPUTED)
-def test_nobody_sets_what_is_computed(data_api, name, write):
+def test_computed_properties_cannot_be_set(data_api, name, write):
     write(data_api, name)
     for image in data_api.records.list('image'):
         for context in (OWNER, ADMIN):
@@ -128,7 +128,7 @@ def test_nobody_sets_what_is_computed(data_api, name, write):
 
 
 @pytest.mark.parametrize('name', COMPUTED)
-def test_what_was_stored_once_is_no_conflict_and_hides_none(data_api, name):
+def test_stored_computed_property_does_not_affect_conflicts(data_api, name):
     by_a_peer(data_api, name)
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
@@ -148,7 +148,7 @@ def test_what_was_stored_once_is_no_conflict_and_hides_none(data_api, name):
     assert shown == {'os': 'linux'}
 
 
-def test_a_client_may_send_back_what_it_was_shown(data_api):
+def test_client_may_send_back_computed_properties(data_api):
     other = api.load('memory://', site='rennes')
     for record in data_api.records.everything():
         other.records.merge(record)
@@ -173,7 +173,7 @@ def rules(monkeypatch):
     monkeypatch.setattr(conf, 'find_file', lambda name: name)
     conf.set_override('property_protection_file', str(SAMPLE))
     conf.set_override('property_protection_rule_format', 'roles')
-    # Glance keeps them in a module, and those of its own tests come first.
+    # Glance keeps the rules in a module global, which its own tests also fill.
     before = dict(property_utils.CONFIG._sections)
     property_utils.CONFIG._sections.clear()
     try:
@@ -187,20 +187,20 @@ def rules(monkeypatch):
 
 @pytest.mark.parametrize('roles', [['member'], ['admin', 'member']])
 @pytest.mark.parametrize('name', COMPUTED)
-def test_the_sample_of_protections_refuses_what_is_computed(
-    rules, name, roles
-):
-    """So that no answer shows it, not even that of the request itself."""
+def test_sample_protections_reject_computed_properties(rules, name, roles):
+    """A forged value then appears in no response, not even to that request."""
     context = SimpleNamespace(roles=roles, service_roles=[])
     factory = property_protections.ProtectedImageFactoryProxy(
         domain.ImageFactory(), context, rules
     )
     with pytest.raises(exception.ReservedProperty):
         factory.new_image(extra_properties={name: 'forged'})
-    made = factory.new_image(extra_properties={'os': 'linux', f'{name}s': 1})
-    assert made.extra_properties == {'os': 'linux', f'{name}s': 1}
+    created = factory.new_image(
+        extra_properties={'os': 'linux', f'{name}s': 1}
+    )
+    assert created.extra_properties == {'os': 'linux', f'{name}s': 1}
     with pytest.raises(exception.ReservedProperty):
-        made.extra_properties[name] = 'forged'
+        created.extra_properties[name] = 'forged'
     shown = property_protections.ExtraPropertiesProxy(
         context, {name: 'computed', 'os': 'linux'}, rules
     )

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A project's images get as many copies as its operator allows, and whoever
-asks for more is told, with the figures."""
+"""Replica quotas limit the images of a project, and errors give the figures."""
 
 import pytest
 import webob.exc
@@ -31,23 +30,23 @@ def id_of(number):
 
 
 class Cloud:
-    """The data API of a site that knows others."""
+    """The data API of a site that knows several other sites."""
 
-    def __init__(self, *lines, **allowances):
+    def __init__(self, *lines, **quotas):
         self.api = api.load(
             'memory://',
             site='paris',
             placement_settings=PlacementSettings(
                 [defaults.parse(line) for line in lines],
-                ReplicaQuotas(**allowances),
+                ReplicaQuotas(**quotas),
             ),
         )
         for site, zone in SITES.items():
             self.api.records.update(
                 'site',
                 site,
-                lambda _, its=(site, zone): {
-                    'site': {'name': its[0], 'zone': its[1]}
+                lambda _, entry=(site, zone): {
+                    'site': {'name': entry[0], 'zone': entry[1]}
                 },
             )
 
@@ -64,7 +63,7 @@ class Cloud:
         return id_of(number)
 
     def upload(self, image, size):
-        """Do what Glance does once it has an image's bits."""
+        """Update the image as Glance does after an upload."""
         self.api.image_update(ADMIN, image, {'status': 'saving'})
         self.api.image_update(ADMIN, image, {'status': 'active', 'size': size})
 
@@ -74,8 +73,8 @@ class Cloud:
         )
 
     def decision(self, image, site):
-        bits = read_image_info(self.api.records.get('image', image))
-        return decisions.decide(self.api.records, bits, site)
+        image_info = read_image_info(self.api.records.get('image', image))
+        return decisions.decide(self.api.records, image_info, site)
 
 
 @pytest.fixture
@@ -83,7 +82,7 @@ def cloud():
     return Cloud(default=10 * GIB)
 
 
-def test_p9_who_asks_for_too_much_is_told_the_figures(cloud):
+def test_p9_quota_error_gives_the_figures(cloud):
     image, other = cloud.create(1), cloud.create(2)
     cloud.upload(image, 3 * GIB)
     cloud.upload(other, GIB)
@@ -96,17 +95,17 @@ def test_p9_who_asks_for_too_much_is_told_the_figures(cloud):
         f'Request fewer replicas'
     )
     cloud.place(other, geo_policy='replicas', geo_replicas='2')
-    # Another project has its own, and an administrator no other.
-    theirs = cloud.create(3, 'two')
-    cloud.upload(theirs, 3 * GIB)
-    cloud.place(theirs, 'two', geo_policy='everywhere')
+    # Each project has its own quota, which also binds administrators.
+    other_project_image = cloud.create(3, 'two')
+    cloud.upload(other_project_image, 3 * GIB)
+    cloud.place(other_project_image, 'two', geo_policy='everywhere')
     with pytest.raises(webob.exc.HTTPForbidden):
         cloud.api.image_update(
             ADMIN, other, {'properties': {'geo_policy': 'everywhere'}}
         )
 
 
-def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
+def test_p9_over_quota_policy_is_suspended_with_a_reason(cloud):
     small, large = (
         cloud.create(n, geo_policy='everywhere', geo_zones='eu')
         for n in (1, 2)
@@ -114,18 +113,18 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     cloud.upload(small, 4 * GIB)
     cloud.upload(large, 5 * GIB)
     assert cloud.decision(small, 'lyon').required
-    found = cloud.decision(large, 'lyon')
-    assert (found.required, found.allowed) == (False, True)
-    assert found.reason == (
+    result = cloud.decision(large, 'lyon')
+    assert (result.required, result.allowed) == (False, True)
+    assert result.reason == (
         "the project's replica quota of 10.0 GiB is exceeded: its other "
         'images use 8.0 GiB, and this image needs 10.0 GiB more; downloaded '
         'on demand'
     )
     assert cloud.decision(large, 'paris').required
-    # That opens no zone, nor a site that was not named.
+    # Exceeding the quota does not lift zone or site restrictions.
     assert not cloud.decision(large, 'austin').allowed
     validation.check_record(cloud.api.records.get('image', large))
-    # It is asked again, and what asks for no more is not refused.
+    # The quota is checked again; updates that need no more space are accepted.
     cloud.place(large, geo_policy='everywhere', geo_zones='eu', x='y')
     cloud.place(
         large, geo_policy='everywhere', geo_zones='eu', geo_fill='read'
@@ -135,21 +134,24 @@ def test_p9_what_turns_out_to_be_too_much_is_not_followed_and_says_so(cloud):
     assert not cloud.decision(large, 'lyon').required
 
 
-def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
-    """Or a copy that came to another site by a read could never go there."""
+def test_p8_over_quota_image_needs_only_one_replica(cloud):
+    """Otherwise a replica cached by a read at another site is never evicted."""
     image = cloud.create(1, geo_policy='replicas', geo_replicas='3')
     cloud.upload(image, 9 * GIB)
     assert not cloud.decision(image, 'lyon').required
     records = cloud.api.records
-    bits = read_image_info(records.get('image', image))
-    assert bits.quota_denial and bits.properties['geo_replicas'] == '3'
-    placement = decisions.Placement(records, bits)
+    image_info = read_image_info(records.get('image', image))
+    assert (
+        image_info.quota_denial
+        and image_info.properties['geo_replicas'] == '3'
+    )
+    placement = decisions.Placement(records, image_info)
     assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
-    found = find_under_replication(records, bits, nodes, {}, 1)
-    assert found is not None and (found.copies, found.wanted) == (0, 1)
-    assert found.sites.keys() == {'paris'}
-    # An operator can have it at a site for some days all the same.
+    result = find_under_replication(records, image_info, nodes, {}, 1)
+    assert result is not None and (result.copies, result.wanted) == (0, 1)
+    assert result.sites.keys() == {'paris'}
+    # An operator can still prefetch the image to a site.
     request = PrefetchRequest(1 << 52)
     field = PREFETCHES.field('lyon')
     records.update(
@@ -159,8 +161,8 @@ def test_p8_what_gets_no_copies_lacks_none_and_need_not_stay_elsewhere(cloud):
     assert not cloud.decision(image, 'rennes').required
 
 
-def test_an_image_that_comes_with_its_bits_is_not_refused(cloud):
-    """As what an operator gives back from the trash."""
+def test_image_created_with_data_is_not_rejected(cloud):
+    """An example is an image that an operator restores from the trash."""
     cloud.api.image_create(
         ADMIN,
         {
@@ -174,26 +176,26 @@ def test_an_image_that_comes_with_its_bits_is_not_refused(cloud):
     assert not cloud.decision(id_of(1), 'lyon').required
 
 
-def test_a_default_never_has_an_upload_refused():
+def test_default_placement_never_rejects_an_upload():
     cloud = Cloud('geo_policy=everywhere', default=GIB)
     image = cloud.create(1)
     cloud.upload(image, GIB)
-    found = cloud.decision(image, 'lyon')
-    assert not found.required
-    assert found.reason.endswith('(geo_policy: default of site paris)')
+    result = cloud.decision(image, 'lyon')
+    assert not result.required
+    assert result.reason.endswith('(geo_policy: default of site paris)')
 
 
-def test_p9_they_get_their_copies_once_others_went(cloud):
+def test_p9_replicas_are_granted_after_other_images_are_deleted(cloud):
     small, large = (cloud.create(n, geo_policy='everywhere') for n in (1, 2))
     cloud.upload(small, 2 * GIB)
     cloud.upload(large, 3 * GIB)
-    allower = QuotaController(coordinator('paris', cloud.api.records))
-    allower.quotas = ReplicaQuotas(10 * GIB)
+    controller = QuotaController(coordinator('paris', cloud.api.records))
+    controller.quotas = ReplicaQuotas(10 * GIB)
 
     def follow():
         for record in cloud.api.records.list('image'):
-            allower.image_changed(record, read_image_info(record))
-        return allower.run_once()
+            controller.image_changed(record, read_image_info(record))
+        return controller.run_once()
 
     assert not follow()
     assert not cloud.decision(large, 'lyon').required
@@ -203,30 +205,30 @@ def test_p9_they_get_their_copies_once_others_went(cloud):
     assert not follow()
 
 
-def test_p9_one_site_looks_at_what_a_retired_home_left(cloud):
+def test_p9_one_site_checks_the_quota_for_a_retired_home(cloud):
     image = cloud.create(1, geo_policy='everywhere')
     cloud.upload(image, 4 * GIB)
     cloud.api.records.update(
         'site', 'paris', lambda _: {'retired': {'by': 'lyon'}}
     )
-    done = []
+    update_counts = []
     for site in SITES:
-        allower = QuotaController(coordinator(site, cloud.api.records))
+        controller = QuotaController(coordinator(site, cloud.api.records))
         for record in cloud.api.records.list('image'):
-            allower.image_changed(record, read_image_info(record))
-        done.append(allower.run_once())
-    assert sorted(done) == [0, 0, 0, 1]
+            controller.image_changed(record, read_image_info(record))
+        update_counts.append(controller.run_once())
+    assert sorted(update_counts) == [0, 0, 0, 1]
 
 
-def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
+def test_p9_replicas_are_granted_after_the_quota_is_raised(cloud):
     images = [cloud.create(n, geo_policy='everywhere') for n in range(3)]
     for image in images:
         cloud.upload(image, 4 * GIB)
-    allower = QuotaController(coordinator('paris', cloud.api.records))
-    allower.quotas = ReplicaQuotas(24 * GIB)
+    controller = QuotaController(coordinator('paris', cloud.api.records))
+    controller.quotas = ReplicaQuotas(24 * GIB)
     for record in cloud.api.records.list('image'):
-        allower.image_changed(record, read_image_info(record))
-    assert allower.run_once() == 2
+        controller.image_changed(record, read_image_info(record))
+    assert controller.run_once() == 2
     assert sum(cloud.decision(image, 'lyon').required for image in images) == 2
 
 
@@ -245,25 +247,26 @@ def test_p9_they_get_their_copies_once_the_operator_allows_more(cloud):
         ({'geo_policy': 'sites'}, 0),
     ],
 )
-def test_copies_count_where_the_image_is_not_at_home(properties, copies):
-    found = quota.replica_demand(properties, 'paris', GIB)
-    assert DemandCounter(SITES).bytes(found) == copies * GIB
-    if found is not None:
-        assert quota.from_term(quota.to_term(found, id_of(1))) == found
+def test_quota_counts_only_replicas_outside_the_home(properties, copies):
+    result = quota.replica_demand(properties, 'paris', GIB)
+    assert DemandCounter(SITES).bytes(result) == copies * GIB
+    if result is not None:
+        assert quota.from_term(quota.to_term(result, id_of(1))) == result
 
 
-def test_p7_lists_of_zones_that_are_all_different_are_soon_counted():
-    counted = DemandCounter(SITES)
-    found = {
-        counted.bytes(quota.ReplicaDemand(1, 9, f'eu,{n}')) for n in range(99)
+def test_p7_counting_many_distinct_zone_lists_is_bounded():
+    counter = DemandCounter(SITES)
+    result = {
+        counter.bytes(quota.ReplicaDemand(1, 9, f'eu,{n}')) for n in range(99)
     }
-    assert found == {2, 3}
+    assert result == {2, 3}
 
 
 def test_projects_have_limits_of_their_own():
-    allowances = ReplicaQuotas(5, {'one': 0, 'two': 7})
+    quotas = ReplicaQuotas(5, {'one': 0, 'two': 7})
     assert [
-        allowances.for_project(it) for it in ('one', 'two', 'three', None)
+        quotas.for_project(project)
+        for project in ('one', 'two', 'three', None)
     ] == [0, 7, 5, 0]
     assert ReplicaQuotas(0, {'one': 1}).is_enabled
     assert not ReplicaQuotas(0, {'one': 0}).is_enabled

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A damaged SQLite database is named as one, whatever SQLite says of it, and
-nothing is removed on what a search in it does not find."""
+"""A damaged SQLite database is reported as damaged, whichever error SQLite
+raises, and a failed lookup in it never causes a deletion.
+"""
 
 import sqlite3
 from contextlib import closing
@@ -15,14 +16,14 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support.chunks import data_of, get, put
 
 
-def fold(path):
+def checkpoint(path):
     with closing(sqlite3.connect(path)) as database:
         database.execute('PRAGMA wal_checkpoint(TRUNCATE)')
 
 
 def schema(path):
-    """Yield where the text of a folded database's schema is, by byte."""
-    fold(path)
+    """Checkpoint a database and yield the byte offsets of its schema text."""
+    checkpoint(path)
     with closing(sqlite3.connect(path)) as database:
         texts = [
             text.encode()
@@ -32,38 +33,40 @@ def schema(path):
         ]
     data = path.read_bytes()
     for text in texts:
-        at = data.find(text)
-        assert at > 0
-        yield from range(at, at + len(text))
+        offset = data.find(text)
+        assert offset > 0
+        yield from range(offset, offset + len(text))
 
 
-def no_text(path, at):
-    """Make a byte of ASCII one that no text in UTF-8 has there."""
+def corrupt_utf8(path, offset):
+    """Turn an ASCII byte into invalid UTF-8."""
     with open(path, 'r+b') as file:
-        file.seek(at)
+        file.seek(offset)
         value = file.read(1)[0]
-        file.seek(at)
+        file.seek(offset)
         file.write(bytes([value | 0x80]))
 
 
-def test_whatever_is_damaged_is_an_error_of_sqlite(tmp_path):
-    """It quotes the schema, which need not be text any more."""
+def test_any_schema_damage_raises_an_sqlite_error(tmp_path):
+    """SQLite's message quotes the schema, which may be invalid UTF-8."""
     path = tmp_path / 'a.db'
     with closing(sqlite3.connect(path)) as database:
         database.execute('CREATE TABLE one (a TEXT, b TEXT UNIQUE)')
         database.execute('CREATE INDEX two ON one (a)')
-    whole, seen = path.read_bytes(), set()
-    for at in schema(path):
-        path.write_bytes(whole)
-        no_text(path, at)
+    original, seen = path.read_bytes(), set()
+    for offset in schema(path):
+        path.write_bytes(original)
+        corrupt_utf8(path, offset)
         for opened in (sqlite.connect(path), sqlite.read_only(str(path))):
             with closing(opened) as database:
                 for call in (
-                    lambda it: it.execute('SELECT * FROM one'),
-                    lambda it: it.executemany(
+                    lambda connection: connection.execute('SELECT * FROM one'),
+                    lambda connection: connection.executemany(
                         'DELETE FROM one WHERE a = ?', [(1,)]
                     ),
-                    lambda it: it.cursor().execute('SELECT 1 FROM one'),
+                    lambda connection: connection.cursor().execute(
+                        'SELECT 1 FROM one'
+                    ),
                 ):
                     try:
                         call(database)
@@ -72,35 +75,36 @@ def test_whatever_is_damaged_is_an_error_of_sqlite(tmp_path):
     assert 'SQLITE_CORRUPT' in seen
 
 
-def test_p1_an_index_whose_schema_is_no_text_can_be_made_anew(tmp_path):
+def test_p1_index_with_invalid_schema_text_suggests_a_rebuild(tmp_path):
     with closing(ChunkStore(tmp_path / 'chunks')) as store:
         put(store, data_of(100_000, 1))
     path = tmp_path / 'chunks' / 'index.db'
-    fold(path)
-    no_text(path, path.read_bytes().find(b'TABLE chunks') + 6)
+    checkpoint(path)
+    corrupt_utf8(path, path.read_bytes().find(b'TABLE chunks') + 6)
     with pytest.raises(errors.StoreUnusable, match='store rebuild-index'):
         ChunkStore(tmp_path / 'chunks')
 
 
-def test_metadata_whose_schema_is_no_text_is_named(tmp_path):
+def test_invalid_metadata_schema_error_names_the_file(tmp_path):
     path = tmp_path / 'metadata.db'
     backends.open_backend(f'sqlite:///{path}').close()
-    fold(path)
-    no_text(path, path.read_bytes().find(b'entries'))
+    checkpoint(path)
+    corrupt_utf8(path, path.read_bytes().find(b'entries'))
     with pytest.raises(errors.ConfigurationInvalid, match='metadata.db'):
         backends.open_backend(f'sqlite:///{path}')
 
 
 def test_p8_an_index_with_keys_out_of_order_is_refused(tmp_path):
-    """A search passes over what is there, and SQLite's quick_check over
-    that: no collection may go by it."""
+    """Lookups miss existing rows and SQLite's quick_check does not notice, so
+    garbage collection must not trust the index.
+    """
     with closing(ChunkStore(tmp_path / 'chunks')) as store:
         put(store, data_of(900_000, 1, False))
         names = sorted(
             name for (name,) in store.index.query('SELECT name FROM chunks')
         )
     path = tmp_path / 'chunks' / 'index.db'
-    fold(path)
+    checkpoint(path)
     data, name = path.read_bytes(), names[len(names) // 2]
     assert name in data and len(names) > 4
     path.write_bytes(data.replace(name, b'\xff' + name[1:]))
@@ -121,7 +125,7 @@ def test_p8_an_index_with_keys_out_of_order_is_refused(tmp_path):
 def test_p8_an_index_with_values_of_wrong_types_is_refused(
     tmp_path, column, value
 ):
-    """As a flipped bit in the head of a row makes them: SQLite passes it."""
+    """A flipped bit in a row header causes this, and SQLite accepts it."""
     with closing(ChunkStore(tmp_path / 'chunks')) as store:
         manifest = put(store, data_of(100_000, 1))
         assert store.index.mistyped_tables() == []

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Debian package brings what ``requirements.txt`` asks for."""
+"""The Debian package provides everything in ``requirements.txt``."""
 
 import re
 
@@ -17,5 +17,8 @@ def test_each_requirement_is_bundled_or_comes_from_debian():
     bundled = requirements(DEBIAN / 'bundled.txt')
     assert bundled < needed
     control = (DEBIAN / 'glance-geo.control').read_text()
-    rest = {re.split('[<>=]', each)[0].lower() for each in needed - bundled}
+    rest = {
+        re.split('[<>=]', requirement)[0].lower()
+        for requirement in needed - bundled
+    }
     assert not rest - set(re.findall(r'python3-([\w.-]+)', control))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites decide who holds an image, without a network between them."""
+"""Replica site selection, tested without a network."""
 
 from types import SimpleNamespace
 
@@ -26,19 +26,18 @@ def name_of(number):
 
 
 class World:
-    """Sites that know the same, and are so far from each other as each of
-    them measures."""
+    """Sites that share one record store but measure their own distances."""
 
     def __init__(self, **free):
         self.log = RecordStore(MemoryBackend(), 'paris')
         self.sites = list(free)
         for site, its in free.items():
-            said = {'name': site, 'node': f'{site}/{site}', 'zone': 'eu'}
+            site_info = {'name': site, 'node': f'{site}/{site}', 'zone': 'eu'}
             self.log.update(
                 'site',
                 site,
-                lambda _, said=said, its=its: {
-                    'site': {**said, 'reads': 1, 'free': its}
+                lambda _, site_info=site_info, its=its: {
+                    'site': {**site_info, 'reads': 1, 'free': its}
                 },
             )
 
@@ -67,37 +66,37 @@ class World:
         )
         return image
 
-    def follow(self, *deciders):
-        """Show them all that there is; return how many decisions are new."""
+    def follow(self, *placers):
+        """Pass all records to the controllers and count the new decisions."""
         records = list(self.log.newer({}))
-        for decider in deciders:
+        for placer in placers:
             for record in records:
                 if record.kind in ('site', 'placement'):
-                    decider.record_changed(record)
+                    placer.record_changed(record)
             for record in records:
                 if record.kind == 'image':
-                    decider.image_changed(record, read_image_info(record))
-        return sum(decider.run_once() for decider in deciders)
+                    placer.image_changed(record, read_image_info(record))
+        return sum(placer.run_once() for placer in placers)
 
     def chosen(self, image):
         return decisions.replica_set_of(self.log.get('placement', image))
 
 
 def test_p9_room_for_images_that_are_gone_is_there_again():
-    # Sites tell their room in steps: what comes and goes does not show.
+    # Free space is advertised in steps, so small changes are invisible.
     world = World(paris=100 * GIB, rennes=8 * GIB)
-    decider = world.decider('paris')
+    placer = world.decider('paris')
     for number in range(4):
         image = world.create(number, 3 * GIB)
-        world.follow(decider)
+        world.follow(placer)
         assert world.chosen(image).sites == ('paris', 'rennes')
         deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
         world.log.update('image', image, lambda _, its=deletion: its)
-        world.follow(decider)
+        world.follow(placer)
         assert world.chosen(image) is None
 
 
-def test_p9_who_stands_in_for_the_home_does_not_move_copies_back_and_forth():
+def test_p9_substitute_coordinator_does_not_move_replicas_back_and_forth():
     names = ('paris', 'rennes', 'nantes', 'lyon', 'brest')
     world = World(**dict.fromkeys(names, 100 * GIB))
     image = next(
@@ -106,47 +105,48 @@ def test_p9_who_stands_in_for_the_home_does_not_move_copies_back_and_forth():
         if replica_set.coordinator_site(image, 'paris', names, {'paris'})
         == 'rennes'
     )
-    # Only the link between these two is down. No position is told yet, so
-    # each takes all others to be as far from each other as by way of itself.
+    # Only the link between these two sites is down. No coordinates are
+    # published yet, so each site estimates the distance between two others as
+    # the path through itself.
     paris = world.decider(
         'paris', {'rennes'}, rennes=0.1, nantes=0.01, lyon=0.05, brest=0.2
     )
     rennes = world.decider(
         'rennes', {'paris'}, paris=0.1, nantes=0.05, lyon=0.1, brest=0.05
     )
-    found = []
+    selections = []
     for _ in range(4):
         world.follow(paris)
-        found.append(world.chosen(image).sites)
+        selections.append(world.chosen(image).sites)
         world.follow(rennes)
-        found.append(world.chosen(image).sites)
-    assert len({*found}) == 1
+        selections.append(world.chosen(image).sites)
+    assert len({*selections}) == 1
 
 
-def test_p9_who_is_next_finds_out_that_the_home_is_silent():
+def test_p9_next_coordinator_probes_the_home():
     names = ('paris', 'rennes', 'nantes', 'lyon')
     world = World(**dict.fromkeys(names, 100 * GIB))
     image = world.create(1, GIB)
-    heir = replica_set.coordinator_site(image, 'paris', names, {'paris'})
-    asked = []
+    successor = replica_set.coordinator_site(image, 'paris', names, {'paris'})
+    probed = []
     for site in names[1:]:
-        decider = world.decider(site)
-        # Where there are many sites, most exchange with few of them.
-        home = decider._syncs['paris']
+        placer = world.decider(site)
+        # In a large cloud, a site gossips with only a few peers.
+        home = placer._syncs['paris']
         home.is_gossip_peer, home.reachable = False, None
-        home.ask_soon = lambda site=site: asked.append(site)
-        assert not world.follow(decider)
-    assert asked == [heir]
-    assert world.follow(world.decider(heir, {'paris'})) == 1
-    # Once there is a decision, there is nothing to find out.
-    decider = world.decider(heir)
-    decider._syncs['paris'].is_gossip_peer = False
-    decider._syncs['paris'].ask_soon = lambda: asked.append('again')
-    assert not world.follow(decider)
-    assert asked == [heir]
+        home.ask_soon = lambda site=site: probed.append(site)
+        assert not world.follow(placer)
+    assert probed == [successor]
+    assert world.follow(world.decider(successor, {'paris'})) == 1
+    # Once a decision exists, no probe is needed.
+    placer = world.decider(successor)
+    placer._syncs['paris'].is_gossip_peer = False
+    placer._syncs['paris'].ask_soon = lambda: probed.append('again')
+    assert not world.follow(placer)
+    assert probed == [successor]
 
 
-def test_p9_a_site_that_is_named_twice_is_one_copy():
+def test_p9_duplicate_site_counts_as_one_replica():
     names = ('paris', 'rennes', 'nantes', 'lyon')
     world = World(**dict.fromkeys(names, 100 * GIB))
     image = world.create(1, GIB, geo_replicas='3')
@@ -160,36 +160,34 @@ def test_p9_a_site_that_is_named_twice_is_one_copy():
     assert len({*world.chosen(image).sites}) == 3
 
 
-def test_distances_are_worked_out_once_for_images_that_come_one_by_one(
-    monkeypatch,
-):
+def test_distances_are_computed_once_for_successive_images(monkeypatch):
     measured = []
     make = controller.Planner
     monkeypatch.setattr(
         controller,
         'Planner',
-        lambda *given: measured.append(given) or make(*given),
+        lambda *arguments: measured.append(arguments) or make(*arguments),
     )
     world = World(paris=9 * GIB, rennes=9 * GIB, nantes=4 * GIB)
-    decider = world.decider('paris', rennes=0.01, nantes=0.1)
-    found = []
+    placer = world.decider('paris', rennes=0.01, nantes=0.1)
+    selections = []
     for number in range(3):
         image = world.create(number, 3 * GIB)
-        world.follow(decider)
-        found.append(world.chosen(image).sites)
+        world.follow(placer)
+        selections.append(world.chosen(image).sites)
     assert len(measured) == 1
-    # The room is that of each moment.
-    assert found.count(('nantes', 'paris')) == 1
-    assert found.count(('paris', 'rennes')) == 2
+    # Each decision uses the current free space.
+    assert selections.count(('nantes', 'paris')) == 1
+    assert selections.count(('paris', 'rennes')) == 2
     world.log.update('site', 'nantes', lambda _: {'leaving': True})
     world.create(9, GIB)
-    world.follow(decider)
+    world.follow(placer)
     assert len(measured) == 2
 
 
 @pytest.mark.parametrize('copies', ['9' * 5000, '2\n'])
-def test_p9_every_site_takes_the_reason_of_a_decision(copies):
-    # Glance's own SQL API lets users set anything.
+def test_p9_decision_reason_is_always_valid(copies):
+    # Glance's own SQL API lets users set any value.
     world = World(paris=100 * GIB, rennes=100 * GIB)
     image = world.create(1, GIB, geo_replicas=copies)
     world.follow(world.decider('paris'))
@@ -197,23 +195,21 @@ def test_p9_every_site_takes_the_reason_of_a_decision(copies):
     validation.check_record(world.log.get('placement', image))
 
 
-def test_p8_a_site_that_had_no_room_for_a_moment_is_soon_chosen_again(
-    monkeypatch,
-):
+def test_p8_briefly_full_site_is_selected_again_after_backoff(monkeypatch):
     clock = SimpleNamespace(now=1.0, monotonic=lambda: clock.now)
     monkeypatch.setattr(exclusions, 'time', clock)
     world = World(paris=100 * GIB, rennes=100 * GIB)
-    decider, image = world.decider('paris'), world.create(1, GIB)
-    world.follow(decider)
+    placer, image = world.decider('paris'), world.create(1, GIB)
+    world.follow(placer)
     pull = {'state': State.DOES_NOT_FIT}
     for seconds in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
-        for _ in range(2):  # To hear it twice makes it no longer.
-            decider.report_changed(
+        for _ in range(2):  # A repeated report does not extend the backoff.
+            placer.report_changed(
                 {'image': image, 'site': 'rennes', 'pull': pull}
             )
         clock.now += seconds - 1
-        world.follow(decider)
+        world.follow(placer)
         assert world.chosen(image).sites == ('paris',)
         clock.now += 1
-        world.follow(decider)
+        world.follow(placer)
         assert world.chosen(image).sites == ('paris', 'rennes')

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images that do not say where they are to be go by the operator's lines, at
-every site by the same."""
+"""Images without placement properties follow the operator's default placement
+rules, with the same result at every site.
+"""
 
 import pytest
 import webob.exc
@@ -54,12 +55,14 @@ def create(data_api, context=ADMIN, properties=(), **values):
     )
 
 
-def bits(data_api):
+def load_image_info(data_api):
     return read_image_info(data_api.records.get('image', ID))
 
 
-def why(data_api, site):
-    return decisions.decide(data_api.records, bits(data_api), site).reason
+def placement_reason(data_api, site):
+    return decisions.decide(
+        data_api.records, load_image_info(data_api), site
+    ).reason
 
 
 @pytest.mark.parametrize(
@@ -84,32 +87,30 @@ def why(data_api, site):
     ],
     ids=['snapshot', 'public', 'the first that fits', 'none fits'],
 )
-def test_an_image_goes_by_the_first_line_that_fits(
-    paris, values, properties, placed
-):
+def test_first_matching_rule_applies(paris, values, properties, placed):
     create(paris, properties=properties, **values)
-    assert bits(paris).properties == {**properties, **placed}
+    assert load_image_info(paris).properties == {**properties, **placed}
 
 
-def test_p4_all_sites_go_by_the_lines_of_the_site_that_made_the_image(paris):
+def test_p4_all_sites_use_the_rules_of_the_creating_site(paris):
     rennes = load('rennes', ['geo_policy=everywhere'])
     create(paris, properties={'image_type': 'snapshot'})
     meet(paris, rennes)
     for record in paris.records.everything():
         validation.check_record(record)
-    assert bits(rennes) == bits(paris)
+    assert load_image_info(rennes) == load_image_info(paris)
     for data_api in (paris, rennes):
-        found = why(data_api, 'rennes')
-        assert found == (
+        result = placement_reason(data_api, 'rennes')
+        assert result == (
             'geo_policy=local: the image data stays at paris (geo_policy: '
             'default of site paris for image_type=snapshot)'
         )
-    # Changes there don't bring the lines of that site.
+    # An update at rennes does not apply the rules of rennes.
     rennes.image_update(ADMIN, ID, {'name': 'new'})
-    assert bits(rennes).properties['geo_policy'] == 'local'
+    assert load_image_info(rennes).properties['geo_policy'] == 'local'
 
 
-def test_an_image_from_the_trash_stays_where_it_had_to(paris):
+def test_restored_image_keeps_its_default_placement(paris):
     rennes = load('rennes', [])
     locations.create(
         paris, locations.GEO, properties={'image_type': 'snapshot'}
@@ -119,60 +120,58 @@ def test_an_image_from_the_trash_stays_where_it_had_to(paris):
     rennes.image_update(ADMIN, ID, {'name': 'new'})
     meet(paris, rennes)
 
-    made = trash.restore(rennes, ID, 7, is_local=lambda bits: True)
-    assert read_image_info(made).properties['geo_policy'] == 'local'
+    restored = trash.restore(rennes, ID, 7, is_local=lambda bits: True)
+    assert read_image_info(restored).properties['geo_policy'] == 'local'
 
 
-def test_p9_operators_are_shown_where_a_placement_comes_from(paris):
+def test_p9_replica_list_shows_the_origin_of_a_default(paris):
     create(paris, visibility='public', properties={'geo_replicas': '2'})
     record = paris.records.get('image', ID)
-    found = list_replicas(paris.records, record, ['paris', 'rennes'])
-    assert {place.site: place.reason for place in found}['rennes'] == (
+    result = list_replicas(paris.records, record, ['paris', 'rennes'])
+    assert {place.site: place.reason for place in result}['rennes'] == (
         'geo_policy=replicas: the replica sites have not been selected yet; '
         'downloaded to this site when it is read (geo_policy: default of '
         'site paris for visibility=public)'
     )
 
 
-def test_what_an_image_says_itself_counts_and_is_not_taken_for_a_default(
-    paris,
-):
+def test_explicit_properties_override_defaults(paris):
     create(paris, owner='two', properties={'geo_policy': 'everywhere'})
-    assert bits(paris).properties == {
+    assert load_image_info(paris).properties == {
         'geo_policy': 'everywhere',
         'geo_sites': 'lyon,paris',
         'geo_zones': 'eu-*',
     }
-    assert why(paris, 'rennes').endswith(
+    assert placement_reason(paris, 'rennes').endswith(
         '(geo_sites, geo_zones: default of site paris for owner=two)'
     )
-    # Once it says nothing any more, the default counts.
+    # Once the image has no placement properties, the default applies.
     paris.image_update(ADMIN, ID, {'properties': {}}, purge_props=True)
-    assert bits(paris).properties['geo_policy'] == 'sites'
+    assert load_image_info(paris).properties['geo_policy'] == 'sites'
 
 
-def test_users_do_not_have_it_among_their_properties(paris):
-    """Nova and Cinder would hand it on, and its owner may not set it."""
+def test_default_is_not_shown_as_an_image_property(paris):
+    """Nova and Cinder would copy it to images whose owner may not set it."""
     create(paris, properties={'image_type': 'snapshot'})
     (row,) = paris.image_get(ADMIN, ID)['properties']
     assert row['name'] == 'image_type'
 
 
-def test_an_image_that_is_made_public_gets_what_public_images_have(paris):
+def test_default_is_reevaluated_when_visibility_changes(paris):
     create(paris, visibility='private')
-    assert 'geo_policy' not in bits(paris).properties
+    assert 'geo_policy' not in load_image_info(paris).properties
     paris.image_update(ADMIN, ID, {'visibility': 'public'})
-    assert bits(paris).properties['geo_policy'] == 'replicas'
-    # A site without lines leaves it as it is.
+    assert load_image_info(paris).properties['geo_policy'] == 'replicas'
+    # A site without rules keeps the existing default.
     rennes = load('rennes', [])
     meet(paris, rennes)
     rennes.image_update(ADMIN, ID, {'visibility': 'private'})
-    assert bits(rennes).properties['geo_policy'] == 'replicas'
+    assert load_image_info(rennes).properties['geo_policy'] == 'replicas'
     paris.image_update(ADMIN, ID, {'visibility': 'private'})
-    assert 'geo_policy' not in bits(paris).properties
+    assert 'geo_policy' not in load_image_info(paris).properties
 
 
-def test_a_location_that_no_other_site_may_read_by_default_can_go():
+def test_location_that_is_local_by_default_can_be_removed():
     here, everywhere = load(lines=['geo_policy=local']), load(lines=[])
     for data_api in (here, everywhere):
         locations.create(data_api, locations.GEO, locations.FILE)
@@ -196,12 +195,12 @@ def test_a_location_that_no_other_site_may_read_by_default_can_go():
         (f'x={"y" * 200} geo_policy=local', 'at most 128 characters'),
     ],
 )
-def test_a_line_that_nobody_can_mean_is_refused(line, wrong):
+def test_invalid_rule_is_rejected(line, wrong):
     with pytest.raises(ValueError, match=wrong):
         defaults.parse(line)
 
 
-def test_what_a_peer_says_is_a_default_sets_placement_alone(paris):
+def test_default_from_a_peer_sets_only_placement_properties(paris):
     create(paris, properties={'os': 'linux'})
     paris.records.update(
         'image',
@@ -211,7 +210,10 @@ def test_what_a_peer_says_is_a_default_sets_placement_alone(paris):
         },
     )
     validation.check_record(paris.records.get('image', ID))
-    assert bits(paris).properties == {'os': 'linux', 'geo_policy': 'local'}
+    assert load_image_info(paris).properties == {
+        'os': 'linux',
+        'geo_policy': 'local',
+    }
 
 
 @pytest.mark.parametrize(
@@ -232,7 +234,7 @@ def test_what_a_peer_says_is_a_default_sets_placement_alone(paris):
     ],
     ids=['a line', 'a line for SQL', 'a limit for SQL'],
 )
-def test_options_that_nobody_would_follow_are_refused(options, wrong):
+def test_unenforceable_options_are_rejected(options, wrong):
     conf = cfg.ConfigOpts()
     registration.register(conf)
     conf([], default_config_files=[])
@@ -249,16 +251,16 @@ def test_limits_are_read_in_gib():
     conf([], default_config_files=[])
     conf.set_override('project_replica_quota', 2, 'glance_geo')
     conf.set_override('project_replica_quotas', 'one:3,two:0', 'glance_geo')
-    found = placement_options.replica_quotas(conf)
+    result = placement_options.replica_quotas(conf)
     assert [
-        found.for_project(project) >> 30 for project in ('one', 'two', 'x')
+        result.for_project(project) >> 30 for project in ('one', 'two', 'x')
     ] == [3, 0, 2]
 
 
 @pytest.mark.parametrize(
     'planted', [5, 'x', {}, {'sets': 5}, {'sets': {'geo_policy': 5}}]
 )
-def test_what_no_site_writes_there_is_no_default(planted):
+def test_malformed_default_is_ignored(planted):
     """A malformed default in a stored record is ignored."""
     assert defaults.apply_default(planted, {'os': 'linux'}) == {'os': 'linux'}
     assert defaults.describe_origin(planted, {}) is None
@@ -269,20 +271,20 @@ def test_what_no_site_writes_there_is_no_default(planted):
 def test_a_default_matches_a_flag(name, spelling):
     site = load(lines=[f'{name}={spelling} geo_policy=local'])
     create(site, **{name: True})
-    assert bits(site).properties['geo_policy'] == 'local'
+    assert load_image_info(site).properties['geo_policy'] == 'local'
     site.image_update(ADMIN, ID, {name: False})
-    assert 'geo_policy' not in bits(site).properties
+    assert 'geo_policy' not in load_image_info(site).properties
 
 
 def test_a_default_matches_a_tag():
     site = load(lines=['tag=x geo_policy=local'])
     create(site)
     site.image_tag_set_all(ADMIN, ID, ['x', 'y'])
-    assert bits(site).properties['geo_policy'] == 'local'
+    assert load_image_info(site).properties['geo_policy'] == 'local'
     site.image_tag_delete(ADMIN, ID, 'x')
-    assert 'geo_policy' not in bits(site).properties
+    assert 'geo_policy' not in load_image_info(site).properties
     site.image_tag_create(ADMIN, ID, 'x')
-    assert bits(site).properties['geo_policy'] == 'local'
+    assert load_image_info(site).properties['geo_policy'] == 'local'
 
 
 @pytest.mark.parametrize(

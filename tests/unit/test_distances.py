@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: how far sites are that this node has not measured."""
+"""P9: estimating the distance to sites that this node has not measured."""
 
 import itertools
 import math
@@ -18,13 +18,13 @@ from glance_geo.replication.cluster.leader_tasks import leader_only
 from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.sync.peer_sync import PeerSync
 
-# In milliseconds, on a line; the last one was never reached.
+# Positions on a line, in milliseconds. The last site was never reached.
 PLACES = {f's{n}': 10 * n for n in range(1, 10)}
 UNMEASURED = 's9'
 
 
-def says(name, position):
-    """Return a site's record, as it wrote it."""
+def position_record(name, position):
+    """Return the record in which a site publishes its position."""
     return RecordStore(MemoryBackend(), name).create(
         'site', name, lambda _: {'site': {'name': name}, 'position': position}
     )
@@ -36,7 +36,7 @@ def log():
     log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
     for name, place in PLACES.items():
         log.merge(
-            says(
+            position_record(
                 name,
                 coordinates.encode_position(Position(place / 1000, 0, 0.001)),
             )
@@ -46,18 +46,18 @@ def log():
 
 @pytest.fixture
 def syncs(log):
-    made = {}
+    peer_syncs = {}
     for name, place in PLACES.items():
         rtt = None if name == UNMEASURED else (place + 2) / 1000
         peer = mock.Mock(site=name, rtt=rtt, rate=None, is_unresponsive=False)
-        made[name] = PeerSync(log, peer, 10.0, mock.Mock(), mock.Mock())
-        made[name].is_gossip_peer = name < 's5'
-    return made
+        peer_syncs[name] = PeerSync(log, peer, 10.0, mock.Mock(), mock.Mock())
+        peer_syncs[name].is_gossip_peer = name < 's5'
+    return peer_syncs
 
 
 @pytest.fixture
 def due(monkeypatch):
-    """A site looks each time: hours go by."""
+    """Advance the clock on every call, so that an update is always due."""
     hours = itertools.count(1_000_000)
     clock = mock.Mock(time=lambda: 3600 * 24 * next(hours))
     monkeypatch.setattr(distances, 'time', clock)
@@ -67,23 +67,23 @@ def position(log):
     return distances.position(log.get('site', 'paris'))
 
 
-def test_p9_who_was_never_reached_is_known_to_be_far(log, syncs, due):
-    found = Distances('paris', log, syncs)
-    found.estimate()
-    found.estimate()
+def test_p9_distance_of_an_unreached_site_is_estimated(log, syncs, due):
+    estimator = Distances('paris', log, syncs)
+    estimator.estimate()
+    estimator.estimate()
     far = syncs[UNMEASURED]
     assert far.peer.rtt is None
     assert far.distance == far.estimate == pytest.approx(0.092, rel=0.1)
     assert far.status()['rtt_ms'] is None
     assert far.status()['estimated_rtt_ms'] == pytest.approx(92, rel=0.1)
     assert syncs['s1'].distance == 0.012  # as measured
-    # What is right is not written again.
+    # An accurate position is not written again.
     vector = log.vector()
-    found.estimate()
+    estimator.estimate()
     assert log.vector() == vector
 
 
-def test_p9_the_nearest_holder_is_asked_first(log, syncs):
+def test_p9_nearest_source_is_tried_first(log, syncs):
     for name, sync in syncs.items():
         sync.peer.rtt = None
         sync.estimate = math.dist([PLACES[name]], [0]) / 1000
@@ -91,31 +91,32 @@ def test_p9_the_nearest_holder_is_asked_first(log, syncs):
     nodes = mock.Mock()
     nodes.same_site.return_value = {}
     nodes.for_site = lambda peer: {f'{peer.site}/{peer.site}': peer}
-    holders = SourceFinder('paris/paris', log, syncs, nodes)
-    bits = mock.Mock(image='x', home='s4')
-    holders._held = lambda *_: {}
-    order = [peer.site for peer in holders.order(bits, b'')]
-    # The home, those of whom nothing is known, and by distance.
+    finder = SourceFinder('paris/paris', log, syncs, nodes)
+    image_info = mock.Mock(image='x', home='s4')
+    finder._held = lambda *_: {}
+    order = [peer.site for peer in finder.order(image_info, b'')]
+    # First the home, then sites of unknown distance, then the rest by
+    # distance.
     assert order[:5] == ['s4', 's1', 's3', 's2', 's5']
 
 
-def test_where_all_exchange_with_all_nothing_is_written(log, syncs, due):
+def test_full_mesh_publishes_no_position(log, syncs, due):
     for sync in syncs.values():
         sync.is_gossip_peer = True
     Distances('paris', log, syncs).estimate()
     assert position(log) is None
 
 
-def test_only_the_node_that_leads_writes(log, syncs, due):
+def test_only_the_leader_publishes_the_position(log, syncs, due):
     Distances('paris', leader_only(log, lambda: False), syncs).estimate()
     assert position(log) is None
     Distances('paris', leader_only(log, lambda: True), syncs).estimate()
     assert position(log) is not None
 
 
-def test_p7_no_site_says_where_another_one_is():
+def test_p7_site_cannot_write_the_position_of_another():
     evil = RecordStore(MemoryBackend(), 'evil')
-    evil.merge(says('rennes', [1, 2, 3]))
+    evil.merge(position_record('rennes', [1, 2, 3]))
     evil.update('site', 'rennes', lambda _: {'position': [9, 9, 9]})
     with pytest.raises(errors.RecordInvalid, match='only site rennes says'):
         validation.check_record(evil.get('site', 'rennes'))

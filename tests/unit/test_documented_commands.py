@@ -31,7 +31,7 @@ PAGES = sorted(
     ]
 )
 BUILT_IN = ('help', 'complete')  # cliff's own commands
-# A program's name counts where a command may begin.
+# A program name is matched only where a command may begin.
 COMMAND = re.compile(
     r'(?:^\s*(?:\$ )?(?:\w+=(?:\'.*?\'|\S+) +)*|\$\(|[|;] | -- |python |bin/'
     r'|-trial )(?=((?:glance-geo|openstack|make|tools/[\w-]+) .*))'
@@ -39,11 +39,11 @@ COMMAND = re.compile(
 
 
 def commands(text):
-    """Yield the words of each command of ours in some lines of shell."""
+    """Yield the words of each project command in a shell snippet."""
     for line in text.replace('\\\n', ' ').splitlines():
-        for found in COMMAND.findall(line):
+        for command_line in COMMAND.findall(line):
             lexer = shlex.shlex(
-                re.sub(r'\$\(.*?\)', 'VALUE', found),
+                re.sub(r'\$\(.*?\)', 'VALUE', command_line),
                 posix=True,
                 punctuation_chars=True,
             )
@@ -70,8 +70,8 @@ def entry_points(program):
     groups = {
         'glance-geo': ['glance_geo.cli'],
         'openstack': [
-            f'openstack.{each}'
-            for each in (
+            f'openstack.{entry}'
+            for entry in (
                 'cli',
                 'extension',
                 'identity.v3',
@@ -134,8 +134,11 @@ def accepted(words):
 
 
 def exists(mention):
-    """Return whether a command that a sentence names, often without its
-    arguments, is there and has these options."""
+    """Return whether a command mentioned in prose exists and has these
+    options.
+
+    Such mentions often omit the required arguments.
+    """
     program, *words = mention.removesuffix(' …').split()
     if words[0] in BUILT_IN or any(
         name[: len(words)] == tuple(words) for name in entry_points(program)
@@ -153,19 +156,19 @@ def exists(mention):
 
 
 def test_every_command_in_a_block_is_accepted():
-    found = [
+    occurrences = [
         (block.place, words)
         for page in PAGES
         for block in documents.blocks(page)
         if block.language != 'text'
         for words in commands(block.text)
     ]
-    assert len(found) > 120
-    assert [each for each in found if not accepted(each[1])] == []
+    assert len(occurrences) > 120
+    assert [entry for entry in occurrences if not accepted(entry[1])] == []
 
 
 def test_every_command_in_a_sentence_exists():
-    found = {
+    occurrences = {
         (page.name, mention)
         for page in PAGES
         for mention in re.findall(
@@ -173,8 +176,8 @@ def test_every_command_in_a_sentence_exists():
             ' '.join(page.read_text().split()),
         )
     }
-    assert len(found) > 80
-    assert sorted(each for each in found if not exists(each[1])) == []
+    assert len(occurrences) > 80
+    assert sorted(entry for entry in occurrences if not exists(entry[1])) == []
 
 
 def test_bash_reads_every_block_of_the_guide():

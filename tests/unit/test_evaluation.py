@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``tools/study wan`` chooses to run, and what it makes of the cells."""
+"""Cell selection and result analysis of ``tools/study wan``."""
 
 import collections
 import math
@@ -39,28 +39,34 @@ def test_twenty_minutes_answer_every_question():
     chosen = matrix.within(20 * 60, ALL)
     assert {cell.scenario for cell in chosen} == set(matrix.SCENARIOS)
     assert {0, 100} <= {
-        its.rtt for its in chosen if its.scenario == 'requests'
+        entry.rtt for entry in chosen if entry.scenario == 'requests'
     }
     assert len(matrix.within(math.inf, ALL)) == len(ALL)
 
 
-def test_engines_take_turns_where_their_clouds_fit_side_by_side():
+def test_backends_alternate_if_their_clouds_fit_together():
     order = matrix.ordered(ALL, 1, 15)
     assert order != matrix.ordered(ALL, 2, 15)
-    last, standing, most = {its.deployment: its for its in order}, set(), 0
+    last, deployed, most = (
+        {entry.deployment: entry for entry in order},
+        set(),
+        0,
+    )
     for cell in order:
-        standing.add(cell.deployment)
-        assert len(standing) == 1 or sum(its.sites for its in standing) <= 15
-        most = max(most, len(standing))
+        deployed.add(cell.deployment)
+        assert (
+            len(deployed) == 1 or sum(entry.sites for entry in deployed) <= 15
+        )
+        most = max(most, len(deployed))
         if cell == last[cell.deployment]:
-            standing.remove(cell.deployment)
+            deployed.remove(cell.deployment)
     assert most == len(ENGINES)
 
 
-def timed(engine, cpu=0.5, **kinds):
+def timed(backend, cpu=0.5, **kinds):
     times = {kind: [ms] for kind, ms in kinds.items()}
     return {
-        Cell('requests', engine, 3, 0, 0): {
+        Cell('requests', backend, 3, 0, 0): {
             'cpu': cpu,
             'figures': {'ms': times},
         }
@@ -83,11 +89,11 @@ def test_verdicts_follow_the_cells(ours, best, goal):
     assert goal in share.verdict
 
 
-def test_a_verdict_compares_also_where_a_larger_cloud_has_one_engine():
-    def burst(engine, sites, cpu):
-        found = {'ms': {'show': [sites]}, 'spread_seconds': 1}
-        cell = Cell('burst', engine, sites, 100, 0)
-        return {cell: {'cpu': cpu, 'figures': found}}
+def test_verdict_compares_despite_a_single_backend_in_a_larger_cloud():
+    def burst(backend, sites, cpu):
+        result = {'ms': {'show': [sites]}, 'spread_seconds': 1}
+        cell = Cell('burst', backend, sites, 100, 0)
+        return {cell: {'cpu': cpu, 'figures': result}}
 
     (finding,) = findings.of(
         burst('sqlite', 3, 0.5)
@@ -101,8 +107,8 @@ def test_a_verdict_compares_also_where_a_larger_cloud_has_one_engine():
 def test_a_report_shows_what_is_void_and_what_failed(tmp_path):
     results, failed = Results(tmp_path), Cell('burst', 'redis', 9, 20, 0.1)
     results.begin(CONDITIONS, RUN)
-    ((busy, found),) = timed('sqlite', 0.9, show=3).items()
-    results.keep(busy, found)
+    ((busy, result),) = timed('sqlite', 0.9, show=3).items()
+    results.keep(busy, result)
     results.keep(failed, {'error': '<b>broke'})
     assert results.lacking([busy, failed]) == [failed]
     document = report.write(results)
@@ -116,15 +122,15 @@ def test_a_report_shows_what_is_void_and_what_failed(tmp_path):
         results.begin({**CONDITIONS, 'cc': 'bbr'}, RUN)
 
 
-def test_one_study_at_a_time_works_on_a_folder(tmp_path):
-    with scratch.of(tmp_path) as folder:
+def test_only_one_study_can_use_a_directory(tmp_path):
+    with scratch.of(tmp_path) as directory:
         with (
             pytest.raises(LabError, match='another study'),
             scratch.of(tmp_path),
         ):
             pass
-        assert folder.exists()
-    assert not folder.exists()
+        assert directory.exists()
+    assert not directory.exists()
 
 
 @pytest.mark.parametrize(
@@ -137,13 +143,13 @@ def test_one_study_at_a_time_works_on_a_folder(tmp_path):
         ('--budget=20', '20m'),
     ],
 )
-def test_bad_input_is_told_what_to_use(option, advice, capsys):
+def test_invalid_input_gets_advice(option, advice, capsys):
     with pytest.raises(SystemExit):
         cli._parser().parse_args(['wan', option])
     assert advice in capsys.readouterr().err.splitlines()[-1]
 
 
-def test_a_change_is_told_from_noise_and_from_one_slow_start(rng):
+def test_change_is_distinguished_from_noise_and_slow_starts(rng):
     def rounds(factor):
         drifts = [rng.uniform(5, 50) for _ in range(15)]
         return [(ms, ms * factor * rng.uniform(0.9, 1.1)) for ms in drifts]
@@ -153,11 +159,13 @@ def test_a_change_is_told_from_noise_and_from_one_slow_start(rng):
         'faster': (0.8, 0.8, 0.8),
         'bad starts': (1.5, 1.5, 0.95),
     }
-    found = compare.judge(
-        {str(kind): [*map(rounds, its)] for kind, its in factors.items()}
+    result = compare.judge(
+        {str(kind): [*map(rounds, values)] for kind, values in factors.items()}
     )
     assert {
-        kind: its['change'] for kind, its in found.items() if its['change']
+        kind: values['change']
+        for kind, values in result.items()
+        if values['change']
     } == {'slower': 'slower', 'faster': 'faster'}
     assert compare.sign_test([(1, 2)] * 9 + [(2, 1), (1, 1)]) == 22 / 1024
 
@@ -176,5 +184,5 @@ def test_a_sites_clock_jumps_while_its_process_runs(tmp_path):
     ) as process:
         process.stdout.readline()
         clocks.set_ahead(tmp_path, -86_400)
-        told = float(process.communicate(b'\n')[0])
-    assert round((told - time.time()) / 86_400) == -1
+        reported_time = float(process.communicate(b'\n')[0])
+    assert round((reported_time - time.time()) / 86_400) == -1

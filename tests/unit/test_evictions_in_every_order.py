@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: sites that evict at once leave as many copies as an image should have,
-in whatever order their questions, answers and removals follow each other. The
-evictors are the real ones; the stores have one image each, and the links
-deliver when it is their turn."""
+"""P8: concurrent evictions leave the required number of replicas under every
+interleaving of requests, responses and removals.
+
+The evictors are real. Each fake store holds one image, and the fake links
+deliver a message when the scheduler selects them.
+"""
 
 import functools
 from concurrent.futures import Future
@@ -26,7 +28,7 @@ SITES = ('paris', 'lyon', 'rennes', 'nantes')
 
 
 class Later(Future):
-    """Is worked out by whoever waits for it, and not by another thread."""
+    """A future that is computed by the waiting thread."""
 
     def __init__(self, work, *arguments):
         super().__init__()
@@ -34,14 +36,14 @@ class Later(Future):
 
     def result(self, timeout=None):
         if not self.done():
-            found = self._work()
-            if not self.done():  # somebody else waited, too
-                self.set_result(found)
+            value = self._work()
+            if not self.done():  # another waiter may have finished first
+                self.set_result(value)
         return super().result()
 
 
 class Store(LocalChunks):
-    """A store that has an image, until it gives that up."""
+    """A store that holds one image until it is evicted."""
 
     has = True
 
@@ -69,7 +71,7 @@ class Store(LocalChunks):
 
 
 class Node:
-    """A site, and the way to it."""
+    """A site with its evictor and store."""
 
     def __init__(self, site, log, world):
         self.site = site
@@ -95,7 +97,7 @@ class Node:
 
 
 class Link:
-    """How one site asks another one."""
+    """The RPC connection from one site to another."""
 
     def __init__(self, near, far):
         self.site = far.site
@@ -108,15 +110,14 @@ class Link:
             self._far.evictor.grant_lease(self._near.site, image, manifest)
         except errors.PeerRefused:
             self._near.detect_rollback.append(False)
-            step()  # the answer is under way
+            step()  # the response is in flight
             raise
         self._near.detect_rollback.append(True)
         step()
 
 
 class Records:
-    """The records of a site as they are now: each order would read them
-    again."""
+    """A cached view of a record store, shared by all interleavings."""
 
     def __init__(self, log):
         sites = list(log.sites())
@@ -126,7 +127,7 @@ class Records:
 
 
 class World:
-    """The sites that have the image."""
+    """The sites that hold the image."""
 
     def __init__(self, log, having, least):
         self._least = least
@@ -155,16 +156,17 @@ class World:
 
 @pytest.fixture
 def log():
-    found = RecordStore(MemoryBackend(), 'paris')
+    records = RecordStore(MemoryBackend(), 'paris')
     for site in SITES:
-        said = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
-        found.update('site', site, lambda _, said=said: {'site': said})
-    return found
+        site_info = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
+        records.update(
+            'site', site, lambda _, site_info=site_info: {'site': site_info}
+        )
+    return records
 
 
 def evicting(log, having, least, sites, change=lambda node: None):
-    """Have some sites evict at once; return how many copies each order
-    leaves."""
+    """Evict concurrently and return the replica counts of all interleavings."""
 
     records = Records(log)
 
@@ -177,14 +179,14 @@ def evicting(log, having, least, sites, change=lambda node: None):
     return {world.copies for world in every_order(begin)}
 
 
-def test_p8_two_that_evict_at_once_leave_one_copy(log):
+def test_p8_two_concurrent_evictions_leave_one_replica(log):
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10)
-    # The home has lost its own.
+    # The home has lost its replica.
     two = ('rennes', 'nantes')
     assert evicting(log, two, 1, two) == {1, 2}
 
 
-def test_p8_three_that_evict_at_once_leave_one_copy(log):
+def test_p8_three_concurrent_evictions_leave_one_replica(log):
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10)
     three = ('lyon', 'rennes', 'nantes')
     assert min(evicting(log, three, 1, three)) == 1
@@ -194,13 +196,13 @@ def test_p8_three_that_evict_at_once_leave_one_copy(log):
     'having, least',
     [
         (SITES, 2),
-        # One of those that should have it has not yet.
+        # One selected site has no replica yet.
         (('paris', 'rennes', 'nantes'), 2),
-        # There are fewer than there should be: none goes.
+        # No replica is spare, so none is evicted.
         (('rennes', 'nantes'), 2),
     ],
 )
-def test_p8_as_many_copies_stay_as_placement_asks_for(log, having, least):
+def test_p8_evictions_keep_the_required_replica_count(log, having, least):
     uploads.record(
         log,
         'paris',
@@ -219,13 +221,13 @@ def test_p8_as_many_copies_stay_as_placement_asks_for(log, having, least):
     assert min(evicting(log, having, least, ('rennes', 'nantes'))) == least
 
 
-def test_a_promise_of_who_gives_its_own_copy_up_would_be_found(log):
-    """What these tests can find: without the one rule, both copies go."""
+def test_lease_granted_during_eviction_is_detected(log):
+    """Checks the test itself: without the lease rule, both replicas are lost."""
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10)
 
     class Forgetful(set):
         def add(self, copy):
-            """It does not remember."""
+            """Ignore the entry."""
 
     def forget(node):
         node.evictor.shards._leaving = Forgetful()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names of the fields of which a record may have many."""
+"""Names of record fields that belong to a family, such as properties."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,7 +14,9 @@ FAMILIES = [
 @given(st.sampled_from(FAMILIES), st.text())
 def test_a_name_comes_back_whatever_it_is(family, name):
     field = family.field(name)
-    assert [its for its in FAMILIES if its.has(field)] == [family]
+    assert [candidate for candidate in FAMILIES if candidate.has(field)] == [
+        family
+    ]
     assert family.name(field) == name
     assert list(family.of({field: 1, 'name': 2, 'data': 3})) == [(name, 1)]
 

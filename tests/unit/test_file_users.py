@@ -1,25 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who has files open."""
+"""Finding the processes that have files open."""
 
 import subprocess
 
 from glance_geo.disk import open_files
 
 
-def test_only_who_has_those_files_open_is_named(tmp_path):
-    """Also if they were removed since, and not for a name that is alike."""
-    folder, other = tmp_path / 'chunks', tmp_path / 'chunks-old'
-    for each in (folder, other):
-        each.mkdir()
-        (each / 'pack').touch()
-    with open(folder / 'pack') as file:
+def test_only_processes_with_those_files_open_are_listed(tmp_path):
+    """Deleted files count, and directories with a similar name do not."""
+    directory, other = tmp_path / 'chunks', tmp_path / 'chunks-old'
+    for path in (directory, other):
+        path.mkdir()
+        (path / 'pack').touch()
+    with open(directory / 'pack') as file:
         running = subprocess.Popen(
             ['cat'], stdin=subprocess.PIPE, stdout=file, text=True
         )
     try:
-        (folder / 'pack').unlink()
-        (found,) = open_files.find_open_files([str(folder)])
-        assert found == (running.pid, 'cat', str(folder / 'pack'))
+        (directory / 'pack').unlink()
+        (open_file,) = open_files.find_open_files([str(directory)])
+        assert open_file == (running.pid, 'cat', str(directory / 'pack'))
         assert (
             list(
                 open_files.find_open_files(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node holds whole is told in pages, not in a record for each image."""
+"""Reports of complete replicas are compacted into replica index pages."""
 
 import contextlib
 import uuid
@@ -38,7 +38,7 @@ def image(number):
     return str(uuid.uuid5(uuid.NAMESPACE_OID, str(number)))
 
 
-def holding(number, here=3):
+def make_report(number, here=3):
     return {
         'image': image(number),
         'site': 'paris',
@@ -52,39 +52,39 @@ def holding(number, here=3):
 
 
 class Node:
-    """What of an agent tells of images."""
+    """The parts of an agent that report replicas."""
 
-    def __init__(self, log=None):
-        self.log = log or RecordStore(MemoryBackend(), 'paris')
+    def __init__(self, store=None):
+        self.log = store or RecordStore(MemoryBackend(), 'paris')
         self.telling = ReplicaReporter(self.log, NODE)
         self.gatherer = ReportCompactor(self.log, NODE)
         self.cursor = {}
         self.says('paris', pages=True)
 
-    def says(self, site, **what):
-        self.log.update('site', site, lambda present: {'site': what})
+    def says(self, site, **fields):
+        self.log.update('site', site, lambda present: {'site': fields})
 
     def follow(self):
         vector = vectors.without_seals(self.log.vector())
-        found = [
+        reports = [
             holding
             for record in self.log.newer(self.cursor)
             if record.kind == 'holding'
             for holding in self.gatherer.process_record(record)
         ]
         self.cursor = vector
-        return found
+        return reports
 
     def gather(self, everything=False):
         self.follow()
         self.gatherer._look = 0
         if everything:
             self.gatherer._round = 0
-        found = []
+        reports = []
         while not self.gatherer._look:
             self.gatherer.compact(self.cursor)
-            found += self.follow()
-        return found
+            reports += self.follow()
+        return reports
 
     @property
     def singles(self):
@@ -111,34 +111,34 @@ def node():
 def test_many_images_are_one_record(node):
     for number in range(replicas_report_compaction._MIN_REPORTS):
         assert not node.pages
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
         node.gather()
     (page,) = node.pages
     assert (
         len(page) == replicas_report_compaction._MIN_REPORTS
         and not node.singles
     )
-    whole = page.find(image(3), MANIFEST)
-    assert (whole.stored, whole.source) == (5000, 'rennes')
+    replica = page.find(image(3), MANIFEST)
+    assert (replica.stored, replica.source) == (5000, 'rennes')
     assert page.find(image(3), 'cd' * 32) is None
 
 
-def test_a_few_wait_for_a_week(node, monkeypatch):
-    node.telling.publish(holding(1))
+def test_few_reports_are_compacted_weekly(node, monkeypatch):
+    node.telling.publish(make_report(1))
     node.gather()
     assert len(node.singles) == 1
     node.gather(everything=True)
     assert not node.singles and len(node.pages[0]) == 1
-    node.telling.publish(holding(2))
+    node.telling.publish(make_report(2))
     node.gather()
     assert len(node.singles) == 1, 'until the next week'
 
 
-def test_records_are_followed_while_much_is_gathered(node, monkeypatch):
+def test_compaction_writes_few_pages_per_run(node, monkeypatch):
     monkeypatch.setattr(replicas_report_compaction, '_PAGES_PER_RUN', 2)
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(400):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.follow()
     node.gatherer.compact(node.cursor)
     assert sum(len(page) > 0 for page in node.pages) == 2
@@ -146,9 +146,9 @@ def test_records_are_followed_while_much_is_gathered(node, monkeypatch):
     assert sum(map(len, node.pages)) == 400 - len(node.singles) > 300
 
 
-def test_what_is_on_its_way_stays_by_itself(node):
+def test_partial_replicas_are_not_compacted(node):
     for number in range(40):
-        node.telling.publish(holding(number, here=number % 2 * 3 or 1))
+        node.telling.publish(make_report(number, here=number % 2 * 3 or 1))
     node.gather()
     (page,) = node.pages
     assert len(page) == 20
@@ -158,31 +158,33 @@ def test_what_is_on_its_way_stays_by_itself(node):
     assert len(node.singles) == 20
 
 
-def test_nothing_is_told_twice(node):
+def test_compacted_replicas_are_not_reported_again(node):
     for number in range(20):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather()
     again = Node(node.log)
     for number in range(20):
-        again.telling.publish(holding(number))
+        again.telling.publish(make_report(number))
     again.telling.withdraw(image(21))
     assert not again.singles
 
 
-def test_p8_what_is_gone_is_told_at_once(node):
-    """Not with the next page: others may count on the copy."""
+def test_p8_removal_is_reported_immediately(node):
+    """Waiting for the next page is unsafe: other sites may rely on the
+    replica.
+    """
     for number in range(20):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather()
     assert node.telling.withdraw(image(1), bytes.fromhex(MANIFEST))
     assert not node.telling.withdraw(image(2), b'another')
-    node.telling.publish(holding(3, here=1))
-    told = {
-        replica_index.image_of(each.id): resolved_values(each)['holding']
-        for each in node.singles
+    node.telling.publish(make_report(3, here=1))
+    reports = {
+        replica_index.image_of(entry.id): resolved_values(entry)['holding']
+        for entry in node.singles
     }
-    assert replica_reports.is_empty(told[image(1)])
-    assert told[image(3)]['here'] == 1 and len(told) == 2
+    assert replica_reports.is_empty(reports[image(1)])
+    assert reports[image(3)]['here'] == 1 and len(reports) == 2
     node.gather(everything=True)
     (page,) = node.pages
     assert len(page) == 18 and page.find_any(image(1)) is None
@@ -191,30 +193,28 @@ def test_p8_what_is_gone_is_told_at_once(node):
 def test_a_member_without_page_support_reads_single_records(node):
     node.says('rennes', reads=1)
     for number in range(20):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather(everything=True)
     assert not node.pages and len(node.singles) == 20
-    # It is upgraded, or leaves.
+    # The site is upgraded or retired.
     node.log.update('site', 'rennes', lambda _: {'retired': {'by': 'paris'}})
     node.gather(everything=True)
     assert len(node.pages) == 1 and not node.singles
 
 
-def test_who_waits_for_an_image_hears_that_it_is_somewhere(node):
+def test_waiters_are_notified_of_compacted_replicas(node):
     for number in range(20):
-        node.telling.publish(holding(number))
-    told = node.gather()
-    assert {each['image'] for each in told if each['here']} >= {
+        node.telling.publish(make_report(number))
+    reports = node.gather()
+    assert {entry['image'] for entry in reports if entry['here']} >= {
         image(number) for number in range(20)
     }
 
 
-def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
-    node, monkeypatch
-):
+def test_interrupted_page_split_loses_no_report(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(100):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     update, left = node.log.update, [0]
 
     def failing(*arguments):
@@ -234,36 +234,36 @@ def test_pages_are_split_and_tell_the_same_if_that_is_cut_off(
         monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
         node = Node(node.log)
         for number in range(100):
-            node.telling.publish(holding(number))
+            node.telling.publish(make_report(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert sum(map(len, node.pages)) == 100 and not node.singles
     assert len(node.pages) == 16
 
 
-def heard(node, site):
-    """Return another site that has all that a node wrote."""
-    log = RecordStore(MemoryBackend(), site)
+def replicate_to(node, site):
+    """Return the store of another site that has all writes of a node."""
+    store = RecordStore(MemoryBackend(), site)
     for record in list(node.log.everything()):
-        log.merge(record)
-    log.advance(node.log.vector())
-    return log
+        store.merge(record)
+    store.advance(node.log.vector())
+    return store
 
 
-def forget(log, monkeypatch):
-    """Forget what was deleted, as if every site had passed it."""
-    monkeypatch.setattr(log, 'stable_vector', lambda sites: log.vector())
-    tombstone_gc.collect(log, ['paris'], -1, tombstone_gc.TombstoneStats())
+def forget(store, monkeypatch):
+    """Collect tombstones as if every site had applied the deletions."""
+    monkeypatch.setattr(store, 'stable_vector', lambda sites: store.vector())
+    tombstone_gc.collect(store, ['paris'], -1, tombstone_gc.TombstoneStats())
 
 
 def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 4)
     monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 3)
     for number in range(60):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather()
     node.gather(everything=True)
-    before = heard(node, 'nantes')  # a backup
+    before = replicate_to(node, 'nantes')  # a backup
     assert len(node.pages) > 30
     for number in range(3, 60):
         node.telling.withdraw(image(number))
@@ -273,32 +273,30 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
         node.gather()
     (page,) = node.pages
     assert len(page) == 3 and page.find(image(1), MANIFEST)
-    rennes = heard(node, 'rennes')
-    for log in (node.log, rennes):
-        forget(log, monkeypatch)
-        (record,) = log.list('holding')
-        # Who has been away for long does not bring them back.
+    rennes = replicate_to(node, 'rennes')
+    for store in (node.log, rennes):
+        forget(store, monkeypatch)
+        (record,) = store.list('holding')
+        # A site that was offline for a long time cannot resurrect the pages.
         assert all(
-            log.may_have_been_purged(old)
+            store.may_have_been_purged(old)
             for old in before.list('holding')
             if old.id != record.id
         )
-    # There are as many pages as there must be again, after a restart.
+    # After a restart, the pages are split again as needed.
     node = Node(node.log)
     for number in range(60):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) > 30 and not node.singles
     assert sum(map(len, node.pages)) == 60
 
 
-def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
-    node, monkeypatch
-):
+def test_interrupted_page_merge_loses_no_report(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(40):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) == 16
@@ -330,18 +328,19 @@ def test_pages_are_united_and_tell_the_same_if_that_is_cut_off(
                 image(number)
             )
         } == {*range(20, 40)}
-        node.telling.publish(holding(0, here=1))
+        node.telling.publish(make_report(0, here=1))
         node.telling.withdraw(image(0))
     node.gather(everything=True)
     node.gather()
     assert len(node.pages) == 1 and not node.singles
 
 
-def test_what_was_told_under_former_names_goes_into_pages_too(node):
-    """A site writes under another name after each boot; once all sites have
-    the former ones whole, vectors have them no more."""
+def test_reports_of_pruned_incarnations_are_compacted(node):
+    """A site starts a new incarnation at each boot. Old incarnations are
+    pruned from the vectors once all sites have their writes.
+    """
     for number in range(20):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.follow()
     order = topology.incarnation_order(node.log.incarnation)
     node.gatherer.compact(Vector({topology.pruned_key('paris'): order}))
@@ -350,11 +349,11 @@ def test_what_was_told_under_former_names_goes_into_pages_too(node):
     assert len(page) == 20 and not node.singles
 
 
-def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
+def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
     for number in range(20):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather()
-    node.telling.publish(holding(20))
+    node.telling.publish(make_report(20))
     paris = node.log
     rennes = RecordStore(MemoryBackend(), 'rennes')
     for record in list(paris.everything()):
@@ -362,48 +361,50 @@ def test_p9_the_pages_of_a_retired_site_end(node, monkeypatch):
     rennes.advance(paris.vector())
     retirement.retire(rennes, 'paris', 'rennes', True)
     assert not any(map(replica_index.read_page, rennes.list('holding')))
-    # Once every site has heard of it, nothing is left; nor does a backup of
-    # another one bring it back.
+    # Once every site knows of the retirement, the pages are gone, and a backup
+    # of another site cannot resurrect them.
     forget(rennes, monkeypatch)
     assert not [*rennes.list('holding')]
     assert all(map(rennes.may_have_been_purged, node.log.list('holding')))
 
 
 def test_a_hundred_thousand_images_are_few_records():
-    """Some 15 bytes each; see the test of the same by an agent's own way."""
+    """Each image takes about 15 bytes. A long test repeats this with an agent."""
     parts = {}
     for number in range(100_000):
-        mark = replica_index.fingerprint(image(number), MANIFEST)
-        parts.setdefault(mark.hex()[:2], {})[mark] = CompleteReplica(
-            1, 5000, 'rennes'
+        fingerprint = replica_index.fingerprint(image(number), MANIFEST)
+        parts.setdefault(fingerprint.hex()[:2], {})[fingerprint] = (
+            CompleteReplica(1, 5000, 'rennes')
         )
     assert len(parts) == 256
     assert max(map(len, parts.values())) <= report_compaction.SPLIT_THRESHOLD
     sizes = [
         len(
             msgpack.packb(
-                report_compaction.encode_page(its, {'paris.0123456789ab': 9})
+                report_compaction.encode_page(
+                    entries, {'paris.0123456789ab': 9}
+                )
             )
         )
-        for its in parts.values()
+        for entries in parts.values()
     ]
     assert sum(sizes) < 1_600_000
 
 
-def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
-    """Others of its site may have it."""
+def test_p8_withdrawal_affects_only_the_reporting_node(node):
+    """Other nodes of the site may still hold the image."""
     for number in range(20):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather()
     other = ReplicaReporter(node.log, 'paris/second')
-    other.tell({**holding(1), 'node': 'paris/second'})
+    other.tell({**make_report(1), 'node': 'paris/second'})
     second = ReportCompactor(node.log, 'paris/second')
     second._round = 0
     for record in list(node.log.list('holding')):
         list(second.told(record))
     second.gather(node.log.vector())
     node.telling.withdraw(image(1))
-    bits = ImageInfo(
+    image_info = ImageInfo(
         image(1),
         None,
         'paris',
@@ -421,23 +422,27 @@ def test_p8_a_node_that_gives_an_image_up_speaks_for_itself_alone(node):
         ),
         {},
     )
-    found = replicas.ReplicaMap(node.log, [bits], node.log.list('holding'))
-    assert found.complete_at(image(1)) == {'paris'}
+    replica_map = replicas.ReplicaMap(
+        node.log, [image_info], node.log.list('holding')
+    )
+    assert replica_map.complete_at(image(1)) == {'paris'}
     other.end(image(1))
-    found = replicas.ReplicaMap(node.log, [bits], node.log.list('holding'))
-    assert found.complete_at(image(1)) == frozenset()
+    replica_map = replicas.ReplicaMap(
+        node.log, [image_info], node.log.list('holding')
+    )
+    assert replica_map.complete_at(image(1)) == frozenset()
 
 
 @pytest.mark.long
-def test_an_agent_tells_of_a_hundred_thousand_images_in_few_records(node):
+def test_agent_reports_a_hundred_thousand_images_in_few_records(node):
     for number in range(100_000):
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number))
     node.gather()
     records = list(node.log.list('holding'))
     assert len(records) == 1 + 16 + 256 and not node.singles
     for number in range(0, 100_000, 20):
-        node.telling.publish(holding(number, here=1))
-        node.telling.publish(holding(number))
+        node.telling.publish(make_report(number, here=1))
+        node.telling.publish(make_report(number))
     node.gather(everything=True)
     assert not node.singles
     size = sum(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of /v2/geo, in the cases that a lab does not come to."""
+"""Cases of /v2/geo that the lab tests do not reach."""
 
 from unittest import mock
 
@@ -21,15 +21,15 @@ from tests.support.agents import IMAGE
 
 @pytest.fixture
 def records():
-    made = RecordStore(MemoryBackend(), 'paris')
-    made.create('image', IMAGE, lambda _: {'name': 'a', 'owner': 'demo'})
-    return made
+    store = RecordStore(MemoryBackend(), 'paris')
+    store.create('image', IMAGE, lambda _: {'name': 'a', 'owner': 'demo'})
+    return store
 
 
 def test_p7_before_the_context_filter_nothing_is_served():
     misplaced = GeoMiddleware(webob.Response('Glance'), pytest.fail)
-    answer = webob.Request.blank('/v2/geo/links').get_response(misplaced)
-    assert 'after "context"' in answer.json['error']['message']
+    response = webob.Request.blank('/v2/geo/links').get_response(misplaced)
+    assert 'after "context"' in response.json['error']['message']
     other = webob.Request.blank('/v2/geography').get_response(misplaced)
     assert other.text == 'Glance'
 
@@ -38,15 +38,15 @@ def test_p7_before_the_context_filter_nothing_is_served():
     'kind, status',
     [(errors.BackendUnavailable, 503), (OSError, 500), (KeyError, 500)],
 )
-def test_p7_a_failure_is_told_without_its_text(kind, status):
-    answer = rest_errors.from_exception(kind('/run/secret'), 'paris').response(
-        None
-    )
-    assert answer.status_int == status and b'secret' not in answer.body
-    assert ('Retry-After' in answer.headers) is (status == 503)
+def test_p7_error_response_hides_the_exception_text(kind, status):
+    response = rest_errors.from_exception(
+        kind('/run/secret'), 'paris'
+    ).response(None)
+    assert response.status_int == status and b'secret' not in response.body
+    assert ('Retry-After' in response.headers) is (status == 503)
 
 
-def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
+def test_p7_deletion_marker_is_visible_only_to_the_owner(records):
     assert not barriers.is_deleted(records, IMAGE, 'demo')
     later = mock.Mock()
     later.states.return_value = [
@@ -56,7 +56,7 @@ def test_p7_a_marker_tells_of_a_deletion_to_the_owner_alone(records):
     assert not barriers.is_deleted(later, IMAGE, 'other')
 
 
-def test_a_conflict_is_not_ended_by_a_value_that_others_would_refuse(records):
+def test_conflict_resolution_rejects_an_invalid_value(records):
     other = RecordStore(MemoryBackend(), 'rennes')
     other.merge(records.get('image', IMAGE))
     records.update('image', IMAGE, lambda _: {'name': 'b'})
@@ -72,8 +72,10 @@ def test_distances_between_other_sites_are_estimates(records):
     records.update('site', 'lyon', lambda _: {'position': [0, 0, 10]})
     records.update('site', 'metz', lambda _: {'position': [300, 400, 10]})
     link = links.SiteLink('lyon', 'alive', '', 7.0, *[None] * 5)
-    found = links.list_sites(records, [link], 'paris', ['nice'], 'lyon')
-    assert {its.name: (its.rtt_ms, its.measured) for its in found} == {
+    result = links.list_sites(records, [link], 'paris', ['nice'], 'lyon')
+    assert {
+        entry.name: (entry.rtt_ms, entry.measured) for entry in result
+    } == {
         'lyon': (0.0, True),
         'metz': (52.0, False),
         'nice': (None, False),
@@ -81,35 +83,35 @@ def test_distances_between_other_sites_are_estimates(records):
     }
 
 
-def test_marks_of_vectors_are_no_writes():
-    mine = {'a.x': 7 | vectors.SEALED, 'a.': 10**12, 'b.x': 1, 'c.x': 3}
-    assert vectors.count_writes_ahead(mine, {'a.x': 5, 'b.x': 9}) == 5
+def test_seals_are_not_counted_as_writes():
+    vector = {'a.x': 7 | vectors.SEALED, 'a.': 10**12, 'b.x': 1, 'c.x': 3}
+    assert vectors.count_writes_ahead(vector, {'a.x': 5, 'b.x': 9}) == 5
 
 
-def test_who_missed_events_is_told_so(monkeypatch):
+def test_missed_events_are_reported_as_incomplete(monkeypatch):
     monkeypatch.setattr(events, 'MAX_EVENTS', 2)
-    kept = events.Events({}, lambda: True)
-    whole = {'site': 's', 'node': 's/n', 'here': 1, 'total': 1}
+    event_log = events.Events({}, lambda: True)
+    report = {'site': 's', 'node': 's/n', 'here': 1, 'total': 1}
 
     def after(at, images):
         for image in images:
-            kept.report_changed({**whole, 'image': image})
-        return kept.answer({'after': at, 'of': None, 'limit': 9})
+            event_log.report_changed({**report, 'image': image})
+        return event_log.answer({'after': at, 'of': None, 'limit': 9})
 
     (first,) = after(0, 'aa')['events']
     assert after(first['at'], 'bc')['complete']
     late = after(first['at'], 'd')
     assert not late['complete']
-    assert [its['image'] for its in late['events']] == ['c', 'd']
+    assert [entry['image'] for entry in late['events']] == ['c', 'd']
 
 
-def test_users_hear_of_a_pause_and_not_of_each_of_500_sites():
-    asked = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
-    said = failure_causes.unavailable_error(IMAGE, 1, asked).plain
-    assert 'paused' in said and '495 more' in said and len(said) < 400
+def test_pause_error_does_not_list_all_500_sites():
+    failures = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
+    message = failure_causes.unavailable_error(IMAGE, 1, failures).plain
+    assert 'paused' in message and '495 more' in message and len(message) < 400
 
 
-def test_p9_shares_count_as_copies_of_a_spread_image():
+def test_p9_shards_count_as_replicas_of_a_spread_image():
     records = RecordStore(MemoryBackend(), 'a')
     uploads.record(records, 'a', IMAGE, bytes(32), 9, geo_policy='spread')
     decision = {'sites': ['a', 'b', 'c'], 'why': 'spread', 'each': 2}
@@ -117,15 +119,15 @@ def test_p9_shares_count_as_copies_of_a_spread_image():
 
     def with_share_at(site):
         node = f'{site}/{site}'
-        held = {'image': IMAGE, 'site': site, 'node': node, 'kept': 'x'}
-        held |= {'manifest': '00' * 32, 'here': 2, 'total': 3, 'stored': 6}
+        report = {'image': IMAGE, 'site': site, 'node': node, 'kept': 'x'}
+        report |= {'manifest': '00' * 32, 'here': 2, 'total': 3, 'stored': 6}
         records.update(
-            'holding', f'{IMAGE}.{node}', lambda _: {'holding': held}
+            'holding', f'{IMAGE}.{node}', lambda _: {'holding': report}
         )
         summarizer = images.ImageSummarizer(records, 'abc')
-        (found,) = summarizer.summarize_all()
-        assert found == summarizer.summarize(records.get('image', IMAGE))
-        return found.missing_at, found.at_risk
+        (result,) = summarizer.summarize_all()
+        assert result == summarizer.summarize(records.get('image', IMAGE))
+        return result.missing_at, result.at_risk
 
     assert with_share_at('a') == (('b', 'c'), True)
     assert with_share_at('b') == (('c',), True)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each line of the guide's table "When something breaks" names its test, and
-whatever test a document names is there."""
+"""Every row of the guide's failure table names a test, and every test that a
+document names exists.
+"""
 
 import re
 from pathlib import Path
@@ -8,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_every_line_of_what_breaks_names_a_test_that_is_there():
+def test_every_failure_table_row_names_an_existing_test():
     guide = (ROOT / 'doc/source/operator/failures.rst').read_text()
     table = guide.partition('When something breaks\n')[2].partition(
         'The tests are in'
@@ -16,14 +17,14 @@ def test_every_line_of_what_breaks_names_a_test_that_is_there():
     lines = table.split('   * - ')[2:]
     assert len(lines) > 25
     for line in lines:
-        found = re.findall(r'``([\w/]+\.py)``\s+``(\w+)``', line)
-        assert found, line
-        for file, name in found:
+        references = re.findall(r'``([\w/]+\.py)``\s+``(\w+)``', line)
+        assert references, line
+        for file, name in references:
             assert f'def {name}(' in (ROOT / 'tests' / file).read_text(), name
 
 
-def test_every_test_that_a_document_names_is_there():
-    there = set(
+def test_every_documented_test_exists():
+    defined = set(
         re.findall(
             r'def (test_\w+)\(',
             ''.join(
@@ -38,4 +39,4 @@ def test_every_test_that_a_document_names_is_there():
         for name in re.findall(r'``(test_\w+)``', path.read_text())
     }
     assert len(named) > 60
-    assert not named - there
+    assert not named - defined

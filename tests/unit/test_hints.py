@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: a hint names what is new, and one of those that hint is asked."""
+"""P4: a change notification lists the new writes, and only one notifying peer
+is asked for them.
+"""
 
 import pytest
 
@@ -21,26 +23,28 @@ A, B = 'paris.0123456789ab', 'nantes.0123456789ab'
         ([None, None], None),
     ],
 )
-def test_p4_a_hint_names_what_the_other_site_lacks(theirs, expected):
+def test_p4_notification_lists_the_writes_that_the_peer_lacks(
+    theirs, expected
+):
     assert notifications.news({A: 5, B: 2}, *theirs) == expected
 
 
-def test_p4_where_there_is_much_news_a_hint_only_says_so():
-    mine = {f'paris.{number:012x}': 1 for number in range(100)}
-    assert notifications.news(mine, {}) is None
+def test_p4_notification_omits_a_long_list_of_writes():
+    vector = {f'paris.{number:012x}': 1 for number in range(100)}
+    assert notifications.news(vector, {}) is None
 
 
-def test_p4_a_hint_with_long_names_is_short():
-    mine = {f'{"x" * 255}.{number:012x}': 1 for number in range(3)}
-    found = notifications.news(mine, {})
-    assert len(framing.pack({'news': found})) <= BODY_MAXIMA['/v1/hint']
+def test_p4_notification_with_long_names_fits_the_size_limit():
+    vector = {f'{"x" * 255}.{number:012x}': 1 for number in range(3)}
+    news = notifications.news(vector, {})
+    assert len(framing.pack({'news': news})) <= BODY_MAXIMA['/v1/hint']
     assert (
-        notifications.news({**mine, A: 1, f'{"y" * 255}.{0:012x}': 1}, {})
+        notifications.news({**vector, A: 1, f'{"y" * 255}.{0:012x}': 1}, {})
         is None
     )
 
 
-def test_p4_an_engine_without_numbers_only_says_that_there_is_something():
+def test_p4_backend_without_sequence_numbers_sends_no_write_list():
     assert notifications.news({'changed': 1_700_000_000_000}, {A: 1}) is None
 
 
@@ -52,13 +56,13 @@ def now(monkeypatch):
     return time
 
 
-def test_p4_one_peer_is_asked_for_news_and_others_if_it_takes_long(now):
-    asked = notifications.PendingPulls()
-    assert asked.pause({A: 5}) == 0
+def test_p4_second_peer_is_asked_only_after_a_delay(now):
+    pending = notifications.PendingPulls()
+    assert pending.pause({A: 5}) == 0
     now[0] += 0.25
-    assert asked.pause({A: 5}) == 0.75
-    assert asked.pause({A: 4}) == 0.75
-    assert asked.pause({A: 6}) == 0, 'that is newer'
-    assert asked.pause({A: 6, B: 1}) == 0, 'a part of it is asked of nobody'
+    assert pending.pause({A: 5}) == 0.75
+    assert pending.pause({A: 4}) == 0.75
+    assert pending.pause({A: 6}) == 0, 'that is newer'
+    assert pending.pause({A: 6, B: 1}) == 0, 'a part of it is asked of nobody'
     now[0] += 2
-    assert asked.pause({A: 6}) == 0
+    assert pending.pause({A: 6}) == 0

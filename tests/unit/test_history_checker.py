@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The checker of recorded histories finds what is wrong, and nothing else."""
+"""The history checker finds real violations and reports no false ones."""
 
 import shutil
 from pathlib import Path
@@ -29,10 +29,10 @@ def showing(*notes, checksum=None):
     return {'status': '', 'checksum': checksum, 'tags': [], 'notes': [*notes]}
 
 
-def broken(*some, ends):
+def broken(*history, ends):
     finals = [at(99, 'final', site, shown=ends) for site in 'pr']
-    found = checker.violations([at(0, 'create', 'p'), *some, *finals])
-    return {its.rule for its in found}
+    violations = checker.violations([at(0, 'create', 'p'), *history, *finals])
+    return {entry.rule for entry in violations}
 
 
 @pytest.mark.parametrize('fault, rule', planted.FAULTS)
@@ -42,12 +42,14 @@ def test_a_planted_fault_is_found_wherever_it_is(fault, rule):
         needs_go()
         judge = register
     assert not any(judge.violations(history) for history in SOUND)
-    assert sum(planted.check_found(its, fault, rule) for its in SOUND)
+    assert sum(planted.check_found(entry, fault, rule) for entry in SOUND)
 
 
 def test_the_writes_that_real_sites_once_lost_are_found():
-    found = checker.violations(events.read(DATA / 'undone-by-a-save.jsonl'))
-    assert [its.rule for its in found] == ['lost write'] * 2
+    violations = checker.violations(
+        events.read(DATA / 'undone-by-a-save.jsonl')
+    )
+    assert [entry.rule for entry in violations] == ['lost write'] * 2
 
 
 def test_p4_writes_on_two_sides_of_a_cut_must_both_be_kept():

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Of several sites that begin to fill one image, one does (P4)."""
+"""If several sites start to upload the same image, only one succeeds (P4)."""
 
 import pytest
 from glance.common.exception import InvalidImageStatusTransition as Refused
@@ -17,25 +17,26 @@ WAYS = *BINDING_STATUSES, 'lock', 'location'
 
 
 class Agent(api.NoAgent):
-    """Has the home hand an image over; then it calls ``meanwhile``."""
+    """Makes the home hand over an image, then calls ``meanwhile``."""
 
     def __init__(self, site, sites):
         self.site, self.sites = site, sites
         self.meanwhile = lambda: None
 
     def claim_home(self, image_id):
-        (giver,) = (
-            each.records
-            for site, each in self.sites.items()
-            if resolved_values(each.records.get('image', ID))['home'] == site
+        (home_records,) = (
+            site_api.records
+            for site, site_api in self.sites.items()
+            if resolved_values(site_api.records.get('image', ID))['home']
+            == site
         )
-        home.hand_over(giver, giver.site, image_id, self.site)
+        home.hand_over(home_records, home_records.site, image_id, self.site)
         meet(*self.sites.values())
         self.meanwhile()
 
 
 def add_location(data_api, read):
-    """Save as Glance does after a PATCH: it names no state to come from."""
+    """Save as Glance does after a PATCH, without ``from_state``."""
     values = {'status': 'active', 'locations': [location(FILE)]}
     data_api.image_update(
         ADMIN, ID, {**values, 'created_at': read['created_at']}
@@ -53,23 +54,23 @@ def begin(data_api, way):
 
 @pytest.fixture
 def sites():
-    """They all know a queued image of paris."""
-    made = {}
+    """Three sites that know a queued image whose home is paris."""
+    data_apis = {}
     for name in SITES:
-        agent = Agent(name, made)
-        made[name] = api.load('memory://', site=name, node_agent=agent)
-        made[name].agent = agent
-    create(made['paris'], status='queued')
-    meet(*made.values())
-    yield made
-    for each in made.values():
-        each.close()
+        agent = Agent(name, data_apis)
+        data_apis[name] = api.load('memory://', site=name, node_agent=agent)
+        data_apis[name].agent = agent
+    create(data_apis['paris'], status='queued')
+    meet(*data_apis.values())
+    yield data_apis
+    for site_api in data_apis.values():
+        site_api.close()
 
 
 @pytest.mark.parametrize('other', ['paris', 'nantes'])
 @pytest.mark.parametrize('others_way', ['saving', 'lock'])
 @pytest.mark.parametrize('way', WAYS)
-def test_p4_a_home_that_was_given_and_taken_again_binds_nothing(
+def test_p4_upload_is_refused_if_the_home_moved_on(
     sites, way, others_way, other
 ):
     sites['rennes'].agent.meanwhile = lambda: begin(sites[other], others_way)
@@ -78,7 +79,7 @@ def test_p4_a_home_that_was_given_and_taken_again_binds_nothing(
 
 
 @pytest.mark.parametrize('way', WAYS)
-def test_p4_each_way_to_fill_an_image_takes_its_home(sites, way):
+def test_p4_every_kind_of_upload_claims_the_home(sites, way):
     begin(sites['rennes'], way)
     assert (
         resolved_values(sites['paris'].records.get('image', ID))['home']
@@ -87,9 +88,7 @@ def test_p4_each_way_to_fill_an_image_takes_its_home(sites, way):
 
 
 @pytest.mark.parametrize('status', BINDING_STATUSES)
-def test_p4_no_location_is_added_over_bits_that_were_heard_of_meanwhile(
-    sites, status
-):
+def test_p4_location_is_refused_after_a_concurrent_upload(sites, status):
     read = sites['rennes'].image_get(ADMIN, ID)
     begin(sites['paris'], status)
     meet(*sites.values())

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""No module needs one that needs it, nor does a package: also not to name a
-type, or inside a function."""
+"""There are no import cycles between modules or packages, even through imports
+for type annotations or inside functions.
+"""
 
 import ast
 import graphlib
@@ -22,27 +23,31 @@ MODULES = {name_of(path): path for path in ROOT.rglob('*.py')}
 
 
 def imports(module: str) -> set[str]:
-    """Return the modules that one imports, anywhere in its text."""
-    found = set()
+    """Return the modules that a module imports anywhere in its source."""
+    imported = set()
     for node in ast.walk(ast.parse(MODULES[module].read_text())):
         if isinstance(node, ast.ImportFrom) and node.module:
-            for each in node.names:
-                whole = f'{node.module}.{each.name}'
-                found.add(whole if whole in MODULES else node.module)
+            for alias in node.names:
+                qualified = f'{node.module}.{alias.name}'
+                imported.add(
+                    qualified if qualified in MODULES else node.module
+                )
         elif isinstance(node, ast.Import):
-            found |= {each.name for each in node.names}
-    return found & set(MODULES) - {module}
+            imported |= {alias.name for alias in node.names}
+    return imported & set(MODULES) - {module}
 
 
 @pytest.mark.parametrize('depth', [2, 3, 9])
-def test_nothing_needs_what_needs_it(depth):
-    """Of packages within the whole, of packages within those, of modules."""
+def test_there_are_no_import_cycles(depth):
+    """The depths cover top-level packages, subpackages and modules."""
 
-    def room(module: str) -> str:
+    def truncate(module: str) -> str:
         return '.'.join(module.split('.')[:depth])
 
-    arrows: dict[str, set[str]] = {}
+    graph: dict[str, set[str]] = {}
     for module in MODULES:
-        found = {room(other) for other in imports(module)}
-        arrows.setdefault(room(module), set()).update(found - {room(module)})
-    graphlib.TopologicalSorter(arrows).prepare()
+        imported = {truncate(other) for other in imports(module)}
+        graph.setdefault(truncate(module), set()).update(
+            imported - {truncate(module)}
+        )
+    graphlib.TopologicalSorter(graph).prepare()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""No method of an interface is without its promise."""
+"""Every method of an interface documents its contract."""
 
 import ast
 from pathlib import Path
@@ -12,28 +12,28 @@ MODULES = sorted(Path(interfaces.__file__).parent.glob('[a-z]*.py'))
 
 
 def is_plain_value(method: ast.FunctionDef) -> bool:
-    """Say whether this is a property that its class describes."""
+    """Return whether the method is a property."""
     return any(
-        isinstance(mark, ast.Name) and mark.id == 'property'
-        for mark in method.decorator_list
+        isinstance(decorator, ast.Name) and decorator.id == 'property'
+        for decorator in method.decorator_list
     )
 
 
 @pytest.mark.parametrize('module', MODULES, ids=lambda path: path.stem)
-def test_each_method_says_its_promise(module):
-    silent = []
-    for kind in ast.parse(module.read_text()).body:
-        if not isinstance(kind, ast.ClassDef):
+def test_every_interface_method_is_documented(module):
+    undocumented = []
+    for class_node in ast.parse(module.read_text()).body:
+        if not isinstance(class_node, ast.ClassDef):
             continue
-        text = ast.get_docstring(kind) or ''
+        text = ast.get_docstring(class_node) or ''
         if not text:
-            silent.append(kind.name)
-        for each in kind.body:
-            if not isinstance(each, ast.FunctionDef):
+            undocumented.append(class_node.name)
+        for member in class_node.body:
+            if not isinstance(member, ast.FunctionDef):
                 continue
-            said = ast.get_docstring(each) or (
-                is_plain_value(each) and f':ivar {each.name}:' in text
+            documented = ast.get_docstring(member) or (
+                is_plain_value(member) and f':ivar {member.name}:' in text
             )
-            if not said:
-                silent.append(f'{kind.name}.{each.name}')
-    assert silent == []
+            if not documented:
+                undocumented.append(f'{class_node.name}.{member.name}')
+    assert undocumented == []

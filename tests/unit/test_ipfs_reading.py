@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How a file of IPFS is read: as a stream, or by its leaves' names."""
+"""An IPFS file is read either as a stream or leaf by leaf."""
 
 import threading
 import time
@@ -14,9 +14,9 @@ _LEAVES = [
 
 
 class Node:
-    """A node that has a whole file, and gives one leaf after the other.
+    """A node that holds a complete file and serves one leaf at a time.
 
-    :param slow: how many of a stream's leaves come as if from far
+    :param slow: number of streamed leaves that are delayed as if remote
     """
 
     def __init__(self, slow):
@@ -46,16 +46,15 @@ class Node:
             data = data[102:]
 
 
-def test_what_is_far_is_asked_for_by_name_and_what_is_near_is_not():
-    """Leaves that are asked for at once share the node: each of them takes
-    long, and is near all the same."""
+def test_only_remote_leaves_are_requested_by_cid():
+    """Concurrent requests share the node, so even local leaves seem slow."""
     node = Node(slow=1)
     stream, size = FileReader(node, 'image-1', node.root).read()
     assert b''.join(stream) == b''.join(_LEAVES) and size == 600 * 102
     assert PARALLEL_LEAVES <= node.by_name < 300
 
 
-def test_what_is_near_is_one_stream():
+def test_local_file_is_read_as_one_stream():
     node = Node(slow=0)
     stream, _ = FileReader(node, 'image-1', node.root).read()
     assert b''.join(stream) == b''.join(_LEAVES)

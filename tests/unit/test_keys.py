@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The operator's commands on keys, as on the machine with the authority."""
+"""The key commands that an operator runs on the CA host."""
 
 import json
 import time
@@ -16,9 +16,9 @@ from tests.support.commands import run
 
 @pytest.fixture
 def ca(tmp_path):
-    """An authority that has issued to three nodes of two sites."""
-    folder = tmp_path / 'ca'
-    run(cmd_ca.CAInit, '--dir', str(folder))
+    """A CA that has issued certificates to three nodes of two sites."""
+    directory = tmp_path / 'ca'
+    run(cmd_ca.CAInit, '--dir', str(directory))
     for site, node, days in (
         ('paris', 'paris', 700),
         ('rennes', 'a', 20),
@@ -30,7 +30,7 @@ def ca(tmp_path):
             '--node',
             node,
             '--ca-dir',
-            str(folder),
+            str(directory),
             '--dir',
             str(tmp_path / f'{site}-{node}'),
             '--address',
@@ -40,17 +40,17 @@ def ca(tmp_path):
             '--days',
             str(days),
         )
-    return folder
+    return directory
 
 
-def told(kind, *arguments):
-    code, text = run(kind, *map(str, arguments), '-f', 'json')
+def run_json(command_class, *arguments):
+    code, text = run(command_class, *map(str, arguments), '-f', 'json')
     assert code == 0
     return json.loads(text)
 
 
-def test_the_authority_knows_what_it_issued(ca):
-    rows = told(keys.KeysList, '--ca-dir', ca)
+def test_ca_lists_the_issued_certificates(ca):
+    rows = run_json(keys.KeysList, '--ca-dir', ca)
     assert [(row['site'], row['node'], row['days_left']) for row in rows] == [
         ('rennes', 'a', 19),
         ('rennes', 'b', 39),
@@ -71,11 +71,13 @@ def test_the_authority_knows_what_it_issued(ca):
         (['paris', '--expiring-within', '30'], ['rennes.a', 'paris']),
     ],
 )
-def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
-    before = {one.label: one for one in issued.list_issued(ca)}
+def test_renewal_reuses_the_certificate_details(
+    ca, tmp_path, arguments, folders
+):
+    before = {entry.label: entry for entry in issued.list_issued(ca)}
     old_key = (tmp_path / 'paris-paris' / 'site.key').read_bytes()
     out = tmp_path / 'out'
-    rows = told(keys.KeysRenew, '--ca-dir', ca, '--dir', out, *arguments)
+    rows = run_json(keys.KeysRenew, '--ca-dir', ca, '--dir', out, *arguments)
     assert [row['directory'] for row in rows] == [
         str(out / name) for name in folders
     ]
@@ -84,31 +86,33 @@ def test_renewing_takes_no_retyping(ca, tmp_path, arguments, folders):
         assert sorted(path.name for path in (out / name).iterdir()) == [
             'site.crt',
             'site.key',
-        ]  # and nothing that sites share
+        ]  # and no shared files
         assert (out / name / 'site.key').read_bytes() != old_key
-        (now,) = (one for one in issued.list_issued(ca) if one.label == name)
+        (now,) = (
+            entry for entry in issued.list_issued(ca) if entry.label == name
+        )
         assert now.addresses == before[name].addresses
         assert now.certificate.issued > before[name].certificate.issued
-        # It fits what the site has.
-        made = Credentials(
+        # The new certificate works with the CA file of the site.
+        credentials = Credentials(
             now.certificate.site,
             str(ca / 'ca.crt'),
             *(str(out / name / file) for file in ('site.crt', 'site.key')),
         )
-        assert made.certificate == now.certificate
+        assert credentials.certificate == now.certificate
     unchanged = set(before) - set(folders)
     assert all(
-        one == before[one.label]
-        for one in issued.list_issued(ca)
-        if one.label in unchanged
+        entry == before[entry.label]
+        for entry in issued.list_issued(ca)
+        if entry.label in unchanged
     )
 
 
 def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
     identity.create_node(ca, tmp_path / 'lyon', 'lyon', 'lyon', ['10.0.3.1'])
     (ca / 'issued' / 'lyon.crt').unlink()
-    its = issued.read(tmp_path / 'lyon' / 'site.crt')
-    assert abs(its.certificate.issued - time.time_ns() // 1000) < 60_000_000
+    entry = issued.read(tmp_path / 'lyon' / 'site.crt')
+    assert abs(entry.certificate.issued - time.time_ns() // 1000) < 60_000_000
     renew = ('--ca-dir', str(ca), '--dir', str(tmp_path / 'out'))
     with pytest.raises(errors.ConfigurationInvalid, match='--certificate'):
         run(keys.KeysRenew, 'lyon', *renew)
@@ -118,19 +122,19 @@ def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
         errors.ConfigurationInvalid, match='cannot read a node certificate'
     ):
         run(keys.KeysRenew, *renew, '--certificate', str(ca / 'ca.key'))
-    (row,) = told(
+    (row,) = run_json(
         keys.KeysRenew, *renew, '--certificate', tmp_path / 'lyon' / 'site.crt'
     )
     assert (row['site'], row['addresses']) == ('lyon', ['10.0.3.1'])
-    assert told(keys.KeysRenew, 'lyon', *renew)
+    assert run_json(keys.KeysRenew, 'lyon', *renew)
 
 
-def test_nothing_counts_longer_than_its_authority(ca, tmp_path, monkeypatch):
+def test_certificate_does_not_outlive_its_ca(ca, tmp_path, monkeypatch):
     monkeypatch.setattr(identity, '_AUTHORITY_DAYS', 10)
     identity.create_authority(tmp_path / 'short')
     identity.create_node(tmp_path / 'short', tmp_path / 'x', 'x', 'x', ['::1'])
-    (one,) = issued.list_issued(tmp_path / 'short')
-    assert one.certificate.days_left(time.time_ns() // 1000) == 9
+    (entry,) = issued.list_issued(tmp_path / 'short')
+    assert entry.certificate.days_left(time.time_ns() // 1000) == 9
     monkeypatch.setattr(identity, '_AUTHORITY_DAYS', 0)
     identity.create_authority(tmp_path / 'ended')
     with pytest.raises(errors.ConfigurationInvalid, match='ca init --repl'):
@@ -139,15 +143,15 @@ def test_nothing_counts_longer_than_its_authority(ca, tmp_path, monkeypatch):
         )
 
 
-def test_another_authority_by_commands(ca, tmp_path):
+def test_ca_is_replaced_by_commands(ca, tmp_path):
     new = tmp_path / 'new'
-    told(cmd_ca.CAInit, '--dir', new, '--replaces', ca)
+    run_json(cmd_ca.CAInit, '--dir', new, '--replaces', ca)
     assert (new / 'ca.crt').read_text().count('BEGIN CERTIFICATE') == 2
     with pytest.raises(errors.ConfigurationInvalid, match='paris, rennes'):
         run(keys.CAFinish, '--ca-dir', str(new))
-    rows = told(
+    rows = run_json(
         keys.KeysRenew, '--ca-dir', new, '--dir', tmp_path / 'out', '--all'
     )
     assert len({row['signed_by'] for row in rows}) == 1 and len(rows) == 3
-    told(keys.CAFinish, '--ca-dir', new)
+    run_json(keys.CAFinish, '--ca-dir', new)
     assert (new / 'ca.crt').read_text().count('BEGIN CERTIFICATE') == 1

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks that come within a link's budget."""
+"""Fetching chunks under the rate limit of a link."""
 
 import contextlib
 
@@ -12,8 +12,8 @@ from glance_geo.replication.transfer.pauses import Pauses
 from glance_geo.replication.transfer.rate_limiter import RateLimiter
 
 
-def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
-    """Or it would count as lacking where it was only referred to another."""
+def test_empty_frames_are_yielded_before_the_redirects():
+    """Otherwise a redirected chunk would be counted as missing."""
     happened = []
 
     class Provider:
@@ -33,20 +33,22 @@ def test_all_that_does_not_come_is_said_before_it_is_told_who_has_it():
 
 
 @pytest.mark.parametrize('rate, times', [(100_000, 1), (100_000_000, 0)])
-def test_p5_who_asks_is_told_if_its_own_budget_holds_it_back(rate, times):
-    """Or it would take the provider for slow, and ask for the same again."""
+def test_p5_requester_is_notified_of_local_throttling(rate, times):
+    """Otherwise the provider would seem slow and the request would be
+    repeated.
+    """
 
     class Provider:
         def chunks(self, image, manifest, names, priority=None):
             return contextlib.nullcontext(iter([b'one']))
 
-    flow, told = RateLimiter(Pauses(None)), []
-    flow.set_limits({'paris': RateSchedule(rate)})
+    limiter, notifications = RateLimiter(Pauses(None)), []
+    limiter.set_limits({'paris': RateSchedule(rate)})
     names = PositionedNames(
         *([bytes(32)] * 8, {0: 255}, 8, (), True, 0, None),
-        on_throttled=lambda: told.append(1),
+        on_throttled=lambda: notifications.append(1),
     )
-    limited = LimitedProvider(Provider(), 'paris', flow)
+    limited = LimitedProvider(Provider(), 'paris', limiter)
     with limited.chunks('image', b'manifest', names) as frames:
         assert list(frames) == [b'one']
-    assert len(told) == times
+    assert len(notifications) == times

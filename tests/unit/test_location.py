@@ -24,9 +24,9 @@ def issued(**changes):
 
 
 def test_round_trip():
-    made = issued()
-    parsed = location.parse(made.uri)
-    assert parsed == made
+    signed = issued()
+    parsed = location.parse(signed.uri)
+    assert parsed == signed
     location.verify(parsed, {'k0': b'x' * 32, 'k1': KEY})
 
 
@@ -105,10 +105,10 @@ def ipfs(**changes):
 
 
 def test_an_ipfs_location_is_its_cid_and_a_proof():
-    made = ipfs()
-    assert made.uri.startswith(f'ipfs://{CID}?')
-    assert location.parse(made.uri) == made
-    location.verify(location.parse(made.uri), {'k1': KEY})
+    signed = ipfs()
+    assert signed.uri.startswith(f'ipfs://{CID}?')
+    assert location.parse(signed.uri) == signed
+    location.verify(location.parse(signed.uri), {'k1': KEY})
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file of location keys changes under running processes; who changes it
-is told how far that is."""
+"""The location key file can change while processes run, and the operator can
+see the progress of a rotation.
+"""
 
 import itertools
 import json
@@ -34,9 +35,9 @@ def text(*names):
 
 @pytest.fixture
 def path(tmp_path):
-    made = tmp_path / 'location.keys'
-    made.write_text(text('k1'))
-    return made
+    key_file = tmp_path / 'location.keys'
+    key_file.write_text(text('k1'))
+    return key_file
 
 
 @pytest.fixture
@@ -46,7 +47,7 @@ def keys(path):
 
 @pytest.fixture
 def clock(monkeypatch):
-    """Lets time pass for the keys."""
+    """A clock for the keys that a test can advance."""
 
     class Clock:
         passed = 0.0
@@ -57,9 +58,9 @@ def clock(monkeypatch):
         def strftime(self, form):
             return '2026-01-31'
 
-    made = Clock()
-    monkeypatch.setattr(location_keys, 'time', made)
-    return made
+    fake_clock = Clock()
+    monkeypatch.setattr(location_keys, 'time', fake_clock)
+    return fake_clock
 
 
 def signed(name='k1'):
@@ -68,7 +69,7 @@ def signed(name='k1'):
     )
 
 
-def test_a_changed_file_counts_from_the_next_use_on(path, keys):
+def test_changed_file_takes_effect_at_the_next_use(path, keys):
     assert keys.signing() == ('k1', bytes.fromhex(KEYS['k1']))
     with pytest.raises(errors.LocationInvalid):
         keys.verify(signed('k2'))
@@ -78,8 +79,8 @@ def test_a_changed_file_counts_from_the_next_use_on(path, keys):
     assert keys.signing()[0] == 'k2'
 
 
-def test_p7_a_key_that_was_taken_out_is_refused_before_long(path, keys, clock):
-    """What it signed just before is on its way into metadata."""
+def test_p7_removed_key_is_rejected_after_a_grace_period(path, keys, clock):
+    """A location that it has just signed may not be in the metadata yet."""
     keys.verify(signed('k1'))
     path.write_text(text('k2'))
     keys.verify(signed('k1'))
@@ -87,7 +88,7 @@ def test_p7_a_key_that_was_taken_out_is_refused_before_long(path, keys, clock):
     clock.passed = 61
     with pytest.raises(errors.LocationInvalid):
         keys.verify(signed('k1'))
-    path.write_text(text('k2') + '# touched\n')  # brings nothing back
+    path.write_text(text('k2') + '# touched\n')  # does not restore the key
     with pytest.raises(errors.LocationInvalid):
         keys.verify(signed('k1'))
 
@@ -113,17 +114,15 @@ def test_p7_a_process_that_notices_late_refuses_it_too(path, keys, clock):
     ],
     ids=itertools.count(),
 )
-def test_p1_a_file_that_can_not_be_used_changes_nothing(
-    path, keys, spoil, caplog
-):
+def test_p1_unusable_file_keeps_the_previous_keys(path, keys, spoil, caplog):
     keys.all()
     spoil(path)
     for _ in range(3):
         assert keys.signing()[0] == 'k1'
         keys.verify(signed())
-    assert len(caplog.records) == 1  # said once, without the keys
-    said = keys.status()[1]
-    assert str(path) in said and said in caplog.text
+    assert len(caplog.records) == 1  # logged once, without the keys
+    message = keys.status()[1]
+    assert str(path) in message and message in caplog.text
     assert KEYS['k2'][:20] not in caplog.text
     if path.is_dir():
         path.rmdir()
@@ -131,13 +130,13 @@ def test_p1_a_file_that_can_not_be_used_changes_nothing(
     assert keys.signing()[0] == 'k3' and keys.status()[1] is None
 
 
-def test_without_a_file_nothing_is_signed_or_let_in(tmp_path):
+def test_without_a_file_nothing_is_signed_or_accepted(tmp_path):
     keys = location_keys.LocationKeys(str(tmp_path / 'none'))
     with pytest.raises(errors.ConfigurationInvalid, match='site init'):
         keys.signing()
     with pytest.raises(errors.LocationInvalid) as refused:
         keys.verify(signed())
-    assert str(tmp_path) not in str(refused.value)  # users read it
+    assert str(tmp_path) not in str(refused.value)  # users see this message
     assert keys.status()[0] == {}
 
 
@@ -150,27 +149,27 @@ def test_without_a_file_nothing_is_signed_or_let_in(tmp_path):
     ),
     st.data(),
 )
-def test_what_is_signed_is_let_in_however_the_file_is_copied(
+def test_signed_locations_stay_valid_while_the_file_is_copied(
     tmp_path_factory, files, data
 ):
-    """In parts, and again and again: an upload that is under way ends."""
+    """Uploads in progress finish despite partial and repeated copies."""
     path = tmp_path_factory.mktemp('keys') / 'location.keys'
     path.write_text(text(*files[0]))
     keys = location_keys.LocationKeys(str(path))
     keys.all()
     issued = []
     for names in files:
-        whole = text(*names)
-        path.write_text(whole[: data.draw(st.integers(0, len(whole)))])
+        complete = text(*names)
+        path.write_text(complete[: data.draw(st.integers(0, len(complete)))])
         issued.append(
             location.issue('geo', IMAGE, bytes(32), '0' * 16, *keys.signing())
         )
-        path.write_text(whole)
-        for made in issued:
-            keys.verify(made)
+        path.write_text(complete)
+        for signed_location in issued:
+            keys.verify(signed_location)
 
 
-# -- what sites say of theirs -----------------------------------------------
+# -- key fingerprints published by sites --
 PRINTS = {
     name: location.fingerprint(bytes.fromhex(key))
     for name, key in KEYS.items()
@@ -186,34 +185,38 @@ def prints(*names):
     st.dictionaries(st.sampled_from('abc'), st.sampled_from('12')),
 )
 def test_two_sites_see_the_same_difference(one, other):
-    mine = site_keys.difference(one, other)
-    theirs = site_keys.difference(other, one)
-    assert bool(mine) == bool(theirs) == (one != other)
-    assert mine.get('missing') == theirs.get('extra')
-    assert mine.get('different') == theirs.get('different')
+    forward = site_keys.difference(one, other)
+    remote = site_keys.difference(other, one)
+    assert bool(forward) == bool(remote) == (one != other)
+    assert forward.get('missing') == remote.get('extra')
+    assert forward.get('different') == remote.get('different')
 
 
-def test_p9_it_is_told_which_sites_have_other_keys():
-    log = RecordStore(MemoryBackend(), 'paris')
+def test_p9_status_lists_sites_with_different_keys():
+    records = RecordStore(MemoryBackend(), 'paris')
     accepted = prints('k2', 'k1')
-    own = site_keys.SiteKeys('paris', log, lambda: (accepted, None))
+    own = site_keys.SiteKeys('paris', records, lambda: (accepted, None))
     own.announce()
-    before = log.vector()
+    before = records.vector()
     own.announce()
-    assert log.vector() == before  # no news, no write
-    for site, theirs in (
+    assert records.vector() == before  # unchanged keys cause no write
+    for site, remote in (
         ('same', prints('k1', 'k2')),
         ('rennes', prints('k1')),
         ('nantes', prints('k2', 'k1', 'k3')),
         ('lyon', {**prints('k2'), 'k1': PRINTS['k3']}),
         ('gone', prints('k1')),
     ):
-        site_keys.SiteKeys(site, log, lambda t=theirs: (t, None)).announce()
-    log.update('site', 'before', lambda present: {'site': {'name': 'before'}})
-    log.update(
+        site_keys.SiteKeys(
+            site, records, lambda t=remote: (t, None)
+        ).announce()
+    records.update(
+        'site', 'before', lambda present: {'site': {'name': 'before'}}
+    )
+    records.update(
         'site', 'gone', lambda present: {'retired': {'by': 'paris', 'at': 1}}
     )
-    assert membership.retired(log.get('site', 'gone'))
+    assert membership.retired(records.get('site', 'gone'))
     assert own.status() == {
         'accepted': ['k2', 'k1'],
         'error': None,
@@ -226,10 +229,10 @@ def test_p9_it_is_told_which_sites_have_other_keys():
     }
 
 
-def test_p7_a_site_does_not_tell_its_keys(keys):
-    told, _ = keys.status()
-    assert told == prints('k1')
-    assert not any(part in str(told) for part in (KEYS['k1'][:8],))
+def test_p7_status_does_not_reveal_the_keys(keys):
+    fingerprints, _ = keys.status()
+    assert fingerprints == prints('k1')
+    assert not any(part in str(fingerprints) for part in (KEYS['k1'][:8],))
 
 
 # -- the command ------------------------------------------------------------
@@ -244,27 +247,27 @@ def rotate(path, *arguments):
     )
 
 
-def answer(output):
+def parse_output(output):
     return json.loads(output[1])
 
 
-def test_the_command_changes_the_authoritys_file_step_by_step(path, clock):
+def test_command_rotates_the_ca_key_file_in_steps(path, clock):
     path.write_text('# of the operator\n' + text('k1'))
     path.chmod(0o640)
-    first = answer(rotate(path))
+    first = parse_output(rotate(path))
     assert first['accepted'] == [first['signing_key'], 'k1']
     assert first['signing_key'].startswith('2026-01-31-')
     assert '--remove k1' in first['next_step']
-    assert answer(rotate(path)) == first  # once, however often it runs
-    last = answer(rotate(path, '--remove', 'k1'))
+    assert parse_output(rotate(path)) == first  # the command is idempotent
+    last = parse_output(rotate(path, '--remove', 'k1'))
     assert (
         last['accepted'] == [first['signing_key']]
         and 'Copy' in last['next_step']
     )
     assert '# of the operator\n' in path.read_text()
     assert os.stat(path).st_mode & 0o777 == 0o640
-    assert [each.name for each in path.parent.iterdir()] == [path.name]
-    second = answer(rotate(path))
+    assert [entry.name for entry in path.parent.iterdir()] == [path.name]
+    second = parse_output(rotate(path))
     assert second['accepted'] == [second['signing_key'], first['signing_key']]
 
 
@@ -278,7 +281,7 @@ def test_the_command_leaves_a_usable_file(path, arguments, says):
     assert path.read_text() == text('k1')
 
 
-def test_the_command_names_what_it_can_not_use(path):
+def test_command_explains_an_unusable_file(path):
     path.unlink()
     with pytest.raises(errors.ConfigurationInvalid, match='No such file'):
         rotate(path)
@@ -312,13 +315,13 @@ def test_the_command_names_what_it_can_not_use(path):
 def test_p9_at_a_site_the_command_says_the_next_step(
     monkeypatch, standing, says
 ):
-    whole = {'error': None, 'mismatches': {}, **standing}
+    complete = {'error': None, 'mismatches': {}, **standing}
 
     class Agent:
         def call(self, call, body):
-            return {'location_keys': whole}
+            return {'location_keys': complete}
 
     monkeypatch.setattr(command.local, 'local_agent', lambda conf: Agent())
-    shown = answer(run(command.KeysRotate, '-f', 'json'))
-    assert shown['accepted'] == whole['accepted']
+    shown = parse_output(run(command.KeysRotate, '-f', 'json'))
+    assert shown['accepted'] == complete['accepted']
     assert re.search(says, shown['next_step']), shown

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: the log says when something begins to fail, changes its cause and works
-again, and nothing in between."""
+"""P9: a failure is logged only when it starts, changes its cause or ends."""
 
 import io
 import logging
@@ -81,7 +80,7 @@ def test_p9_an_unforeseen_failure_has_its_traceback_once(incidents, caplog):
 def test_p9_whatever_fails_for_a_day_has_few_lines(
     incidents, caplog, now, cause, succeeds
 ):
-    """Also a link that comes and goes, and causes that never repeat."""
+    """This includes a flapping link and causes that never repeat."""
     for turn in range(24 * 720):
         now[0] += 5
         if succeeds and turn % succeeds:
@@ -89,7 +88,7 @@ def test_p9_whatever_fails_for_a_day_has_few_lines(
         else:
             incidents.failed('Sync with site rennes', cause(turn))
     assert 0 < len(caplog.records) <= 24 * 6 + 6
-    # In the end the log says how it is.
+    # The last message reflects the final state.
     now[0] += 3600
     incidents.succeeded('Sync with site rennes')
     assert 'recovered after' in caplog.messages[-1]
@@ -132,7 +131,7 @@ def test_p9_oslo_log_does_not_say_it_twice(form):
 )
 def test_p7_what_others_sent_stays_within_a_line(caplog, text):
     LOG.warning('Site %s said: %s', 'rennes', text)
-    (said,) = caplog.messages
-    assert said.startswith('Site rennes said: ')
-    assert said.isprintable() and len(said) <= logs.TEXT_MAXIMUM + 1
-    assert len(said.splitlines()) == 1
+    (message,) = caplog.messages
+    assert message.startswith('Site rennes said: ')
+    assert message.isprintable() and len(message) <= logs.TEXT_MAXIMUM + 1
+    assert len(message.splitlines()) == 1

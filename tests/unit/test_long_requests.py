@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a list costs is bounded by what is stored, not by how much a request
-asks for: Glance's own SQL takes all memory for one of some kilobytes."""
+"""The cost of a list request is bounded by the stored data, not by the
+request.
+
+Without limits, a request of a few kilobytes makes Glance's SQL API exhaust
+memory.
+"""
 
 import pytest
 from glance.common import exception
@@ -22,7 +26,7 @@ MANY = 5000
 
 
 class Counting:
-    """A data API that must not be asked for too much."""
+    """A data API that records the list requests that it receives."""
 
     def __init__(self):
         self.asked = []
@@ -55,7 +59,7 @@ class Counting:
         {'tags': ['a'] * MAX_FILTERS, 'os': 'x'},
     ],
 )
-def test_sql_is_asked_for_no_more_joins_than_bounded(filters):
+def test_sql_filter_count_is_limited(filters):
     inner = Counting()
     with pytest.raises(
         exception.InvalidParameterValue, match=f'at most {MAX_FILTERS} tags'
@@ -65,7 +69,7 @@ def test_sql_is_asked_for_no_more_joins_than_bounded(filters):
 
 
 @pytest.mark.parametrize('marker', [None, 'x'])
-def test_sql_is_asked_for_no_more_sort_keys_than_bounded(marker):
+def test_sql_sort_key_count_is_limited(marker):
     inner = Counting()
     with pytest.raises(
         exception.InvalidSortKey, match=f'at most {MAX_SORT_KEYS} sort keys'
@@ -95,8 +99,8 @@ def test_other_calls_and_lists_reach_sql_as_they_are():
     assert bounded.image_get(ADMIN, 'x') == 'x'
 
 
-def test_sql_answers_what_is_within_the_bounds(stock):
-    """Glance needs tables of its own beside those that are joined."""
+def test_sql_accepts_requests_within_the_limits(stock):
+    """Glance joins its own tables in addition to those for the filters."""
     assert (
         BoundedAPI(stock).image_get_all(
             ADMIN,
@@ -116,15 +120,15 @@ def test_a_repeated_tag_is_looked_for_once():
         assert len(compile_filters({'tags': tags}, None)) == 1
 
 
-def test_ours_answers_what_sql_refuses():
+def test_geo_backend_accepts_requests_over_the_sql_limits():
     data_api = api.load('memory://')
     image = data_api.image_create(ADMIN, {'status': 'queued', 'name': 'x'})
     data_api.image_tag_set_all(ADMIN, image['id'], ['a'])
     for filters in ({'tags': 'a' * MANY}, {'name': 'in:' + 'x,' * MANY}):
-        (found,) = data_api.image_get_all(
+        (listed,) = data_api.image_get_all(
             ADMIN,
             filters={'deleted': False, **filters},
             sort_key=['name', 'id'] * MANY,
             sort_dir=['asc'],
         )
-        assert found['id'] == image['id']
+        assert listed['id'] == image['id']

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance is asked to copy images into a site's own store, one after the other,
-and what it can't copy is told."""
+"""Glance copies images into a site-local store one at a time, and failures are
+reported.
+"""
 
 import threading
 
@@ -21,7 +22,7 @@ LOCK = property_field(IMPORT_LOCK, 'paris')
 
 
 class Glance:
-    """It locks each image that it copies, until it is told to end."""
+    """A fake Glance that locks an image until the test finishes its copy."""
 
     def __init__(self, images=3):
         self.log = RecordStore(MemoryBackend(), 'paris')
@@ -37,7 +38,7 @@ class Glance:
         self.began = threading.Semaphore(0)
 
     def _hold(self, image):
-        holding = {
+        report = {
             'image': image,
             'site': 'paris',
             'node': 'paris/paris',
@@ -49,7 +50,7 @@ class Glance:
         self.log.update(
             'holding',
             report_id(image, 'paris/paris'),
-            lambda _: {'holding': holding},
+            lambda _: {'holding': report},
         )
 
     def copy(self, image, store):
@@ -79,74 +80,80 @@ class Glance:
 
 @pytest.fixture
 def fill(monkeypatch):
-    """Return what makes a running materializer that knows all images."""
+    """Return a factory for a running materializer that knows all images."""
     monkeypatch.setattr(materializer, '_POLL_SECONDS', 0.01)
     monkeypatch.setattr(materializer, '_RETRY_SECONDS', 0.1)
-    made = []
+    services = []
 
     def fill(glance):
-        its = Materializer(coordinator('paris', glance.log), lambda bits: True)
-        its.stores, its.default_store, its.copy = {'ceph'}, 'ceph', glance.copy
+        service = Materializer(
+            coordinator('paris', glance.log), lambda image_info: True
+        )
+        service.stores, service.default_store, service.copy = (
+            {'ceph'},
+            'ceph',
+            glance.copy,
+        )
         for record in glance.log.list('image'):
-            its.image_changed(record, read_image_info(record))
-        for worker in its.workers:
+            service.image_changed(record, read_image_info(record))
+        for worker in service.workers:
             worker.start()
-        made.append(its)
-        return its
+        services.append(service)
+        return service
 
     yield fill
-    for its in made:
-        for worker in its.workers:
+    for service in services:
+        for worker in service.workers:
             worker.stop()
 
 
 def test_glance_copies_one_image_after_the_other(fill):
-    """It would stage all of them at once, and keep its users waiting."""
+    """Otherwise Glance would stage all images at once and delay its users."""
     glance = Glance()
-    its = fill(glance)
+    service = fill(glance)
     for number in range(1, 4):
         assert glance.began.acquire(timeout=20)
         assert not glance.began.acquire(timeout=0.1)
         assert len(glance.asked) == number
         glance.copied(glance.asked[-1])
-    wait(lambda: not len(its._queue) and not its._queue._working)
-    assert sorted(glance.asked) == glance.images and not its.failed
+    wait(lambda: not len(service._queue) and not service._queue._working)
+    assert sorted(glance.asked) == glance.images and not service.failed
 
 
-def test_an_import_that_broke_off_holds_up_no_other(fill, monkeypatch):
+def test_aborted_import_does_not_block_others(fill, monkeypatch):
     monkeypatch.setattr(materializer, '_LONGEST_SECONDS', 0.1)
     glance = Glance()
     fill(glance)
     wait(lambda: {*glance.asked} == {*glance.images})
 
 
-def test_what_glance_refuses_for_ever_is_told(fill):
-    """As it does with images that are deactivated."""
+def test_permanent_rejection_is_reported(fill):
+    """For example, Glance refuses to copy deactivated images."""
     glance = Glance(2)
     glance.error = errors.PeerRefused(
         'glance-api returned HTTP 409: not active'
     )
-    # That one waits for another import alone.
+    # The first image only waits for another import.
     glance.lock(glance.images[0])
-    its = fill(glance)
+    service = fill(glance)
     wait(lambda: glance.asked.count(glance.images[0]) > 1)
-    wait(lambda: its.failed)
-    assert its.failed == {
+    wait(lambda: service.failed)
+    assert service.failed == {
         glance.images[
             1
         ]: 'store ceph: glance-api returned HTTP 409: not active'
     }
 
 
-def test_nothing_is_told_of_images_that_were_deleted_meanwhile(fill):
+def test_failure_is_cleared_when_the_image_is_deleted(fill):
     glance = Glance(1)
     (image,) = glance.images
-    its = fill(glance)
+    service = fill(glance)
     assert glance.began.acquire(timeout=20)
     glance.error = errors.Unreachable('glance-api: timeout')
     glance.lock(image, removed=True)
-    wait(lambda: 'timeout' in its.failed.get(image, ''))
+    wait(lambda: 'timeout' in service.failed.get(image, ''))
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-    its._wants = lambda bits: bits.ready
+    service._wants = lambda image_info: image_info.ready
     glance.log.update('image', image, lambda _: deletion)
-    wait(lambda: not its.failed and not len(its._queue))
+    wait(lambda: not service.failed and not len(service._queue))

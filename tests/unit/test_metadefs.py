@@ -11,7 +11,7 @@ from tests.support.conflicts import meet
 documents = metadef_documents.documents  # a fixture
 
 
-def test_p4_sites_that_load_apart_have_the_same(documents):
+def test_p4_independent_loads_produce_the_same_records(documents):
     paris, rennes, third = (
         api.load('memory://', site=name)
         for name in ('paris', 'rennes', 'nantes')
@@ -29,9 +29,9 @@ def test_p4_sites_that_load_apart_have_the_same(documents):
     meet(paris, rennes)
     assert paris.records.digests() == rennes.records.digests()
     spaces = list(paris.records.list('namespace'))
-    assert len(spaces) == len(documents)  # none moved aside
+    assert len(spaces) == len(documents)  # none was renamed
     assert not any(conflicts(record) for record in spaces)
-    # And the sync takes them on.
+    # Replication carries them to a third site.
     for record in list(paris.records.newer({})):
         third.records.merge(record)
     assert len(third.metadef_namespace_get_all(ADMIN)) == len(documents)
@@ -41,7 +41,7 @@ def test_p4_sites_that_load_apart_have_the_same(documents):
     )
 
 
-def test_what_was_deleted_can_be_loaded_again(documents):
+def test_deleted_namespace_can_be_loaded_again(documents):
     data_api = api.load('memory://')
     metadef_files.load(data_api, documents[:1])
     name = documents[0]['namespace']
@@ -50,17 +50,17 @@ def test_what_was_deleted_can_be_loaded_again(documents):
     assert data_api.metadef_namespace_get(ADMIN, name)
 
 
-def test_a_type_is_associated_by_every_name_of_stock():
-    """Stock SQL takes characters of four bytes here, and nowhere else."""
+def test_resource_type_accepts_the_same_names_as_stock():
+    """Stock SQL accepts four-byte characters only in this name."""
     paris = api.load('memory://', site='paris')
     paris.metadef_namespace_create(
         ADMIN, {'namespace': 'one', 'owner': 'a', 'visibility': 'public'}
     )
     name = '\U0001f600'
-    made = paris.metadef_resource_type_association_create(
+    association = paris.metadef_resource_type_association_create(
         ADMIN, 'one', {'name': name, 'prefix': None, 'properties_target': None}
     )
-    assert made['name'] == name
+    assert association['name'] == name
     assert name in [
         row['name'] for row in paris.metadef_resource_type_get_all(ADMIN)
     ]

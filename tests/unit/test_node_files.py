@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Glance keeps at a node goes with the image, wherever it was deleted."""
+"""Glance's staging and cache files are removed when any site deletes the
+image.
+"""
 
 import logging
 
@@ -19,9 +21,11 @@ UNKNOWN = '99999999-2222-3333-4444-555555555555'
 
 @pytest.fixture
 def sites():
-    made = [api.load('memory://', site=name) for name in ('paris', 'rennes')]
-    yield made
-    for data_api in made:
+    data_apis = [
+        api.load('memory://', site=name) for name in ('paris', 'rennes')
+    ]
+    yield data_apis
+    for data_api in data_apis:
         data_api.close()
 
 
@@ -34,27 +38,29 @@ def show(files, record):
     files.image_changed(record, read_image_info(record))
 
 
-def test_files_of_a_deleted_image_go(sites, tmp_path):
+def test_files_of_a_deleted_image_are_removed(sites, tmp_path):
     paris, rennes = sites
-    folders = [tmp_path / 'staging', tmp_path / 'cache']
-    for folder in folders:
-        folder.mkdir()
-        (folder / ID).write_text('x')
+    directories = [tmp_path / 'staging', tmp_path / 'cache']
+    for directory in directories:
+        directory.mkdir()
+        (directory / ID).write_text('x')
     files = NodeFileCleaner(
-        [*map(str, folders), str(tmp_path / 'none')], rennes.records
+        [*map(str, directories), str(tmp_path / 'none')], rennes.records
     )
     create(paris, GEO)
     meet(*sites)
     show(files, rennes.records.get('image', ID))
-    assert all((folder / ID).exists() for folder in folders)
+    assert all((directory / ID).exists() for directory in directories)
     delete(*sites)
     for _ in range(2):
         show(files, rennes.records.get('image', ID))
-        assert not any((folder / ID).exists() for folder in folders)
+        assert not any((directory / ID).exists() for directory in directories)
 
 
-def test_those_of_an_image_that_can_be_restored_stay(sites, tmp_path):
-    """Glance's list has it as cached here, and it is read from there then."""
+def test_files_of_a_restorable_image_are_kept(sites, tmp_path):
+    """Glance still lists the image as cached and reads the file after a
+    restore.
+    """
     paris, _ = sites
     create(paris, GEO)
     delayed_deletion(paris)
@@ -67,7 +73,7 @@ def test_those_of_an_image_that_can_be_restored_stay(sites, tmp_path):
     assert not (tmp_path / ID).exists()
 
 
-def test_p7_an_id_that_is_none_names_no_file(sites, tmp_path):
+def test_p7_invalid_id_cannot_name_a_file(sites, tmp_path):
     paris, _ = sites
     create(paris, GEO)
     delete(paris)
@@ -82,7 +88,7 @@ def test_p7_an_id_that_is_none_names_no_file(sites, tmp_path):
     assert (tmp_path / 'x').exists()
 
 
-def test_a_file_that_can_not_be_removed_is_told(sites, tmp_path, caplog):
+def test_failed_removal_is_logged(sites, tmp_path, caplog):
     paris, _ = sites
     create(paris, GEO)
     delete(paris)
@@ -95,28 +101,28 @@ def test_a_file_that_can_not_be_removed_is_told(sites, tmp_path, caplog):
     assert ID in caplog.text
 
 
-def test_those_of_an_image_that_all_sites_forgot_go_too(sites, tmp_path):
-    """The node was off until only a marker was left."""
+def test_files_of_a_purged_image_are_removed(sites, tmp_path):
+    """The node was offline until only a deletion marker remained."""
     paris, rennes = sites
-    folder = tmp_path / 'cache'
-    folder.mkdir()
+    directory = tmp_path / 'cache'
+    directory.mkdir()
     create(paris, GEO)
     meet(*sites)
     for name in (ID, UNKNOWN, 'cache.db'):
-        (folder / name).write_text('x')
+        (directory / name).write_text('x')
     files = NodeFileCleaner(
-        [str(tmp_path / 'none'), str(folder)], rennes.records
+        [str(tmp_path / 'none'), str(directory)], rennes.records
     )
     files.sweep()
-    assert (folder / ID).exists()
+    assert (directory / ID).exists()
     delete(*sites)
     record, token = next(rennes.records.tombstones(1 << 60))
     assert rennes.records.compact_tombstone(record, token)
     assert rennes.records.get('image', ID) is None
-    # The follower asks for this every two seconds.
+    # The watcher polls this every two seconds.
     for _, work in files.due():
         work()
-    assert sorted(path.name for path in folder.iterdir()) == [
+    assert sorted(path.name for path in directory.iterdir()) == [
         UNKNOWN,
         'cache.db',
     ]
@@ -132,9 +138,9 @@ def test_the_cache_lists_no_image_that_another_site_deleted(sites):
         rennes.insert_cache_details(ADMIN, URL, image, 5)
     delete(*sites)
     assert [
-        each['image_id'] for each in rennes.get_cached_images(ADMIN, URL)
+        entry['image_id'] for entry in rennes.get_cached_images(ADMIN, URL)
     ] == ['unknown']
-    # It takes no room in the list for good.
+    # The stale entry is removed at the next insertion.
     assert rennes.is_image_cached_for_node(ADMIN, URL, ID)
     rennes.insert_cache_details(ADMIN, URL, 'other', 5)
     assert not rennes.is_image_cached_for_node(ADMIN, URL, ID)

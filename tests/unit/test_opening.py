@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first answer of a read."""
+"""Verification of the response to the first request of a read."""
 
 import pytest
 
@@ -10,8 +10,8 @@ from glance_geo.replication.transfer.first_request import _verify_frames
 DATA = b'some bytes'
 
 
-def answer():
-    """Return a manifest of one chunk: its root, its segment and that."""
+def response_frames():
+    """Return the root, the segment and the data of a one-chunk manifest."""
     builder = ManifestBuilder()
     list(builder.add(Extent(len(DATA), name_of(DATA))))
     (segment,) = builder.finish()
@@ -19,23 +19,23 @@ def answer():
 
 
 def checked(*frames):
-    name = name_of(answer()[0])
+    name = name_of(response_frames()[0])
     return [data for _, data in _verify_frames('site paris', name, 0, frames)]
 
 
-def test_all_of_an_answer_is_verified():
-    assert checked(*answer()) == list(answer())
-    for false in range(3):
-        frames = list(answer())
-        frames[false] = b'false'
+def test_every_frame_of_a_response_is_verified():
+    assert checked(*response_frames()) == list(response_frames())
+    for position in range(3):
+        frames = list(response_frames())
+        frames[position] = b'false'
         with pytest.raises(
             errors.PeerMisbehaved, match='does not match the hash'
         ):
             checked(*frames)
 
 
-def test_a_node_that_lost_some_of_a_manifest_does_no_wrong():
-    root, segment, data = answer()
+def test_incomplete_manifest_is_not_misbehaviour():
+    root, segment, data = response_frames()
     assert checked(root, b'', data) == [root]
     assert checked(b'', segment, data) == []
     assert checked(root, segment, b'') == [root, segment]

@@ -1,49 +1,50 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Over how many connections a provider is asked, on links of several kinds."""
+"""Concurrency control: the number of connections on several kinds of link."""
 
 from glance_geo.core.transfer.concurrency import ConcurrencyControl
 
 FIRST = ConcurrencyControl().connections
 
 
-def run(pace, link, seconds, began=0.0):
-    """Read for a while over a link; return how many connections there were
-    at each moment.
+def run(control, link, seconds, began=0.0):
+    """Simulate a read and return the connection count at each tick.
 
-    :param link: returns bytes a second, by the number of connections
+    :param link: maps a connection count to a rate in bytes per second
     """
-    found = []
+    counts = []
     for tick in range(round(10 * seconds)):
         now = began + tick / 10
-        pace.record_bytes(link(pace.connections) // 10, pace.connections, now)
-        found.append(pace.connections)
-    return found
+        control.record_bytes(
+            link(control.connections) // 10, control.connections, now
+        )
+        counts.append(control.connections)
+    return counts
 
 
 def full(connections):
-    """A link that a few connections fill."""
+    """A link that a few connections saturate."""
     return 10_000_000
 
 
 def lossy(connections):
-    """A link on which each connection has a share of its own."""
+    """A link on which packet loss limits each connection separately."""
     return 200_000 * connections
 
 
-def test_there_are_more_where_packets_are_lost():
+def test_lossy_link_gets_more_connections():
     assert max(run(ConcurrencyControl(), lossy, 60)) > 4 * FIRST
 
 
-def test_those_that_bring_nothing_are_left_one_by_one():
-    """Or a few that are slow still would carry all that the others did."""
+def test_useless_connections_are_closed_one_by_one():
+    """Otherwise a few slow connections would take over the whole load at once."""
     counts = run(ConcurrencyControl(), full, 50)
     assert max(counts) == 2 * FIRST
     assert counts[-1] == FIRST
     assert all(a - b <= 1 for a, b in zip(counts, counts[1:], strict=False))
 
 
-def test_those_that_brought_nothing_do_not_stay():
-    """Also where so many go that it takes longer than a number is kept."""
+def test_useless_connections_are_not_kept():
+    """This holds even if closing them outlasts one measurement period."""
 
     def link(connections):
         return lossy(min(connections, 2 * FIRST))
@@ -53,23 +54,23 @@ def test_those_that_brought_nothing_do_not_stay():
     assert counts.count(2 * FIRST) > 600
 
 
-def test_a_fast_link_gets_few_however_its_rate_varies():
-    """They would take the agent's memory, and bring nothing."""
+def test_fast_link_gets_few_connections():
+    """More connections would use memory without adding throughput."""
     counts = run(
         ConcurrencyControl(), lambda connections: 20 * lossy(connections), 300
     )
     assert max(counts) == 2 * FIRST
 
 
-def test_no_more_than_the_provider_takes():
-    pace = ConcurrencyControl()
-    pace.record_rejection(FIRST)
-    assert max(run(pace, lossy, 200)) == FIRST - 1
+def test_connections_stay_within_the_provider_limit():
+    control = ConcurrencyControl()
+    control.record_rejection(FIRST)
+    assert max(run(control, lossy, 200)) == FIRST - 1
 
 
-def test_fewer_are_in_use_than_there_may_be():
-    """Then their number says nothing of the link."""
-    pace = ConcurrencyControl()
+def test_limit_is_unchanged_while_connections_are_unused():
+    """Unused connections give no information about the link."""
+    control = ConcurrencyControl()
     for tick in range(1000):
-        pace.record_bytes(100, FIRST - 1, tick / 10)
-    assert pace.connections == FIRST
+        control.record_bytes(100, FIRST - 1, tick / 10)
+    assert control.connections == FIRST

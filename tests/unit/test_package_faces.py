@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first page of each package names what is in it, and nothing else."""
+"""The docstring of each package lists exactly the modules of the package."""
 
 import ast
 import re
@@ -14,7 +14,7 @@ PACKAGES = sorted(path.parent for path in ROOT.rglob('__init__.py'))
 
 
 def modules(package: Path) -> set[str]:
-    """Return the names of what a package has."""
+    """Return the names of the modules and subpackages of a package."""
     return {
         path.stem
         for path in package.iterdir()
