@@ -67,7 +67,7 @@ def watch(monkeypatch):
     return Watch(monkeypatch)
 
 
-def test_p8_a_silent_site_is_gone_after_a_day_and_no_restart_counts(watch):
+def test_p8_unreachable_site_is_dead_after_a_day_excluding_downtime(watch):
     watch.look(1)
     watch.syncs['lyon'].reachable = False
     assert watch.look(20) == set()
@@ -88,7 +88,7 @@ def test_p8_a_silent_site_is_gone_after_a_day_and_no_restart_counts(watch):
 
 
 @pytest.mark.parametrize('sign', ['calls', 'answered'])
-def test_p8_one_sign_of_a_site_is_enough(watch, sign):
+def test_p8_any_contact_resets_the_dead_site_timer(watch, sign):
     lyon = watch.syncs['lyon']
     lyon.reachable = False
     assert watch.look(20) == set()
@@ -102,20 +102,20 @@ def test_p8_one_sign_of_a_site_is_enough(watch, sign):
     assert watch.look(2) == {'lyon'}
 
 
-def test_p8_who_says_that_he_reaches_a_site_is_not_believed_for_ever(watch):
+def test_p8_indirect_reachability_is_not_trusted_forever(watch):
     watch.syncs['lyon'].reachable = False
     watch.syncs['lyon'].reached_by = 'nantes'
     assert watch.look(6 * 24) == set()
     assert watch.look(2 * 24) == {'lyon'}
 
 
-def test_p8_who_is_cut_off_takes_nobody_for_gone(watch):
+def test_p8_partitioned_site_declares_no_peer_dead(watch):
     for site in ('rennes', 'lyon'):
         watch.syncs[site].reachable = False
     assert watch.look(100) == set()
 
 
-def test_those_that_nobody_tries_are_tried_now_and_then(watch):
+def test_non_gossip_peers_are_probed_periodically(watch):
     watch.syncs['lyon'].is_gossip_peer = False
     watch.syncs['lyon'].tried = watch.now
     watch.look(5 / 6)

@@ -60,7 +60,7 @@ def test_every_command_that_writes_can_wait():
             assert '[--wait]' in hook.add_wait_options(parser).format_usage()
 
 
-def test_a_name_does_not_command_the_terminal():
+def test_names_are_stripped_of_terminal_escapes():
     assert cells.Cell('a\x1b[2J\r').human_readable() == 'a?[2J?'
 
 
@@ -88,7 +88,7 @@ def test_pages_are_followed_but_not_to_other_hosts(requests_mock):
         ({'exc': requests.ReadTimeout}, 'timed out after 120 s'),
     ],
 )
-def test_odd_answers_are_explained(requests_mock, answer, said):
+def test_unexpected_responses_are_explained(requests_mock, answer, said):
     requests_mock.get('http://a/v2/geo/sites', **answer)
     with pytest.raises(errors.ClientError, match=said):
         api.Api(session.Session(), 'http://a').items('/geo/sites', 'sites')
@@ -142,7 +142,7 @@ def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
         ({'exc': requests.ConnectionError}, False),
     ],
 )
-def test_a_write_that_may_be_done_is_not_repeated(
+def test_possibly_applied_write_is_not_retried(
     requests_mock, answer, is_repeated
 ):
     class Write:
@@ -213,14 +213,14 @@ def save(requests_mock, tmp_path, monkeypatch):
         ('a & b', 700, 'a0 a600 b300 b600 b800'),
     ],
 )
-def test_a_download_goes_on_where_it_broke(
+def test_download_resumes_at_the_point_of_failure(
     save, tmp_path, scope, first, asked
 ):
     assert save(scope, a=DATA[:first], b=DATA) == (0, asked)
     assert (tmp_path / 'out').read_bytes() == DATA
 
 
-def test_p2_no_file_is_left_that_is_not_the_image(save, tmp_path):
+def test_p2_failed_download_leaves_no_wrong_file(save, tmp_path):
     with pytest.raises(errors.ClientError, match='sha512'):
         save('a & b', a=DATA, b=DATA[::-1])
     assert not (tmp_path / 'out').exists()

@@ -12,7 +12,7 @@ FAMILIES = [
 
 
 @given(st.sampled_from(FAMILIES), st.text())
-def test_a_name_comes_back_whatever_it_is(family, name):
+def test_any_name_round_trips(family, name):
     field = family.field(name)
     assert [candidate for candidate in FAMILIES if candidate.has(field)] == [
         family

@@ -52,7 +52,7 @@ def test_the_writes_that_real_sites_once_lost_are_found():
     assert [entry.rule for entry in violations] == ['lost write'] * 2
 
 
-def test_p4_writes_on_two_sides_of_a_cut_must_both_be_kept():
+def test_p4_writes_on_both_sides_of_a_partition_must_be_kept():
     writes = at(2, 'set', 'p', 'one'), at(4, 'set', 'r', 'two')
     cut = Event('cut', 'p', '', 1, 9)
     assert not broken(*writes, ends=showing('two'))

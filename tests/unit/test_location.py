@@ -57,7 +57,7 @@ def test_p7_malformed_parts_are_refused(change):
         'geo://' + 'a' * 1000,
     ],
 )
-def test_p7_other_texts_are_no_locations(uri):
+def test_p7_malformed_locations_are_rejected(uri):
     with pytest.raises(errors.LocationInvalid):
         location.parse(uri)
 
@@ -125,7 +125,7 @@ def test_an_ipfs_location_is_its_cid_and_a_proof():
         ipfs().uri.replace('&image=', '&store=geo&image='),
     ],
 )
-def test_p7_other_texts_are_no_ipfs_locations(uri):
+def test_p7_malformed_ipfs_locations_are_rejected(uri):
     with pytest.raises(errors.LocationInvalid):
         location.parse(uri)
 

@@ -25,7 +25,7 @@ def incidents(now, caplog):
     return logs.Incidents(LOG, lambda: now[0])
 
 
-def test_p9_a_failure_is_said_when_it_begins_changes_and_ends(
+def test_p9_failure_is_logged_when_it_starts_changes_and_ends(
     incidents, caplog
 ):
     for cause in (
@@ -45,14 +45,14 @@ def test_p9_a_failure_is_said_when_it_begins_changes_and_ends(
     ]
 
 
-def test_p9_what_never_failed_leaves_no_line(incidents, caplog):
+def test_p9_success_without_a_failure_is_not_logged(incidents, caplog):
     incidents.succeeded('Sync with site rennes')
     with incidents.attempt('Collection'):
         pass
     assert not caplog.records
 
 
-def test_p9_names_are_said_once(incidents, caplog):
+def test_p9_names_are_not_repeated_in_a_message(incidents, caplog):
     incidents.failed(
         'Pull of image 77',
         errors.ImageDataUnavailable('image 77: nobody has it'),
@@ -77,7 +77,7 @@ def test_p9_an_unforeseen_failure_has_its_traceback_once(incidents, caplog):
     ],
 )
 @pytest.mark.parametrize('succeeds', [0, 2])
-def test_p9_whatever_fails_for_a_day_has_few_lines(
+def test_p9_day_of_failures_logs_few_lines(
     incidents, caplog, now, cause, succeeds
 ):
     """This includes a flapping link and causes that never repeat."""
@@ -106,7 +106,7 @@ def test_p9_very_many_failures_fill_neither_memory_nor_log(incidents, caplog):
 @pytest.mark.parametrize(
     'form', ['%(message)s', '%(message)s [%(error_summary)s]']
 )
-def test_p9_oslo_log_does_not_say_it_twice(form):
+def test_p9_oslo_log_does_not_repeat_the_error(form):
     conf = cfg.ConfigOpts()
     log.register_options(conf)
     conf([])
@@ -129,7 +129,7 @@ def test_p9_oslo_log_does_not_say_it_twice(form):
     'text',
     ['a\nERROR forged', 'a\r\x1b[31mred', 'a\u2028b\x85c', 'x' * 100_000],
 )
-def test_p7_what_others_sent_stays_within_a_line(caplog, text):
+def test_p7_peer_text_is_escaped_and_truncated(caplog, text):
     LOG.warning('Site %s said: %s', 'rennes', text)
     (message,) = caplog.messages
     assert message.startswith('Site rennes said: ')

@@ -25,7 +25,7 @@ def modules(package: Path) -> set[str]:
 @pytest.mark.parametrize(
     'package', PACKAGES, ids=lambda path: str(path.relative_to(ROOT))
 )
-def test_a_face_names_exactly_its_modules(package):
+def test_package_docstring_names_exactly_its_modules(package):
     text = ast.get_docstring(ast.parse((package / '__init__.py').read_text()))
     named = set(re.findall(r'``([a-z_]+)``', text or ''))
     assert named == modules(package)
