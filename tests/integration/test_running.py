@@ -48,7 +48,7 @@ def test_both_kinds_are_chosen_by_their_mark(request):
 
 def test_ports_are_ones_own_and_never_the_same_twice(monkeypatch):
     monkeypatch.setenv(planning.PORTS_VARIABLE, '20000-20019')
-    monkeypatch.setattr(planning, '_given', set())
+    monkeypatch.setattr(planning, '_allocated_ports', set())
     ports = planning.free_ports()
     first = {next(ports), servers.free_port()}
     rest = {*ports, *planning.free_ports()}

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 import webob
-from geolab import madeup, uploads
+from geolab import synthetic, uploads
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
@@ -50,7 +50,7 @@ class Node:
             engine._connections,
             self.store.index._connections,
         ):
-            madeup.wait_for_no_disk(connections)
+            synthetic.disable_fsync(connections)
         self.site = site
         self.begin()
 
@@ -76,21 +76,25 @@ def _fill(folder, images, others, progress):
     :param others: records beside those of images
     """
     store = ChunkStore(folder / 'paris-chunks', limit=1 << 50)
-    engine = madeup.BulkEngine(str(folder / 'paris.db'))
+    engine = synthetic.BulkSQLiteBackend(str(folder / 'paris.db'))
     records = RecordStore(engine, 'paris')
     held = dict(
-        zip(madeup.ids(images), madeup.manifests(store, images), strict=True)
+        zip(
+            synthetic.ids(images),
+            synthetic.manifests(store, images),
+            strict=True,
+        )
     )
     for number, (id, manifest) in enumerate(held.items()):
         home = 'rennes' if number % 2 else 'paris'
-        madeup.record(records, home, id, number, manifest)
+        synthetic.record(records, home, id, number, manifest)
         if number % 1000 == 0:
             progress(f'{number:,} of {images:,} images')
-    madeup.hold(store, held, copies=list(held)[1::2])
-    madeup.tell(records, 'paris', held)
+    synthetic.hold(store, held, copies=list(held)[1::2])
+    synthetic.tell(records, 'paris', held)
     for number, id in zip(range(others), itertools.cycle(held), strict=False):
         node = node_name('paris', f'x{number}')
-        madeup.write(
+        synthetic.write(
             records,
             report_id(id, node),
             {

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites of glance_geo on the machines of any provider of EnOSlib.
+"""Deploy glance_geo sites on the machines of any EnOSlib provider.
 
-Runs in the evaluation's environment. "tools/study wan --testbed" starts it as
-"serve", and calls it with a line of JSON at a time.
+This script runs in the evaluation's virtual environment. "tools/study wan
+--testbed" starts it with the "serve" command and sends it one JSON request per
+line.
 """
 
 import argparse
@@ -27,45 +28,53 @@ from namespaces import Namespaces  # noqa: E402
 OURS = 'Namespaces'
 
 
-def provider(described):
-    """Return a provider of EnOSlib's, such as ``G5k``; nothing is reserved."""
-    name = described['provider']
+def provider(testbed):
+    """Return an EnOSlib provider, such as ``G5k``, without reserving machines."""
+    name = testbed['provider']
     if not hasattr(en, f'{name}Conf'):
-        raise ValueError(f'EnOSlib has no provider {name}, or lacks its extra')
+        raise ValueError(
+            f'EnOSlib has no provider {name}, or its optional dependencies '
+            'are missing'
+        )
     kind = getattr(en, f'{name}Conf')
-    return getattr(en, name)(kind.from_dictionary(described['configuration']))
+    return getattr(en, name)(kind.from_dictionary(testbed['configuration']))
 
 
 class Experiment:
-    """One cloud. What it does is undone when ``stack`` is closed; machines
-    stay reserved, for the next.
+    """The deployment of one cloud on a testbed.
 
-    :param folder: has ``source.tar`` and the sites' authority ``ca``
+    Closing ``stack`` removes the deployment. The machines stay reserved for
+    the next experiment.
+
+    :param folder: directory that contains ``source.tar`` and the sites'
+        certificate authority ``ca``
     """
 
-    def __init__(self, described, folder, stack):
-        self._described, self._folder, self._stack = described, folder, stack
+    def __init__(self, testbed, folder, stack):
+        self._described, self._folder, self._stack = testbed, folder, stack
         self._variables = {
             'ansible_python_interpreter': '{{ geo_interpreter }}',
             'geo_files': str(folder),
-            **described.get('variables', {}),
+            **testbed.get('variables', {}),
         }
         self.links = None
 
     def _machines(self, names, cc):
         if self._described['provider'] == OURS:
-            given = self.links = Namespaces(self._folder, names, cc)
-            self._stack.callback(given.destroy)
+            testbed_provider = self.links = Namespaces(self._folder, names, cc)
+            self._stack.callback(testbed_provider.destroy)
         else:
-            given = provider(self._described)
-        found = sorted(given.init()[0]['sites'], key=lambda host: host.alias)
-        if len(found) < len(names):
+            testbed_provider = provider(self._described)
+        machines = sorted(
+            testbed_provider.init()[0]['sites'], key=lambda host: host.alias
+        )
+        if len(machines) < len(names):
             raise ValueError(
-                f'{len(found)} machines have the role "sites": too few'
+                f'{len(machines)} machines have the role "sites": too few'
             )
-        # Machines that are named after sites become those.
-        named = {host.alias: host for host in found}
-        others = (host for host in found if host.alias not in names)
+        # A machine that is named after a site hosts that site.
+        named = {host.alias: host for host in machines}
+        others = (host for host in machines if host.alias not in names)
         return {name: named.get(name) or next(others) for name in names}
 
     def up(self, names, options, cc):
@@ -92,36 +101,39 @@ class Experiment:
         )
 
     def _everywhere(self, command):
-        done = en.run_command(
+        results = en.run_command(
             command, roles=self._roles, extra_vars=self._variables, raw=True
         )
-        said = {each.host: each.stdout for each in done}
-        return {site: said[host.alias] for site, host in self._hosts.items()}
+        outputs = {result.host: result.stdout for result in results}
+        return {
+            site: outputs[host.alias] for site, host in self._hosts.items()
+        }
 
     def processor_times(self):
         lines = self._everywhere('head -1 /proc/stat').values()
         return [measuring.ticks(line) for line in lines]
 
 
-def serve(described, folder):
-    """Answer calls until the input ends."""
-    # Ansible would read the calls, and write among the answers.
-    calls, answers = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), 'w')
+def serve(testbed, folder):
+    """Serve JSON requests from standard input until it is closed."""
+    # Hide both streams from Ansible, which would consume requests and write
+    # between the responses.
+    calls, responses = os.fdopen(os.dup(0)), os.fdopen(os.dup(1), 'w')
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(2, 1)
     en.set_config(ansible_stdout='classic', ansible_forks=16)
     with contextlib.ExitStack() as stack:
-        experiment = Experiment(described, folder, stack)
+        experiment = Experiment(testbed, folder, stack)
         for name, *arguments in map(json.loads, calls):
-            asked = (
+            target = (
                 experiment if hasattr(experiment, name) else experiment.links
             )
             try:
-                answer = {'result': getattr(asked, name)(*arguments)}
+                response = {'result': getattr(target, name)(*arguments)}
             except Exception as error:
                 traceback.print_exc()
-                answer = {'error': f'{type(error).__name__}: {error}'[:600]}
-            print(json.dumps(answer), file=answers, flush=True)
+                response = {'error': f'{type(error).__name__}: {error}'[:600]}
+            print(json.dumps(response), file=responses, flush=True)
 
 
 def main():
@@ -129,16 +141,22 @@ def main():
     parser.add_argument(
         'command',
         choices=('serve', 'release'),
-        help='release: give the machines back',
+        help='serve: handle JSON requests from standard input; release: '
+        'release the reserved machines',
     )
     parser.add_argument('testbed', type=Path)
-    parser.add_argument('folder', type=Path, nargs='?', help='for serve')
+    parser.add_argument(
+        'folder',
+        type=Path,
+        nargs='?',
+        help='working directory, required by serve',
+    )
     options = parser.parse_args()
-    described = yaml.safe_load(options.testbed.read_text())
+    testbed = yaml.safe_load(options.testbed.read_text())
     if options.command == 'serve':
-        serve(described, options.folder)
-    elif described['provider'] != OURS:
-        provider(described).destroy()
+        serve(testbed, options.folder)
+    elif testbed['provider'] != OURS:
+        provider(testbed).destroy()
 
 
 if __name__ == '__main__':

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A provider for EnOSlib whose machines are network namespaces of this one,
-with the lab's links between them: to try an experiment without a testbed."""
+"""An EnOSlib provider for trying an experiment without a testbed.
+
+Its machines are local network namespaces, connected by the lab's emulated
+links.
+"""
 
 import sys
 
@@ -11,8 +14,10 @@ from geolab.shaping import Shape
 
 
 class Namespaces(en.Static):
-    """EnOSlib's static provider, which first makes what it provides. It is
-    its own links too, with the calls of ``netem.Links``. Needs root."""
+    """A static EnOSlib provider that creates its machines as namespaces.
+
+    It also implements the methods of ``netem.Links``. Requires root.
+    """
 
     def __init__(self, folder, names, cc):
         self._folder, self._names = folder, names

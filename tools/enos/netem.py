@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Links between the machines of a testbed, shaped by EnOSlib with netem.
 
-Only what a site sends to another site is shaped: the machine that runs the
-study stands for the users of each site, and is near to all.
+Only traffic between sites is shaped. The machine that runs the study
+represents the local users of every site.
 """
 
 import re
@@ -13,37 +13,42 @@ _UNLIMITED_MBIT = 10_000
 
 
 def sources(hosts, addresses, devices, shape, isolated=None):
-    """Return what each machine is to do to its packets.
+    """Return the traffic shaping rules of each machine.
 
-    :param hosts: by site, as ``addresses`` and ``devices`` are
-    :param shape: ms one way, per cent lost, and Mbit/s (0: unlimited)
+    :param hosts: {site: host}; ``addresses`` and ``devices`` are also keyed by
+        site
+    :param shape: (one-way delay in ms, loss in per cent, rate in Mbit/s or 0
+        for unlimited)
     """
     delay, loss, rate = shape
-    made = []
+    htb_sources = []
     for site, host in hosts.items():
-        made.append(en.HTBSource(host))
+        htb_sources.append(en.HTBSource(host))
         for other in hosts.keys() - {site}:
-            made[-1].add_constraint(
+            htb_sources[-1].add_constraint(
                 device=devices[site],
                 target=addresses[other],
                 delay=f'{round(1000 * delay)}us',
                 rate=f'{round(1000 * (rate or _UNLIMITED_MBIT))}kbit',
                 loss=f'{100 if isolated in (site, other) else loss:g}%',
             )
-    return made
+    return htb_sources
 
 
 class Links:
-    """Each call is a run of Ansible, and takes a second or more.
+    """Controls a testbed's links. Each call runs Ansible, for 1 s or more.
 
-    :param everywhere: runs a command at all sites; returns {site: its output}
+    :param everywhere: function that runs a command at all sites and returns
+        {site: output}
     """
 
     def __init__(self, hosts, addresses, everywhere, cc):
         self._everywhere, self._shape = everywhere, (0, 0, 0)
         everywhere(f'sysctl -w net.ipv4.tcp_congestion_control={cc}')
-        found = everywhere('ip -o address show to {{ geo_address }}')
-        devices = {site: line.split()[1] for site, line in found.items()}
+        address_lines = everywhere('ip -o address show to {{ geo_address }}')
+        devices = {
+            site: line.split()[1] for site, line in address_lines.items()
+        }
         for site, host in hosts.items():
             host.extra['geo_device'] = devices[site]
         self._machines = hosts, addresses, devices
@@ -59,11 +64,11 @@ class Links:
         en.netem_htb(sources(*self._machines, self._shape))
 
     def sent(self):
-        """Return what each site sent to others since the last change."""
-        shown = self._everywhere('tc -s class show dev {{ geo_device }}')
+        """Return {site: bytes sent to other sites since the last link change}."""
+        outputs = self._everywhere('tc -s class show dev {{ geo_device }}')
         return {
             site: sum(map(int, re.findall(r'Sent (\d+) bytes', text)))
-            for site, text in shown.items()
+            for site, text in outputs.items()
         }
 
     def destroy(self):

@@ -1,15 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The lab: real sites on one machine, for people and for tests.
+"""The lab: several real sites on one machine, for manual use and for tests.
 
-``cli`` is the command, ``lab`` what it does, ``layout`` a site's files,
-``processes`` starting and ending, ``tokens`` users without Keystone,
-``measuring`` what a measurement took. ``links_relay`` and ``links_wan`` are
-the links between sites; of the latter, ``forwarder`` is the process that
-carries packets, ``shaping`` what it does to them, ``segments`` their format.
-``uploads`` makes images without glance-api, ``madeup`` very many of them.
-``keystone`` runs a real one, which ``keystone_database`` fills with
-``accounts``; ``tempest`` runs that suite in a lab.
-``monitoring`` turns status pages and metrics on. ``services`` and
-``databases`` are what runs at a site, ``gateways`` its ports that lead
-elsewhere, ``clocks`` its wrong time; ``environments`` installs other code.
+- ``cli`` is the command line, and ``lab`` implements its operations.
+- ``layout`` writes a site's files, and ``processes`` starts and stops
+  processes.
+- ``services`` and ``databases`` define the servers of a site, ``gateways`` its
+  port forwarders, and ``clocks`` its clock offset.
+- ``links_relay`` and ``links_wan`` connect the sites. For WAN links,
+  ``forwarder`` carries the packets, ``shaping`` delays and drops them, and
+  ``segments`` parses them.
+- ``tokens`` provides users without Keystone. ``keystone`` runs a real
+  Keystone, which ``keystone_database`` populates with ``accounts``.
+- ``uploads`` creates images without glance-api, and ``synthetic`` creates them
+  in bulk.
+- ``measuring`` records time, CPU load and traffic, and ``monitoring`` enables
+  status pages and metrics.
+- ``tempest`` runs the Tempest suite, and ``environments`` installs other tools
+  and commits.
 """

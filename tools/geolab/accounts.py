@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who and what a lab's Keystone knows: users, projects, services, limits."""
+"""The users, projects, services and limits in a lab's Keystone."""
 
 import typing
 
 from geolab.tokens import project_id
 
 PASSWORD = 'lab-password'
-"""Of every user."""
+"""The password of every user."""
 
 
 class Account(typing.NamedTuple):

@@ -17,44 +17,44 @@ from geolab.processes import LabError
 def _parser():
     parser = argparse.ArgumentParser(
         prog='tools/lab',
-        description='Run several real glance_geo sites on this machine: '
-        'each a stock glance-api and an agent.',
+        description='Run several real glance_geo sites on this machine, '
+        'each with an unmodified glance-api and an agent.',
     )
     commands = parser.add_subparsers(
         dest='command', required=True, metavar='COMMAND'
     )
 
     def add(name, text):
-        made = commands.add_parser(name, help=text, description=text)
-        made.add_argument(
+        subparser = commands.add_parser(name, help=text, description=text)
+        subparser.add_argument(
             '--dir',
             default=os.environ.get('GLANCE_GEO_LAB_DIR', './lab'),
             metavar='DIR',
-            help='folder of the lab (default: $GLANCE_GEO_LAB_DIR or ./lab)',
+            help='lab directory (default: $GLANCE_GEO_LAB_DIR or ./lab)',
         )
-        return made
+        return subparser
 
     up = add('up', 'start the sites and write DIR/sites.json')
     up.add_argument(
         '--sites',
         default='paris,rennes,nantes',
-        help='names, separated by commas (default: %(default)s)',
+        help='comma-separated site names (default: %(default)s)',
     )
     up.add_argument(
         '--metadata',
         default='sqlite',
-        help='metadata engine: sqlite, redis (a server per '
-        'site), cockroachdb (a cluster with a node per '
-        "site, for Glance's own SQL), or the URL of one "
-        'that all sites share, such as riak://host:8087 or '
-        'sql+cockroachdb://…. With --wan also one at the last site: '
-        'central-redis, central-postgresql, central-mariadb, or central+URL '
-        '(default: %(default)s)',
+        help='metadata backend: sqlite, redis (one server per site), '
+        "cockroachdb (a cluster with one node per site, for Glance's own "
+        'SQL), or the URL of a backend that all sites share, such as '
+        'riak://host:8087 or sql+cockroachdb://... With --wan, you can also '
+        'run a central database at the last site: central-redis, '
+        'central-postgresql, central-mariadb, or central+URL (default: '
+        '%(default)s)',
     )
     up.add_argument(
         '--stock',
         action='store_true',
-        help='Glance without glance_geo, to compare with; needs a central '
+        help='run Glance without glance_geo, as a baseline; needs a central '
         'SQL database',
     )
     up.add_argument(
@@ -62,114 +62,125 @@ def _parser():
         nargs='?',
         const='',
         metavar='SHAPE',
-        help='a network namespace per site (needs root), links shaped as in '
-        'delay=25ms,jitter=2ms,rate=100mbit,loss=0.1%%,queue=100ms, and '
-        "cc=cubic for their TCP (default: the machine's congestion control)",
+        help='run each site in a network namespace (needs root). SHAPE sets '
+        'the link properties, as in '
+        'delay=25ms,jitter=2ms,rate=100mbit,loss=0.1%%,queue=100ms. Add '
+        'cc=cubic to select the TCP congestion control (default: that of '
+        'this machine)',
     )
     up.add_argument(
         '--keystone',
         nargs='?',
         const=keystone.CENTRAL,
         choices=keystone.MODES,
-        help='a real Keystone with a region per site, users and unified '
-        'limits: one at the first site (central, the default), or one per '
-        'site',
+        help='run a real Keystone with users, unified limits and one region '
+        'per site: a single server at the first site (central, the '
+        'default), or one server per site',
     )
     up.add_argument(
         '--status-page',
         action='store_true',
-        help='agents serve their status page and metrics; prints where',
+        help='enable the status page and metrics of each agent, and print '
+        'their URLs',
     )
     up.add_argument(
         '--file-store',
         action='store_true',
-        help='a second store, "file", at every site',
+        help='add a second store, "file", at every site',
     )
     up.add_argument(
         '--ipfs',
         action='store_true',
-        help='a node of IPFS per site, and a store "swarm" that '
-        'keeps images there (needs Kubo: $GLANCE_GEO_IPFS, '
-        'ipfs in $PATH, or "make kubo")',
+        help='run an IPFS node at each site, and add a store "swarm" that '
+        'keeps images in it (needs Kubo: $GLANCE_GEO_IPFS, ipfs in $PATH, '
+        'or "make kubo")',
     )
     up.add_argument(
         '--ipfs-chunks',
         action='store_true',
-        help='a node of IPFS per site; the geo store offers its '
-        'chunks there, and asks there first',
+        help='run an IPFS node at each site; the geo store publishes its '
+        'chunks to IPFS and tries IPFS first for downloads',
     )
     up.add_argument(
         '--convert',
         action='store_true',
-        help='imported images are converted to raw (needs qemu-img)',
+        help='convert imported images to raw (needs qemu-img)',
     )
     up.add_argument(
         '--option',
         action='append',
         default=[],
         metavar='NAME=VALUE',
-        help='another line for [DEFAULT] in glance-api.conf',
+        help='add an option to [DEFAULT] in glance-api.conf; can be given '
+        'more than once',
     )
-    add('down', 'end everything that the lab started')
-    add('status', 'say what runs, as JSON')
+    add('down', 'stop all processes of the lab')
+    add('status', 'print the state of the services and links, as JSON')
     add('bytes', 'print the bytes that crossed each link, as JSON')
     add(
         'traffic',
-        'print the shape of each link, and what each end sent: bytes and '
-        'packets that arrived, packets lost and dropped, as JSON (labs with '
-        '--wan)',
+        'print the shape of each link and, for each direction, the '
+        'delivered bytes and packets and the lost and dropped packets, as '
+        'JSON (labs with --wan)',
     )
     cut = add('cut', 'cut the link between two sites')
-    heal = add('heal', 'heal a link, all links of a site, or all')
-    link = add('link', 'shape a link anew (labs with --wan)')
+    heal = add('heal', 'restore one link, all links of a site, or all links')
+    link = add(
+        'link', 'change the delay, rate or loss of a link (labs with --wan)'
+    )
     isolate = add('isolate', 'cut all links of a site')
-    for made in (cut, link, isolate):
-        made.add_argument('a', metavar='SITE')
-    for made in (cut, link):
-        made.add_argument('b', metavar='SITE')
-        made.add_argument(
+    for subparser in (cut, link, isolate):
+        subparser.add_argument('a', metavar='SITE')
+    for subparser in (cut, link):
+        subparser.add_argument('b', metavar='SITE')
+        subparser.add_argument(
             '--one-way',
             action='store_true',
-            help='only what the first site sends to the second (labs with '
-            '--wan)',
+            help='affect only traffic from the first site to the second '
+            '(labs with --wan)',
         )
     heal.add_argument('a', nargs='?', metavar='SITE')
     heal.add_argument('b', nargs='?', metavar='SITE')
     link.add_argument('shape', nargs='+', metavar='delay=…|rate=…|loss=…|…')
     for name, text in (
         ('kill', 'kill -9 a process of a site'),
-        ('start', 'start a process of a site again'),
+        ('start', 'restart a stopped process of a site'),
     ):
-        made = add(name, text)
-        made.add_argument('a', metavar='SITE')
-        made.add_argument(
+        subparser = add(name, text)
+        subparser.add_argument('a', metavar='SITE')
+        subparser.add_argument(
             'role',
             choices=('glance-api', 'agent', 'redis', 'ipfs', 'keystone'),
         )
-    join = add('join', 'start another site, which joins by a token')
+    join = add('join', 'start a new site that joins with an invitation token')
     join.add_argument('a', metavar='SITE')
     join.add_argument(
-        '--by', required=True, metavar='SITE', help='the one that invites it'
+        '--by',
+        required=True,
+        metavar='SITE',
+        help='site that issues the invitation',
     )
     for name, text in (
         ('exec', "run a command with a site's client environment"),
         (
             'measure',
-            'run a command as exec does, its output on standard error; print '
-            'as JSON its seconds, the bytes that crossed links meanwhile, and '
-            "the share of this machine's processors that was busy: above "
-            f'{BUSY:.0%}%, the figures are void',
+            'run a command like exec, with its output on standard error, '
+            'and print its duration, the link traffic and the CPU load of '
+            f'this machine as JSON. Above {BUSY:.0%}% CPU load, the '
+            'measurement is invalid ("void")',
         ),
     ):
-        made = add(name, text)
-        made.add_argument(
+        subparser = add(name, text)
+        subparser.add_argument(
             '--user',
             choices=accounts.USERS,
-            help='as whom openstack acts (labs with --keystone; '
-            'default: admin)',
+            help='user that openstack authenticates as (labs with '
+            '--keystone; default: admin)',
         )
-        made.add_argument('a', metavar='SITE')
-        made.add_argument('argv', nargs=argparse.REMAINDER, metavar='-- CMD …')
+        subparser.add_argument('a', metavar='SITE')
+        subparser.add_argument(
+            'argv', nargs=argparse.REMAINDER, metavar='-- CMD …'
+        )
     return parser
 
 
@@ -197,23 +208,27 @@ def _command(lab, arguments):
 def _measure(lab, arguments):
     command, environment = _command(lab, arguments)
     with measured(lab) as run:
-        done = subprocess.run(command, env=environment, stdout=sys.stderr)
-    _show({'status': done.returncode, **run.document()})
+        result = subprocess.run(command, env=environment, stdout=sys.stderr)
+    _show({'status': result.returncode, **run.document()})
 
 
 def _client(lab, site):
-    """Return what to type to run the client at a site."""
-    its = lab.sites[site]
-    if its['keystone']:
+    """Return the command line that runs the openstack client at a site."""
+    site_info = lab.sites[site]
+    if site_info['keystone']:
         options = f'--dir {lab.folder} --user alice'
         return f'tools/lab exec {options} {site} -- openstack'
-    return f'openstack --os-auth-type none --os-endpoint {its["endpoint"]}'
+    return (
+        f'openstack --os-auth-type none --os-endpoint {site_info["endpoint"]}'
+    )
 
 
 def _print_pages(lab):
-    for site, its in lab.sites.items():
-        if page := its['status_page']:
-            print(f'{site:12} status page {page}  metrics {its["metrics"]}')
+    for site, site_info in lab.sites.items():
+        if page := site_info['status_page']:
+            print(
+                f'{site:12} status page {page}  metrics {site_info["metrics"]}'
+            )
 
 
 def _run(arguments):

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Wall clocks of a site's processes that jump while they run.
+"""Shift the wall clock of a site's processes while they run.
 
-Only ``time.time`` and ``time.time_ns`` are moved, by which writes are stamped.
-TLS, ``datetime.now`` and monotonic clocks stay true.
+Only ``time.time`` and ``time.time_ns`` are shifted, because they provide the
+timestamps of writes. TLS, ``datetime.now`` and monotonic clocks are
+unaffected.
 """
 
 import mmap
@@ -11,13 +12,14 @@ import struct
 import time
 
 FILE = 'clock'
-"""In a site's folder of configuration. Processes follow it if it is there
-when they start."""
+"""The offset file in a site's configuration directory. A process uses it only
+if it exists when the process starts.
+"""
 _SECONDS = struct.Struct('q')
 
 
 def set_ahead(folder, seconds):
-    """Put a site's clock ahead of the machine's, or behind it."""
+    """Set a site's clock offset in seconds; a negative offset is behind."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / FILE).touch()
     with open(folder / FILE, 'r+b') as file:  # Mapped files may not shrink.
@@ -25,15 +27,15 @@ def set_ahead(folder, seconds):
 
 
 def follow(folder):
-    """Let this process have the clock of a site, if that has one."""
+    """Apply a site's clock offset to this process, if the site has one."""
     path = os.path.join(folder, FILE)
     if not os.path.exists(path):
         return
     with open(path, 'rb') as file:
-        ahead = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-    true = time.time_ns
+        offset = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+    real_time_ns = time.time_ns
     # Like built-in functions, these must not become methods in a class.
     time.time_ns = staticmethod(
-        lambda: true() + _SECONDS.unpack(ahead)[0] * 10**9
+        lambda: real_time_ns() + _SECONDS.unpack(offset)[0] * 10**9
     )
     time.time = staticmethod(lambda: time.time_ns() / 1e9)

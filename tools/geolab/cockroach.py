@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A CockroachDB over the lab's sites: one node each, region = site.
+"""Run a CockroachDB cluster with one node and one region per lab site.
 
-Insecure, as it listens on this machine only. Written from CockroachDB's
-documentation; the project's tests have had no ``cockroach`` program to run.
+The cluster runs in insecure mode, because it listens only on this machine.
+This module follows CockroachDB's documentation and has not been tested with a
+real ``cockroach`` program.
 """
 
 import shutil
@@ -19,13 +20,13 @@ def binary():
 
     :raises LabError: it is not installed
     """
-    found = shutil.which('cockroach')
-    if found is None:
+    path = shutil.which('cockroach')
+    if path is None:
         raise LabError(
             '--metadata cockroachdb needs a cockroach program on '
             'PATH (22.2 or later); it is not installed here'
         )
-    return found
+    return path
 
 
 def nodes(sites):
@@ -36,10 +37,10 @@ def nodes(sites):
     }
 
 
-def start_command(name, folder, its):
+def start_command(name, folder, cluster):
     """Return the command that starts a site's node."""
-    host, sql, http = its[name]
-    join = ','.join(f'{host}:{port}' for host, port, _ in its.values())
+    host, sql, http = cluster[name]
+    join = ','.join(f'{host}:{port}' for host, port, _ in cluster.values())
     return [
         binary(),
         'start',
@@ -53,9 +54,9 @@ def start_command(name, folder, its):
     ]
 
 
-def init_commands(its):
-    """Return the commands that make the nodes a cluster with a database."""
-    host, sql, _ = next(iter(its.values()))
+def init_commands(cluster):
+    """Return the commands that initialize the cluster and its database."""
+    host, sql, _ = next(iter(cluster.values()))
     server = '--insecure', f'--host={host}:{sql}'
     return (
         [binary(), 'init', *server],
@@ -69,10 +70,12 @@ def init_commands(its):
     )
 
 
-def url(name, its):
+def url(name, cluster):
     """Return a site's URL: its own node first, then the others."""
-    order = [name, *(other for other in its if other != name)]
-    hosts = '&'.join(f'host={its[site][0]}:{its[site][1]}' for site in order)
+    order = [name, *(other for other in cluster if other != name)]
+    hosts = '&'.join(
+        f'host={cluster[site][0]}:{cluster[site][1]}' for site in order
+    )
     return (
         f'sql+cockroachdb+psycopg2://root@/{_DATABASE}?{hosts}&sslmode=disable'
     )

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where a lab's sites keep metadata, and the servers that it takes.
+"""Configure and start the metadata backends of a lab's sites.
 
-A *central* database runs at the last site, and the others reach it over their
-links to that one. ``central+URL`` puts a server that runs elsewhere in that
-place, by a gateway.
+A *central* database runs at the last site, and the other sites reach it over
+their links to that site. ``central+URL`` uses a gateway to make an external
+server appear at the last site.
 """
 
 import glob
@@ -41,31 +41,31 @@ def is_central(metadata):
 
 
 def is_central_sql(metadata):
-    its = _URLS.get(metadata, metadata.removeprefix(BY_ADDRESS))
-    return is_central(metadata) and its.startswith(layout.SQL)
+    backend_url = _URLS.get(metadata, metadata.removeprefix(BY_ADDRESS))
+    return is_central(metadata) and backend_url.startswith(layout.SQL)
 
 
 def _server(name):
-    folders = sorted(glob.glob('/usr/lib/postgresql/*/bin'), reverse=True)
+    directories = sorted(glob.glob('/usr/lib/postgresql/*/bin'), reverse=True)
     return shutil.which(name) or shutil.which(
-        name, path=':'.join([*folders, '/usr/sbin'])
+        name, path=':'.join([*directories, '/usr/sbin'])
     )
 
 
 def check(metadata):
-    """Check that this machine can run what ``--metadata`` names.
+    """Check that this machine can run the backend given by ``--metadata``.
 
-    :raises LabError: it can't; the text says what to install
+    :raises LabError: the value is invalid, or a required program is missing
     """
     if metadata not in _URLS and '://' not in metadata:
         raise LabError(
-            f'--metadata {metadata}: use {", ".join(_URLS)}, or the URL of '
-            f'an engine that all sites share'
+            f'--metadata {metadata}: use {", ".join(_URLS)}, or the URL of a '
+            'backend that all sites share'
         )
     if metadata == 'cockroachdb':
         cockroach.binary()
     if metadata.startswith(BY_ADDRESS):
-        _elsewhere(metadata)
+        _external_address(metadata)
         gateways.check()
     if metadata in _PACKAGES:
         name, package = _PACKAGES[metadata]
@@ -73,8 +73,8 @@ def check(metadata):
             raise LabError(f'{name} is missing: apt-get install {package}')
 
 
-def _elsewhere(metadata):
-    """Return HOST:PORT of a server that is named by its address."""
+def _external_address(metadata):
+    """Return HOST:PORT of the external server in ``central+URL``."""
     address = urlsplit(metadata).netloc.rpartition('@')[2]
     if ',' in address or not address.partition(':')[2].isdigit():
         raise LabError('the URL of a central database needs one HOST:PORT')
@@ -82,7 +82,7 @@ def _elsewhere(metadata):
 
 
 def _password(lab):
-    """Return a secret that all machines of one lab come to."""
+    """Derive the database password from the CA key, which all hosts share."""
     key = (lab.folder / 'ca' / 'ca.key').read_bytes()
     return hashlib.sha256(b'database' + key).hexdigest()[:32]
 
@@ -99,8 +99,8 @@ def url(lab, metadata, name, sites):
         return cockroach.url(name, cockroach.nodes(sites))
     centre = f'{_centre(sites)[1]}:{_PORT}'
     if metadata.startswith(BY_ADDRESS):
-        given = metadata.removeprefix(BY_ADDRESS)
-        return given.replace(_elsewhere(metadata), centre)
+        external_url = metadata.removeprefix(BY_ADDRESS)
+        return external_url.replace(_external_address(metadata), centre)
     return _URLS.get(metadata, metadata).format(
         folder=lab.folder / name,
         port=sites[name]['redis_port'],
@@ -110,10 +110,10 @@ def url(lab, metadata, name, sites):
 
 
 def start(lab, metadata, sites, here):
-    """Start the servers, and make Glance's tables where it has some.
+    """Start the database servers, and create Glance's SQL tables if used.
 
-    :param sites: as in the lab's plan
-    :param here: the names of those that run on this machine
+    :param sites: the ``sites`` of the lab's plan
+    :param here: the names of the sites that run on this machine
     """
     centre, host = _centre(sites)
     if metadata == 'redis':
@@ -139,13 +139,14 @@ def _redis(data, host, port):
         program('redis-server'),
         *('--port', str(port), '--bind', host, '--dir', str(data)),
         *('--appendonly', 'yes', '--appendfsync', 'always', '--save', ''),
-        # It would write over the environment that it is known by.
+        # The title would overwrite the environment that identifies the
+        # process.
         *('--set-proc-title', 'no'),
     ]
 
 
 def start_redis(lab, name):
-    """Start a durable Redis of a site's own, and wait for it."""
+    """Start a site's own durable Redis server and wait until it responds."""
     port = lab.sites[name]['redis_port']
     data = lab.folder / name / 'redis'
     lab.spawn(name, 'redis', _redis(data, '127.0.0.1', port))
@@ -153,15 +154,15 @@ def start_redis(lab, name):
     lab.wait(name, 'redis', lambda: 'PONG' in processes.run(ping).stdout)
 
 
-def _as(user, folder):
-    """Give a folder to a user; return what runs a command as that one."""
+def _prepare_user(user, folder):
+    """Create a user's directory; return a command prefix to run as that user."""
     folder.mkdir(exist_ok=True, mode=0o700)
     shutil.chown(folder, user, user)
     return ['setpriv', '--reuid', user, '--regid', user, '--clear-groups']
 
 
 def _postgresql(folder, host, password):
-    user, data = _as('postgres', folder), folder / 'data'
+    user, data = _prepare_user('postgres', folder), folder / 'data'
     if not data.exists():
         (folder / 'password').write_text(password)
         processes.check(
@@ -179,7 +180,7 @@ def _postgresql(folder, host, password):
 
 
 def _mariadb(folder, host, password):
-    user = _as('mysql', folder)
+    user = _prepare_user('mysql', folder)
     options = ['--no-defaults', f'--datadir={folder}/data']
     if not (folder / 'data').exists():
         install = _server('mariadb-install-db')
@@ -205,7 +206,9 @@ def _start_central(lab, metadata, name, host):
     elif metadata == 'central-mariadb':
         argv = _mariadb(folder, host, password)
     else:
-        argv = gateways.out_of_site(lab, name, _PORT, _elsewhere(metadata))
+        argv = gateways.out_of_site(
+            lab, name, _PORT, _external_address(metadata)
+        )
     lab.spawn(name, ROLE, argv)
 
     def listens():
@@ -222,8 +225,8 @@ def _start_cockroach(lab, sites):
         lab.spawn(name, cockroach.ROLE, argv)
 
     def is_done(command):
-        done = processes.run([*lab.inside(first), *command])
-        return not done.returncode or 'already' in done.stderr
+        result = processes.run([*lab.inside(first), *command])
+        return not result.returncode or 'already' in result.stderr
 
     init, create = cockroach.init_commands(nodes)
     lab.wait(first, cockroach.ROLE, lambda: is_done(init))

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Python code that labs run beside this checkout's: tools whose requirements
-clash with Glance's, and other commits."""
+"""Install Python code that labs run in addition to this checkout.
+
+This covers other commits of glance_geo, and tools whose requirements conflict
+with Glance's.
+"""
 
 import os
 import subprocess
@@ -13,24 +16,26 @@ TOP = Path(__file__).resolve().parents[2]
 
 
 def installed(folder, requirements):
-    """Return the ``bin`` of a virtual environment; it is made if it is
-    missing, half made, or of other requirements.
+    """Return the ``bin`` directory of a virtual environment.
 
-    :raises LabError: they can't be installed
+    The environment is created if it is missing or incomplete, or if the
+    requirements have changed.
+
+    :raises LabError: the requirements cannot be installed
     """
-    wanted, stamp = requirements.read_text(), folder / '.installed'
-    if not stamp.exists() or stamp.read_text() != wanted:
+    required, stamp = requirements.read_text(), folder / '.installed'
+    if not stamp.exists() or stamp.read_text() != required:
         print(f'Installing {requirements.name} in {folder}', file=sys.stderr)
         processes.check([sys.executable, '-m', 'venv', folder])
         processes.check([folder / 'bin/pip', 'install', '-qr', requirements])
-        stamp.write_text(wanted)
+        stamp.write_text(required)
     return folder / 'bin'
 
 
 def of_commit(commit, folder):
-    """Install glance_geo of a commit; return the folder, for ``Lab.code``.
+    """Install a commit of glance_geo; return the directory for ``Lab.code``.
 
-    :raises LabError: there is no such commit, or it can't be installed
+    :raises LabError: the commit does not exist or cannot be installed
     """
     folder.mkdir(parents=True, exist_ok=True)
     source = folder / 'source.tar'
@@ -45,7 +50,7 @@ def of_commit(commit, folder):
 
 
 def commit():
-    """Return what this checkout is, for a report."""
+    """Return ``git describe`` of this checkout, or ``unknown``."""
     describe = ['git', '-C', str(TOP), 'describe', '--always', '--dirty']
-    done = subprocess.run(describe, capture_output=True, text=True)
-    return done.stdout.strip() or 'unknown'
+    result = subprocess.run(describe, capture_output=True, text=True)
+    return result.stdout.strip() or 'unknown'

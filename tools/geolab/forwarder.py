@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process that is all links of a lab with ``--wan``.
+"""The process that emulates all links of a lab started with ``--wan``.
 
-Each end of a link is a TUN device. One loop reads what sites send, holds it as
-long as the link takes, and writes it to the other end; nothing in it waits for
-anything else, so that no link can hold up another. ``links_wan`` moves the
-devices into the sites' namespaces; they go when this process ends. (Many
-kernels lack ``tc netem``, which would do some of this.)
+Each end of a link is a TUN device. One non-blocking loop reads packets, delays
+them, and writes them to the other end, so no link can stall another.
+``links_wan`` moves the devices into the sites' namespaces, and they disappear
+when this process exits. (``tc netem`` could do part of this, but many kernels
+lack it.)
 
-Each message to the control socket is a list of changes, ``[link, sender,
-{"cut": …, "shape": …}]``; the answer says how all links are.
+Each request on the control socket is a list of changes, ``[link, sender,
+{"cut": ..., "shape": ...}]``. The response contains the state of all links.
 """
 
 import dataclasses
@@ -33,16 +33,15 @@ _SET_INTERFACE, _SET_OFFLOAD = 0x400454CA, 0x400454D0
 _TUN, _NO_INFORMATION, _VIRTIO_HEADER = 0x0001, 0x1000, 0x4000
 _CHECKSUMS, _TCP_SEGMENTS = 0x01, 0x02
 _LARGEST = 65535 + 10
-# Packets read from one device before others have their turn.
+# Maximum packets read from one device before the others are served.
 _TURN = 32
-# epoll counts in ms: what is due in half of one is as good as due.
+# epoll has a resolution of 1 ms, so deliver up to 0.5 ms early.
 _EARLY = 0.0005
 LONGEST_ANSWER = 1 << 20
 
 
 def packed(message) -> bytes:
-    """Return a message for the control socket, which takes one about a
-    thousand links only when it is compressed."""
+    """Encode a control message, compressed so that 1,000 links fit in it."""
     return zlib.compress(json.dumps(message).encode(), 1)
 
 
@@ -51,7 +50,7 @@ def unpacked(message: bytes):
 
 
 def open_device(name: str) -> int:
-    """Make a TUN device that takes TCP streams in large pieces."""
+    """Create a TUN device with TCP segmentation offload; return its fd."""
     device = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
     flags = _TUN | _NO_INFORMATION | _VIRTIO_HEADER
     fcntl.ioctl(
@@ -62,10 +61,10 @@ def open_device(name: str) -> int:
 
 
 class Forwarder:
-    """The links.
+    """Forwards packets between the two ends of each link.
 
-    :param links: {link: {site: the name of its device}}
-    :param shape: of each link
+    :param links: {link: {site: device name}}
+    :param shape: the initial shape of every link
     """
 
     def __init__(
@@ -80,16 +79,16 @@ class Forwarder:
         }
         self._ways: dict[int, tuple[Direction, int]] = {}
         for link, ends in links.items():
-            one, other = (open_device(name) for name in ends.values())
-            there, back = self._links[link].values()
-            self._ways[one] = there, other
-            self._ways[other] = back, one
-        # Each is (when it is due, a number that keeps the order, …).
+            first_device, other = (open_device(name) for name in ends.values())
+            forward, backward = self._links[link].values()
+            self._ways[first_device] = forward, other
+            self._ways[other] = backward, first_device
+        # A heap of (due time, sequence number, direction, device, packet).
         self._carried: list = []
         self._numbers = itertools.count()
 
     def run(self, control: str) -> None:
-        """Forward, and answer on a socket, for ever."""
+        """Forward packets and serve the control socket forever."""
         poll = select.epoll()
         for device in self._ways:
             poll.register(device, select.EPOLLIN)
@@ -97,44 +96,50 @@ class Forwarder:
         server.bind(control)
         server.listen(16)
         poll.register(server, select.EPOLLIN)
-        asking: dict[int, socket.socket] = {}
+        clients: dict[int, socket.socket] = {}
         while True:
             for ready, _ in poll.poll(self._deliver()):
                 if ready in self._ways:
                     self._read(ready)
                 elif ready == server.fileno():
                     client, _ = server.accept()
-                    asking[client.fileno()] = client
+                    clients[client.fileno()] = client
                     poll.register(client, select.EPOLLIN)
                 else:
                     poll.unregister(ready)
-                    with asking.pop(ready) as client:
+                    with clients.pop(ready) as client:
                         self._answer(client)
 
     def _read(self, device: int) -> None:
-        way, other = self._ways[device]
+        direction, other = self._ways[device]
         now = time.monotonic()
         for _ in range(_TURN):
             try:
                 packet = os.read(device, _LARGEST)
             except OSError:
-                return  # nothing more, or the device is down
-            for carried in way.send(packet, now):
+                return  # no more packets, or the device is down
+            for carried in direction.send(packet, now):
                 heapq.heappush(
                     self._carried,
-                    (carried.due, next(self._numbers), way, other, carried),
+                    (
+                        carried.due,
+                        next(self._numbers),
+                        direction,
+                        other,
+                        carried,
+                    ),
                 )
 
     def _deliver(self) -> float | None:
-        """Write what is due; return the seconds until something is."""
+        """Deliver due packets; return the seconds until the next, or None."""
         waiting = self._carried
         now = time.monotonic()
         while waiting:
-            due, _, way, device, carried = waiting[0]
+            due, _, direction, device, carried = waiting[0]
             if due > now + _EARLY:
                 return due - now
             heapq.heappop(waiting)
-            if way.arrives(carried):
+            if direction.arrives(carried):
                 try:
                     os.write(device, carried.packet)
                 except OSError:
@@ -146,40 +151,42 @@ class Forwarder:
         if not text:
             return
         for link, site, change in unpacked(text):
-            way = self._links[link][site]
-            way.cut = change.get('cut', way.cut)
+            direction = self._links[link][site]
+            direction.cut = change.get('cut', direction.cut)
             if 'shape' in change:
-                way.shape = Shape(**change['shape'])
+                direction.shape = Shape(**change['shape'])
         client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, LONGEST_ANSWER)
-        answer = {
+        response = {
             link: {
                 site: {
-                    'cut': way.cut,
-                    'shape': dataclasses.asdict(way.shape),
-                    **dataclasses.asdict(way.counters),
+                    'cut': direction.cut,
+                    'shape': dataclasses.asdict(direction.shape),
+                    **dataclasses.asdict(direction.counters),
                 }
-                for site, way in ends.items()
+                for site, direction in ends.items()
             }
             for link, ends in self._links.items()
         }
         try:
-            client.send(packed(answer), socket.MSG_DONTWAIT)
+            client.send(packed(response), socket.MSG_DONTWAIT)
         except OSError:
-            pass  # who asked is gone
+            pass  # the client has disconnected
 
 
 def main(plan: str, control: str) -> None:
-    # The links are no part of the machine's load, whatever the sites do.
+    # Raise the priority so that busy sites do not delay the links.
     try:
         os.setpriority(os.PRIO_PROCESS, 0, -10)
     except PermissionError:
         pass
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # two a link
-    described = json.loads(Path(plan).read_text())
-    Forwarder(
-        described['links'], Shape(**described['shape']), described['seed']
-    ).run(control)
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(
+        resource.RLIMIT_NOFILE, (hard_limit, hard_limit)
+    )  # two per link
+    config = json.loads(Path(plan).read_text())
+    Forwarder(config['links'], Shape(**config['shape']), config['seed']).run(
+        control
+    )
 
 
 if __name__ == '__main__':

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ports of a site that lead elsewhere, so that traffic which begins or ends
-outside the lab crosses its links."""
+"""Port forwarders that route external traffic over the lab's links."""
 
 import shutil
 from urllib.parse import urlsplit
@@ -8,11 +7,11 @@ from urllib.parse import urlsplit
 from geolab import processes
 
 CENTRAL_API_PORT = 9293
-"""At each site of a stock Glance: the API of the last site, over the link."""
+"""With ``--stock``, this port at each site forwards to the last site's API."""
 
 
 def check():
-    """:raises LabError: this machine can't run gateways"""
+    """Raise ``LabError`` if socat, which gateways need, is not installed."""
     if not shutil.which('socat'):
         raise processes.LabError('socat is missing: apt-get install socat')
 
@@ -26,8 +25,11 @@ def _listening(port):
 
 
 def out_of_site(lab, name, port, address):
-    """Start the half of a gateway that is outside a site's namespace; return
-    the command of the half inside."""
+    """Forward a port in a site's namespace to an external address.
+
+    Starts the half of the gateway outside the namespace, and returns the
+    command for the half inside it.
+    """
     path = lab.folder / name / 'run' / 'gateway.sock'
     processes.start(
         lab.folder,
@@ -39,7 +41,7 @@ def out_of_site(lab, name, port, address):
 
 
 def start_to_central_api(lab, name):
-    """Let a site's users reach the last site, which has the bits."""
+    """Forward a port of a site to the last site, which has the image data."""
     address = urlsplit(list(lab.sites.values())[-1]['endpoint']).netloc
     argv = _socat(_listening(CENTRAL_API_PORT), f'TCP:{address},nodelay')
     lab.spawn(name, 'gateway', argv)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The program that starts one site of a lab on a machine of its own.
+"""Start one site of a lab on a dedicated machine.
 
-Its argument is a folder with the lab's ``ca`` and ``up.json``, which has the
-arguments of ``Lab.up``. ``tools/enos`` puts both there.
+The argument is a directory that contains the lab's ``ca`` and the file
+``up.json`` with the arguments of ``Lab.up``. ``tools/enos`` provides both.
 """
 
 import json

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node of IPFS (Kubo) for each site, in a private network of the lab's."""
+"""Run an IPFS node (Kubo) for each site, in a private IPFS network."""
 
 import http.client
 import json
@@ -16,9 +16,9 @@ _INSTALLED = Path(__file__).resolve().parents[2] / '.cache/kubo/bin/ipfs'
 
 def binary():
     """Return the path of Kubo's program, or None."""
-    named = os.environ.get('GLANCE_GEO_IPFS')
-    if named:
-        return named
+    configured = os.environ.get('GLANCE_GEO_IPFS')
+    if configured:
+        return configured
     return shutil.which('ipfs') or (
         str(_INSTALLED) if _INSTALLED.exists() else None
     )
@@ -27,24 +27,24 @@ def binary():
 def needed():
     """Return the path of Kubo's program.
 
-    :raises LabError: it is not there
+    :raises LabError: Kubo is not installed
     """
-    found = binary()
-    if found is None:
+    path = binary()
+    if path is None:
         raise LabError(
             '--ipfs needs Kubo: run "make kubo", or set GLANCE_GEO_IPFS to '
             'the path of the ipfs program'
         )
-    return found
+    return path
 
 
 def init(command, folder, site, first, peers=()):
-    """Make a site's node, or tell it of others; return its id.
+    """Create a site's IPFS node or update its peers; return its peer ID.
 
     :param command: path of ``glance-geo``
-    :param site: with ``ipfs_api``, ``ipfs_listen`` (multiaddrs)
-    :param first: folder of the site that made the swarm's key
-    :param peers: multiaddrs of other sites' nodes, with their ids
+    :param site: a mapping with the multiaddrs ``ipfs_api`` and ``ipfs_listen``
+    :param first: directory of the site that generates the swarm key
+    :param peers: multiaddrs of the other sites' nodes, including their IDs
     """
     repo = folder / 'ipfs'
     key = (
@@ -65,8 +65,7 @@ def init(command, folder, site, first, peers=()):
         site['ipfs_api'],
         '--listen',
         site['ipfs_listen'],
-        # Others know what this lab tells them: they must not find ways
-        # around its links.
+        # Announce no addresses, so that peers cannot bypass the lab's links.
         '--announce',
         'none',
         '--ipfs',
@@ -77,10 +76,10 @@ def init(command, folder, site, first, peers=()):
         '-f',
         'json',
     ]
-    done = processes.run(argv)
-    if done.returncode:
-        raise LabError(f'{" ".join(argv)}: {done.stderr.strip()}')
-    return json.loads(done.stdout)['peer_id']
+    result = processes.run(argv)
+    if result.returncode:
+        raise LabError(f'{" ".join(argv)}: {result.stderr.strip()}')
+    return json.loads(result.stdout)['peer_id']
 
 
 def daemon(folder):
@@ -93,7 +92,7 @@ def daemon(folder):
 
 
 def answers(api):
-    """Say whether the RPC at a multiaddr answers, with whatever."""
+    """Return whether the RPC API at a multiaddr responds (200 or 403)."""
     _, _, host, _, port = api.split('/')
     try:
         connection = http.client.HTTPConnection(host, int(port), timeout=2)

@@ -84,11 +84,11 @@ endpoint_id = {{endpoint_id}}
 
 
 class Addresses(typing.TypedDict):
-    """Where a site's Keystone is.
+    """The addresses of a site's Keystone.
 
-    :ivar public: its URL for the shell that started the lab
-    :ivar internal: its URL for what runs at the site
-    :ivar listen: host and port, or None if it runs at another site
+    :ivar public: URL for the shell that started the lab
+    :ivar internal: URL for processes at the site
+    :ivar listen: host and port, or None if Keystone runs at another site
     """
 
     public: str
@@ -132,7 +132,7 @@ def hosts(sites):
 
 
 def client_environment(name, site):
-    """Return how ``openstack`` authenticates at a site, as administrator."""
+    """Return the variables that log ``openstack`` in as admin at a site."""
     if not site.get(ROLE):
         return {'OS_AUTH_TYPE': 'none', 'OS_ENDPOINT': site['endpoint']}
     return {
@@ -144,10 +144,10 @@ def client_environment(name, site):
 
 
 def install(folder, sites):
-    """Write the files of a lab's Keystones, and make Glance use them.
+    """Write the files of a lab's Keystones, and configure Glance to use them.
 
-    What an earlier Keystone left in the folder is replaced, because the
-    catalogue names ports. Projects keep their ids, and thus their images.
+    Files of an earlier Keystone are replaced, because the catalogue contains
+    port numbers. Projects keep their IDs, and therefore their images.
     """
     key = Fernet.generate_key()
     for name in hosts(sites):
@@ -172,20 +172,24 @@ def _fill_database(folder, sites):
     interfaces = 'public', 'internal'
     catalogue = {
         name: {
-            'identity': {each: site[ROLE][each] for each in interfaces},
+            'identity': {
+                interface: site[ROLE][interface] for interface in interfaces
+            },
             'image': dict.fromkeys(interfaces, site['endpoint']),
         }
         for name, site in sites.items()
     }
-    done = processes.run(
+    result = processes.run(
         [
             *(sys.executable, '-m', 'geolab.keystone_database'),
             str(folder / 'keystone.conf'),
             json.dumps(catalogue),
         ]
     )
-    if done.returncode:
-        raise LabError(f"Keystone's database: {done.stderr.strip()}")
+    if result.returncode:
+        raise LabError(
+            f"cannot create Keystone's database: {result.stderr.strip()}"
+        )
 
 
 def _configure_glance(etc, name, addresses):
@@ -208,7 +212,8 @@ def command(lab, name):
         raise LabError(f'{name} has no Keystone of its own')
     folder = lab.folder / name / ROLE
     return (
-        # Keystone would take gunicorn's arguments for its own.
+        # Pass gunicorn's arguments in the environment, or Keystone would parse
+        # them.
         [sys.executable, '-m', 'gunicorn'],
         {
             **apart.environment(folder),
@@ -228,19 +233,20 @@ def answers(site):
 
 
 def token(site, user):
-    """Return a new token of a user, for the user's project.
+    """Return a new token of a user, scoped to the user's project.
 
-    :param site: what ``sites.json`` says of the site whose Keystone is asked
-    :raises httpx.HTTPError: Keystone is down, or refuses
+    :param site: the ``sites.json`` entry of the site whose Keystone issues the
+        token
+    :raises httpx.HTTPError: Keystone is down or rejects the request
     """
     domain = {'domain': {'id': 'default'}}
-    who = {'name': user, 'password': accounts.PASSWORD, **domain}
+    credentials = {'name': user, 'password': accounts.PASSWORD, **domain}
     project = {'name': accounts.USERS[user].project, **domain}
-    identity = {'methods': ['password'], 'password': {'user': who}}
-    answer = httpx.post(
+    identity = {'methods': ['password'], 'password': {'user': credentials}}
+    response = httpx.post(
         f'{site[ROLE]["public"]}/auth/tokens',
         json={'auth': {'identity': identity, 'scope': {'project': project}}},
         timeout=120,
         trust_env=False,
     )
-    return answer.raise_for_status().headers['X-Subject-Token']
+    return response.raise_for_status().headers['X-Subject-Token']

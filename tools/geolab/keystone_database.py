@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The program that creates and fills the database of a lab's Keystone.
+"""Create and populate the database of a lab's Keystone.
 
-It does in one process what would take dozens of ``keystone-manage`` and
-``openstack`` commands, each with seconds of imports. Its arguments are
-keystone.conf, and as JSON the catalogue: {region: {type: {interface: URL}}}.
+One process replaces dozens of ``keystone-manage`` and ``openstack`` commands,
+each of which spends seconds on imports. The arguments are the path of
+keystone.conf and the catalogue as JSON: {region: {type: {interface: URL}}}.
 """
 
 import itertools
@@ -24,9 +24,9 @@ _SERVICES = {'identity': 'keystone', 'image': 'glance'}
 _IN_DOMAIN = {'domain_id': 'default', 'enabled': True}
 
 
-def _create(create, its_id, **values):
-    create(its_id, {'id': its_id, **values})
-    return its_id
+def _create(create, resource_id, **values):
+    create(resource_id, {'id': resource_id, **values})
+    return resource_id
 
 
 def _add_roles():

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the lab does: bring sites up, cut and heal links, take all down."""
+"""Lab operations: start and stop sites, and cut, shape and restore links."""
 
 import itertools
 import json
@@ -29,18 +29,18 @@ from geolab.shaping import Shape
 from glance_geo.replication.pki import identity
 
 _LINKS = {'relay': RelayLinks, 'wan': WanLinks, 'hosts': HostLinks}
-_PATIENCE = 300.0
-"""Seconds until a process that runs must answer, on the busiest machine."""
+_START_TIMEOUT = 300.0
+"""Seconds to wait for a started process to respond, even under heavy load."""
 
 
 class Lab:
-    """A lab in a folder, running or not.
+    """A running or stopped lab in a directory.
 
-    :ivar code: site -> the folder of another release of glance_geo that it
-        runs (``pip install --target``), or a virtual environment with another
-        Glance; sites that are not named run this one
-    :ivar workers: processes of each glance-api
-    :ivar sync_interval: of each agent, in seconds
+    :ivar code: site -> directory with another release of glance_geo (``pip
+        install --target``), or a virtual environment with another Glance;
+        other sites run this checkout
+    :ivar workers: number of worker processes of each glance-api
+    :ivar sync_interval: sync interval of each agent, in seconds
     """
 
     def __init__(self, folder):
@@ -70,7 +70,7 @@ class Lab:
     @property
     def sites(self):
         if not self._state_file.exists():
-            return self.state  # which says that there is no lab
+            return self.state  # raises LabError: there is no lab
         return json.loads((self.folder / 'sites.json').read_text())
 
     def _site(self, name):
@@ -95,14 +95,15 @@ class Lab:
         stock=False,
         hosts=None,
     ):
-        """Start a lab.
+        """Start a lab and wait until its services respond.
 
-        :param apis: the sites that get a glance-api; None: all
-        :param keystone: ``central`` or ``per-site``; None: made-up tokens
-        :param status_page: agents serve their page, and metrics
-        :param stock: Glance runs without glance_geo, on a file store
-        :param hosts: {site: address} of sites that are machines of their own;
-            ``names`` are those of this machine, and ``ca`` is the same on all
+        :param apis: the sites that run a glance-api; None means all
+        :param keystone: ``central`` or ``per-site``; None uses fake tokens
+        :param status_page: enable the agents' status pages and metrics
+        :param stock: run Glance without glance_geo, on a file store
+        :param hosts: {site: address} if sites run on dedicated machines;
+            ``names`` then lists the sites of this machine, and all machines
+            must share ``ca``
         """
         self._check(names, metadata, stores, stock, wan is not None or hosts)
         (self.folder / 'run').mkdir(parents=True, exist_ok=True)
@@ -190,13 +191,15 @@ class Lab:
         )
 
     def join(self, name, by):
-        """Bring up another site, which one that runs invites."""
+        """Start a new site, invited by the running site ``by``."""
         if self.state['links']['kind'] != 'relay' or self.state['ipfs']:
-            raise LabError('sites join labs without --wan and --ipfs only')
+            raise LabError(
+                'sites cannot join a lab that was started with --wan or --ipfs'
+            )
         if keystones.hosts(self.sites):
             raise LabError('sites join labs without --keystone only')
         if name in self.sites:
-            raise LabError(f'there is a site {name}')
+            raise LabError(f'site {name} already exists')
         self._site(by)
         site, folder = planning.newcomer(), self.folder / name
         layout.write_site(
@@ -224,11 +227,13 @@ class Lab:
         self._start_all([(name, 'agent'), (name, 'glance-api')])
 
     def say(self, site, *arguments):
-        """Run a command of glance-geo at a site; return what it prints."""
-        done = processes.run(*self.command(site, ['glance-geo', *arguments]))
-        if done.returncode:
-            raise LabError(f'{" ".join(arguments[:3])}: {done.stderr.strip()}')
-        return done.stdout.strip()
+        """Run a glance-geo command at a site; return its output."""
+        result = processes.run(*self.command(site, ['glance-geo', *arguments]))
+        if result.returncode:
+            raise LabError(
+                f'{" ".join(arguments[:3])}: {result.stderr.strip()}'
+            )
+        return result.stdout.strip()
 
     def _write_sites(self, sites, present=()):
         (self.folder / 'sites.json').write_text(
@@ -245,7 +250,7 @@ class Lab:
         )
 
     def _written(self, name, site):
-        """Return what ``sites.json`` says of a site."""
+        """Return the ``sites.json`` entry of a site."""
         etc = self.folder / name / 'etc'
         return {
             'endpoint': site['endpoint'],
@@ -265,13 +270,13 @@ class Lab:
         }
 
     def _keys(self, sites):
-        authority = self.folder / 'ca'
-        # A lab that comes up again in its folder keeps its data and keys.
-        if not authority.exists():
-            identity.create_authority(authority)
+        ca_dir = self.folder / 'ca'
+        # A lab that is restarted in its directory keeps its data and keys.
+        if not ca_dir.exists():
+            identity.create_authority(ca_dir)
         for name, site in sites.items():
             identity.create_node(
-                authority,
+                ca_dir,
                 self.folder / name / 'etc' / 'keys',
                 name,
                 name,
@@ -283,22 +288,24 @@ class Lab:
     def environment(self, name):
         """Return the environment of a site's processes."""
         etc = self.folder / name / 'etc'
-        own = apart.environment(etc)
+        isolated = apart.environment(etc)
         if name in self.code:
-            own['PYTHONPATH'] = f'{self.code[name]}:{own["PYTHONPATH"]}'
+            isolated['PYTHONPATH'] = (
+                f'{self.code[name]}:{isolated["PYTHONPATH"]}'
+            )
         return {
-            **own,
+            **isolated,
             'OS_GLANCE_CONFIG_DIR': str(etc),
             'PYTHONWARNINGS': 'ignore',
         }
 
     def inside(self, name):
-        """Return what a command begins with that is to run at a site."""
+        """Return the command prefix that enters a site's network namespace."""
         netns = self.links.netns(name)
         return ['ip', 'netns', 'exec', netns] if netns else []
 
     def spawn(self, name, role, argv, environment=None):
-        """Start a process of a site; return it at once."""
+        """Start a process of a site and return it without waiting."""
         self._started[f'{name}/{role}'] = started = processes.start(
             self.folder,
             f'{name}/{role}',
@@ -309,19 +316,19 @@ class Lab:
         )
         return started
 
-    def _start_all(self, which):
-        """Start (site, role) of services together; wait until all answer."""
-        made = {
+    def _start_all(self, site_roles):
+        """Start (site, role) services in parallel; wait until all respond."""
+        pending = {
             (name, role): services.BY_ROLE[role](self, name)
-            for name, role in which
+            for name, role in site_roles
         }
-        for (name, role), service in made.items():
+        for (name, role), service in pending.items():
             self.spawn(name, role, service.argv, service.environment)
-        for (name, role), service in made.items():
+        for (name, role), service in pending.items():
             self.wait(name, role, service.answers)
 
     def _start_swarm(self, sites):
-        """Make the sites' nodes of IPFS known to each other; start them."""
+        """Configure the sites' IPFS nodes as peers, and start them."""
         command, first = program('glance-geo'), self.folder / next(iter(sites))
         ids = {
             name: ipfs.init(command, self.folder / name, site, first)
@@ -344,11 +351,14 @@ class Lab:
         return role in processes.running(self.folder).values()
 
     def wait(self, name, role, ready):
-        """Wait until a process that was spawned is ready; fail if it ends."""
+        """Wait until ``ready()`` is true for a spawned process.
+
+        :raises LabError: the process exited, or the wait timed out
+        """
         log = self.folder / name / 'log' / f'{role}.log'
 
         def condition():
-            # Its environment can't be read yet in the first moments.
+            # Use poll(): a new process's environment is not readable at once.
             if self._started[f'{name}/{role}'].poll() is not None:
                 text = log.read_text(errors='replace').splitlines()
                 raise LabError(
@@ -358,7 +368,7 @@ class Lab:
             return ready()
 
         processes.wait_for(
-            condition, f'{role} of {name} does not answer', _PATIENCE, log
+            condition, f'{role} of {name} does not answer', _START_TIMEOUT, log
         )
 
     def kill(self, name, role):
@@ -378,7 +388,7 @@ class Lab:
 
     # -- down -------------------------------------------------------------
     def down(self):
-        """End everything, also what a crashed lab left; keep the files."""
+        """Stop all processes, even those of a crashed lab; keep the files."""
         processes.end(self.folder)
         if self._state_file.exists():
             self.links.remove()
@@ -397,28 +407,32 @@ class Lab:
         return [(a, b)]
 
     def cut(self, a, b, one_way=False):
-        """Cut a link, or only what ``a`` sends to ``b``."""
+        """Cut a link, or with ``one_way`` only traffic from ``a`` to ``b``."""
         self.links.cut(self._pairs(a, b), one_way)
 
     def isolate(self, a):
+        """Cut all links of a site."""
         self.links.cut(self._pairs(a))
 
     def heal(self, a=None, b=None):
+        """Restore the link a-b, all links of ``a``, or by default all links."""
         self.links.heal(self._pairs(a, b))
 
     def link(self, a, b, shape, one_way=False):
-        """Shape a link, or only what ``a`` sends to ``b``."""
+        """Shape a link, or with ``one_way`` only traffic from ``a`` to ``b``."""
         self._pairs(a, b)
         self.links.shape(a, b, Shape.parse(','.join(shape)), one_way)
 
     def bytes(self):
+        """Return {link: bytes that have crossed it}."""
         return self.links.bytes()
 
     def traffic(self):
-        """Return what each end of each link sent (labs with --wan)."""
+        """Return the traffic counters of each link (labs with --wan)."""
         return self.links.traffic()
 
     def status(self):
+        """Return the state of each site's services, and the cut links."""
         running = sorted(processes.running(self.folder).values())
         return {
             'sites': {
@@ -442,11 +456,11 @@ class Lab:
         prefix = self.inside(self._site(site))
         if user and not keystones.hosts(self.sites):
             raise LabError('--user: needs a lab started with --keystone')
-        bin_folder = str(Path(sys.executable).parent)
+        bin_dir = str(Path(sys.executable).parent)
         environment = {
             **apart.environment(self.sites[site]['config_dir']),
             **self.sites[site]['env'],
             **(accounts.environment(user) if user else {}),
-            'PATH': os.pathsep.join((bin_folder, os.environ['PATH'])),
+            'PATH': os.pathsep.join((bin_dir, os.environ['PATH'])),
         }
         return [*prefix, *arguments], environment

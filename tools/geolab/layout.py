@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site's files: its configuration as an operator would write it."""
+"""Write a site's configuration files, as an operator would."""
 
 import configparser
 import dataclasses
@@ -34,7 +34,7 @@ flavor = lab
 config_file = {folder}/etc/glance-api-paste.ini
 """
 SYNC_INTERVAL = 2.0
-"""Seconds; less than the default, so that a healed link shows soon."""
+"""In seconds. Below the default, so that sites sync soon after a heal."""
 _SOURCE = """\
 # These two lines, and the section they name, are all that makes a stock
 # Glance a geo-distributed one.
@@ -83,13 +83,13 @@ _KINDS = {'geo': 'geo', 'file': 'file', 'web': 'http', 'swarm': 'ipfs'}
 
 @dataclasses.dataclass(frozen=True)
 class Stores:
-    """Which stores every site has.
+    """The Glance stores that every site has.
 
-    :ivar names: of geo, file, web (read-only HTTP), swarm (a node of IPFS)
-    :ivar chunks_in_ipfs: the geo store uses the node of IPFS too
-    :ivar ipfs_timeout: seconds after which a block counts as missing
-    :ivar prefer_ipfs: the geo store asks there before it asks other agents
-    :ivar default: the one that takes uploads; None: the first
+    :ivar names: any of geo, file, web (read-only HTTP) and swarm (IPFS)
+    :ivar chunks_in_ipfs: the geo store also uses the IPFS node
+    :ivar ipfs_timeout: seconds after which a block is considered missing
+    :ivar prefer_ipfs: the geo store tries IPFS before other agents
+    :ivar default: the store that receives uploads; None means the first
     """
 
     names: tuple[str, ...] = ('geo',)
@@ -184,13 +184,13 @@ def write_site(
     """Write a site's configuration.
 
     :param peers: {site: (host, port)}
-    :param metadata: an engine's URL; ``sql+`` and SQLAlchemy's: Glance's own
-        database
-    :param convert: imported images become raw
-    :param extra: more lines for ``[DEFAULT]``
+    :param metadata: URL of a metadata backend, or ``sql+`` and an SQLAlchemy
+        URL for Glance's own database
+    :param convert: convert imported images to raw
+    :param extra: additional lines for ``[DEFAULT]``
     :param code: see ``Lab.code``; such a site does not serve /v2/geo, which
-        older commits do not have
-    :param stock: it has nothing of glance_geo, and a file store
+        older commits lack
+    :param stock: omit glance_geo and use a file store
     """
     template = _CONF.replace('{source}', '' if stock else _SOURCE)
     template = template.replace('{geo}', '' if stock else _GEO)
@@ -224,5 +224,5 @@ def write_site(
     )
     paste = folder / 'etc' / 'glance-api-paste.ini'
     _write_paste(paste, not (stock or code), code)
-    # The client would read the user's and the machine's.
+    # Keep the client from reading the user's or the system's clouds.yaml.
     (folder / 'etc' / 'clouds.yaml').write_text('clouds: {}\n')

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The links of a lab whose sites are machines of their own."""
+"""The links of a lab whose sites run on dedicated machines."""
 
 
 class HostLinks:
-    """They are there already; whoever gave the machines shapes them."""
+    """A no-op implementation: the testbed provides and shapes the links."""
 
     kind = 'hosts'
 

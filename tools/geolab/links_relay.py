@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Links over loopback: a relay between each two sites that counts and cuts.
+"""Loopback links: a TCP relay that counts bytes and can cut connections.
 
 Each site reaches each other site's agent through a port of the relay. A cut
 link drops its connections and refuses new ones.
@@ -101,9 +101,9 @@ class RelayLinks:
 
     @staticmethod
     def plan(sites, ports, to):
-        """Return the relay's routes: (from, to, port, port there).
+        """Return the routes as (source, target, relay port, target port).
 
-        :param to: which of a site's ports they lead to
+        :param to: the key of the target port in each site's plan
         """
         return [
             (a, b, next(ports), sites[b][to])
@@ -141,8 +141,8 @@ class RelayLinks:
             connection.settimeout(5)
             connection.connect(self._control)
             connection.sendall(json.dumps(request).encode() + b'\n')
-            with connection.makefile() as answer:
-                return json.loads(answer.readline())
+            with connection.makefile() as response:
+                return json.loads(response.readline())
 
     def netns(self, site):
         return None
@@ -156,9 +156,9 @@ class RelayLinks:
         self._ask({'heal': [link_name(a, b) for a, b in links]})
 
     @staticmethod
-    def _refuse(what):
+    def _refuse(command):
         raise processes.LabError(
-            f'{what}: needs a lab that was started with --wan'
+            f'{command}: needs a lab that was started with --wan'
         )
 
     def shape(self, a, b, shape, one_way=False):

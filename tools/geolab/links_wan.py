@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Links between network namespaces, shaped like a WAN (needs root).
+"""Emulated WAN links between network namespaces (needs root).
 
-Each site is a namespace, each two sites are joined by a link of their own, and
-one process is all links (``forwarder``). Another pair of addresses joins each
-site with the calling shell; it carries no traffic between sites.
+Each site is a namespace, and each pair of sites has its own link. One process,
+``forwarder``, emulates all links. A separate veth pair connects each site to
+the calling shell and carries no traffic between sites.
 """
 
 import dataclasses
@@ -25,52 +25,54 @@ from geolab.shaping import Shape
 
 _ALGORITHM = Path('/proc/sys/net/ipv4/tcp_congestion_control')
 _ALLOWED = Path('/proc/sys/net/ipv4/tcp_allowed_congestion_control')
-# A device hands over up to this many bytes of a stream at once, and they
-# arrive at once: a tenth of a second at 1 Mbit/s, a ms at 100.
+# Maximum bytes that a device passes as one burst: 0.1 s of traffic at 1
+# Mbit/s, or 1 ms at 100 Mbit/s.
 _BURST = 16384
 MOST_SITES = 64
 
 
 def parse(text):
-    """Return the shape, and the congestion control, that ``--wan`` names.
+    """Parse the value of ``--wan``; return (shape, congestion control).
 
-    :raises LabError: it names none
+    :raises LabError: the value is invalid
     """
     parts = [part for part in text.split(',') if part]
-    chosen = [part for part in parts if part.startswith('cc=')]
-    shape = Shape.parse(','.join(part for part in parts if part not in chosen))
-    if chosen:
-        return shape, chosen[-1].removeprefix('cc=')
+    cc_options = [part for part in parts if part.startswith('cc=')]
+    shape = Shape.parse(
+        ','.join(part for part in parts if part not in cc_options)
+    )
+    if cc_options:
+        return shape, cc_options[-1].removeprefix('cc=')
     return shape, _ALGORITHM.read_text().strip()
 
 
 def _ip(commands, netns=None):
     """Run commands of ``ip``, in a namespace."""
     inside = ['-n', netns] if netns else []
-    done = subprocess.run(
+    result = subprocess.run(
         ['ip', *inside, '-batch', '-'],
         input='\n'.join(commands),
         capture_output=True,
         text=True,
     )
-    if done.returncode:
-        raise LabError(f'ip: {done.stderr.strip()}')
+    if result.returncode:
+        raise LabError(f'ip: {result.stderr.strip()}')
 
 
 def _free_network(first):
     """Return N of a network 10.213.N.0/24 that no other lab has."""
-    taken = processes.check(['ip', '-o', '-4', 'address'])
+    used_addresses = processes.check(['ip', '-o', '-4', 'address'])
     for third in (*range(first, 256), *range(first)):
-        if f' 10.213.{third}.' not in taken:
+        if f' 10.213.{third}.' not in used_addresses:
             return third
     raise LabError('--wan: all of 10.213.0.0/16 is in use')
 
 
-def _choose(algorithm, namespaces):
-    """Let the namespaces' TCP use a congestion control.
+def _set_congestion_control(algorithm, namespaces):
+    """Set the TCP congestion control of the namespaces.
 
-    They have the machine's own by themselves, and take no other than one that
-    the machine allows everybody: for this moment it allows this one too.
+    A namespace inherits the host's algorithm and can only select one that the
+    host allows for all users, so the algorithm is allowed temporarily.
     """
     if algorithm == _ALGORITHM.read_text().strip():
         return
@@ -149,7 +151,7 @@ class WanLinks:
         return f'{link["net"]}.{link["ends"].index(site) + 1}'
 
     def _devices(self):
-        """Return {link: {site: its device, before it is in the namespace}}."""
+        """Return {link: {site: device name before it enters the namespace}}."""
         return {
             name: {
                 site: f'g{self._state["mark"]}l{link["number"]}{end}'
@@ -161,7 +163,9 @@ class WanLinks:
     def start(self):
         sites = self._state['sites'].values()
         _ip([f'netns add {site["netns"]}' for site in sites])
-        _choose(self._state['cc'], [site['netns'] for site in sites])
+        _set_congestion_control(
+            self._state['cc'], [site['netns'] for site in sites]
+        )
         self._start_forwarder()
         _ip(
             command
@@ -184,9 +188,9 @@ class WanLinks:
         moves = []
         for name, ends in self._devices().items():
             device = f'wan{self._state["links"][name]["number"]}'
-            for site, made in ends.items():
+            for site, tun_name in ends.items():
                 moves.append(
-                    f'link set {made} netns {self.netns(site)} name {device}'
+                    f'link set {tun_name} netns {self.netns(site)} name {device}'
                 )
                 inside[site] += [
                     # Else an idle link would carry the kernel's own packets.
@@ -200,7 +204,7 @@ class WanLinks:
             _ip(commands, self.netns(site))
 
     def route_to(self, site):
-        """Let the others reach a site's own address, over their links."""
+        """Route a site's own address from the other sites over their links."""
         address = self._state['sites'][site]['address']
         for other in self._state['sites'].keys() - {site}:
             via = self.address(link_name(site, other), site)
@@ -241,13 +245,15 @@ class WanLinks:
             return False
 
     def _ask(self, changes):
-        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as asking:
-            asking.settimeout(30)
+        with socket.socket(
+            socket.AF_UNIX, socket.SOCK_SEQPACKET
+        ) as control_socket:
+            control_socket.settimeout(30)
             try:
-                asking.connect(self._control)
-                asking.send(forwarder.packed(changes))
+                control_socket.connect(self._control)
+                control_socket.send(forwarder.packed(changes))
                 return forwarder.unpacked(
-                    asking.recv(forwarder.LONGEST_ANSWER)
+                    control_socket.recv(forwarder.LONGEST_ANSWER)
                 )
             except (OSError, zlib.error) as error:
                 raise LabError(
@@ -256,7 +262,9 @@ class WanLinks:
                 ) from error
 
     def _change(self, links, change, one_way):
-        """Change links, or only what the first of two sites sends."""
+        """Change links; with ``one_way``, only from the first site of each
+        pair.
+        """
         self._ask(
             [
                 (link_name(*pair), site, change)
@@ -284,12 +292,12 @@ class WanLinks:
 
     def bytes(self):
         return {
-            link: sum(way['bytes'] for way in ends.values())
+            link: sum(direction['bytes'] for direction in ends.values())
             for link, ends in self.traffic().items()
         }
 
     def sent(self):
-        """Return the bytes of each site that arrived at others."""
+        """Return {site: bytes that it sent and that were delivered}."""
         links = self.traffic().values()
         return {
             site: sum(ends[site]['bytes'] for ends in links if site in ends)
@@ -300,7 +308,7 @@ class WanLinks:
         return [
             link
             for link, ends in self.traffic().items()
-            if any(way['cut'] for way in ends.values())
+            if any(direction['cut'] for direction in ends.values())
         ]
 
     def remove(self):

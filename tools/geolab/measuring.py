@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a measurement in a lab took: time, processors, and bytes over links.
+"""Measure the duration, CPU load and link traffic of an action in a lab.
 
-Sites share one machine. Where it had hardly a processor to spare, a figure is
-of the machine, not of the links, and says so.
+All sites share one machine. If its CPUs are nearly saturated, the result
+reflects the machine instead of the links, and is marked as invalid (``void``).
 """
 
 import contextlib
@@ -12,16 +12,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 BUSY = 0.8
-"""A run with a greater share of the machine's processors is void."""
+"""A run is invalid if the machine's CPU load exceeds this fraction."""
 
 
 def processor_times() -> tuple[float, float]:
-    """Return (busy, all) ticks of the machine's processors since it began."""
+    """Return this machine's (busy, total) CPU ticks since boot."""
     return ticks(Path('/proc/stat').read_text().partition('\n')[0])
 
 
 def ticks(line: str) -> tuple[float, float]:
-    """Return the same from the first line of some machine's /proc/stat."""
+    """Return (busy, total) CPU ticks from the first line of /proc/stat."""
     user, nice, system, idle, waiting, *others = map(int, line.split()[1:9])
     busy = user + nice + system + sum(others)
     return busy, busy + idle + waiting
@@ -29,9 +29,9 @@ def ticks(line: str) -> tuple[float, float]:
 
 @dataclasses.dataclass
 class Run:
-    """A measurement; its figures are there when it ended.
+    """A measurement, whose fields are set when it ends.
 
-    :ivar cpu: share of the machine's processors that were busy
+    :ivar cpu: the machine's CPU load, from 0 to 1
     :ivar bytes: {link: bytes that crossed it}
     """
 
@@ -44,7 +44,7 @@ class Run:
         return self.cpu > BUSY
 
     def document(self) -> dict:
-        """Return the figures as JSON has them."""
+        """Return the measurement as a JSON-serializable dictionary."""
         return {
             'seconds': round(self.seconds, 3),
             'cpu': round(self.cpu, 2),
@@ -55,9 +55,9 @@ class Run:
 
 @contextlib.contextmanager
 def measured(lab) -> Iterator[Run]:
-    """Measure what is done in a lab meanwhile."""
+    """Measure the body of a ``with`` block in a lab."""
     run = Run()
-    links = lab.links  # reads the lab's state: not while time counts
+    links = lab.links  # reads the lab's state, so do it before timing
     before, (busy, ticks) = links.bytes(), processor_times()
     began = time.monotonic()
     try:

@@ -7,7 +7,7 @@ from geolab import planning
 
 
 def add_to_plan(plan):
-    """Give each site a page and metrics, at the host of its glance-api."""
+    """Assign status page and metrics URLs on the host of each glance-api."""
     ports = planning.free_ports()
     for site in plan['sites'].values():
         host = urlsplit(site['endpoint']).hostname
@@ -16,7 +16,7 @@ def add_to_plan(plan):
 
 
 def switch_on(folder, sites):
-    """Add the options to the configurations of a plan's sites."""
+    """Enable the status page and metrics in each site's configuration."""
     for name, site in sites.items():
         conf = folder / name / 'etc' / 'glance-api.conf'
         conf.write_text(

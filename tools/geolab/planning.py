@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which addresses a lab's sites and links get."""
+"""Assign addresses and ports to a lab's sites and links."""
 
 import dataclasses
 import os
@@ -16,11 +16,12 @@ _API_PORT = 9292
 _IPFS_PORT, _SWARM_PORT = 5001, 4001
 
 PORTS = range(20000, 32000)
-"""Below the range from which the kernel takes ports for outgoing connections:
-one of those could sit on a port while its process is down."""
+"""Below the kernel's ephemeral port range, so that an outgoing connection
+cannot take the port of a stopped process.
+"""
 PORTS_VARIABLE = 'GLANCE_GEO_LAB_PORTS'
-"""Names a part of them, as ``first-last``, to who is not alone here."""
-_given: set[int] = set()
+"""Restricts the ports to ``first-last``, for labs that run concurrently."""
+_allocated_ports: set[int] = set()
 
 
 def free_ports():
@@ -30,14 +31,14 @@ def free_ports():
         os.environ.get(PORTS_VARIABLE, f'{PORTS[0]}-{PORTS[-1]}').split('-'),
     )
     for port in random.sample(range(first, last + 1), last + 1 - first):
-        if port in _given:  # what got it may be down
+        if port in _allocated_ports:  # its owner may be stopped
             continue
         with socket.socket() as probe:
             try:
                 probe.bind(('127.0.0.1', port))
             except OSError:
                 continue
-        _given.add(port)
+        _allocated_ports.add(port)
         yield port
 
 
@@ -79,8 +80,10 @@ def relay(names):
 
 
 def newcomer():
-    """Return a plan of a site that joins those on loopback: it and they reach
-    each other without a link that can be cut."""
+    """Return the plan of a site that joins a loopback lab.
+
+    The site connects to the others directly, so its links cannot be cut.
+    """
     ports = free_ports()
     return {
         'endpoint': f'http://127.0.0.1:{next(ports)}',
@@ -100,12 +103,14 @@ def wan(folder, names, shape):
     sites = {}
     for name in names:
         address = plan['sites'][name]['address']
-        near = [
-            link for link, its in plan['links'].items() if name in its['ends']
+        site_links = [
+            link
+            for link, link_plan in plan['links'].items()
+            if name in link_plan['ends']
         ]
         others = {
             link: next(s for s in plan['links'][link]['ends'] if s != name)
-            for link in near
+            for link in site_links
         }
         sites[name] = {
             'endpoint': f'http://{address}:{_API_PORT}',
@@ -119,7 +124,7 @@ def wan(folder, names, shape):
                 for link, other in others.items()
             },
             'addresses': [address]
-            + [links.address(link, name) for link in near],
+            + [links.address(link, name) for link in site_links],
             'peers': {
                 other: (links.address(link, other), _AGENT_PORT)
                 for link, other in others.items()
@@ -129,7 +134,7 @@ def wan(folder, names, shape):
 
 
 def hosts(addresses):
-    """Return a plan of sites on machines of their own: {site: address}."""
+    """Return a plan of sites on dedicated machines, given {site: address}."""
     sites = {
         name: {
             'endpoint': f'http://{address}:{_API_PORT}',
@@ -138,8 +143,8 @@ def hosts(addresses):
             'ipfs_api': None,
             'addresses': [address],
             'peers': {
-                other: (its, _AGENT_PORT)
-                for other, its in addresses.items()
+                other: (peer_address, _AGENT_PORT)
+                for other, peer_address in addresses.items()
                 if other != name
             },
         }
@@ -149,7 +154,7 @@ def hosts(addresses):
 
 
 def of(folder, names, shape, addresses):
-    """Return the plan of a lab, of whichever kind is asked for."""
+    """Return a plan for dedicated hosts, WAN namespaces or loopback."""
     if addresses:
         return hosts(addresses)
     return relay(names) if shape is None else wan(folder, names, shape)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starting processes that outlive this one, and ending all of them.
+"""Start background processes for a lab, and find and stop them later.
 
-Every process carries the lab's folder in its environment. ``end_all`` finds
-them by that, so nothing is left even if the lab itself was killed between
-starting a process and noting it.
+Every process has the lab's directory in its environment. ``end`` finds the
+processes by this variable, so none is missed even if the lab itself was killed
+just after starting one.
 """
 
 import os
@@ -23,68 +23,72 @@ ROLE = 'GLANCE_GEO_LAB_ROLE'
 
 
 popen = subprocess.Popen
-"""How programs are started; the tests have a quicker way."""
+"""Starts a program. The tests replace it with a faster launcher."""
 
 
 class LabError(Exception):
-    """Shown to the user as one line."""
+    """An error that is shown to the user as one line."""
 
 
 def program(name, code=None):
-    """Return the path of a command of this Python's environment.
+    """Return the path of a command in this Python environment.
 
-    :param code: a folder in which a release is installed, with its commands
+    :param code: directory of another installed release, which is searched
+        first
     """
     if code and (code / 'bin' / name).exists():
         return str(code / 'bin' / name)
-    beside = Path(sys.executable).parent / name
-    found = str(beside) if beside.exists() else shutil.which(name)
-    if not found:
+    local_path = Path(sys.executable).parent / name
+    path = str(local_path) if local_path.exists() else shutil.which(name)
+    if not path:
         raise LabError(
             f'{name} is not installed in this environment; '
             f'pip install -r tools/requirements.txt'
         )
-    return found
+    return path
 
 
 def run(command, env=None, stdin=subprocess.DEVNULL):
-    """Run a command to its end; return a ``subprocess.CompletedProcess``.
+    """Run a command to completion; return a ``subprocess.CompletedProcess``.
 
-    :param env: its environment, instead of the one of a process of no site
+    :param env: the environment; defaults to ``apart.environment()``
     """
-    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as said:
+    with (
+        tempfile.TemporaryFile() as output,
+        tempfile.TemporaryFile() as errors,
+    ):
         code = popen(
             command,
             stdin=stdin,
             stdout=output,
-            stderr=said,
+            stderr=errors,
             env=env or apart.environment(),
         ).wait()
         texts = []
-        for file in (output, said):
+        for file in (output, errors):
             file.seek(0)
             texts.append(file.read().decode())
     return subprocess.CompletedProcess(command, code, *texts)
 
 
 def check(command, env=None):
-    """Run a command to its end; return its output.
+    """Run a command to completion; return its standard output.
 
-    :raises LabError: it failed; the text ends with what it said
+    :raises LabError: the command failed; the message ends with its output
     """
     command = [str(word) for word in command]
-    done = run(command, env)
-    if done.returncode:
-        said = (done.stderr or done.stdout).strip()[-2000:]
-        raise LabError(f'{" ".join(command)}: {said}')
-    return done.stdout
+    result = run(command, env)
+    if result.returncode:
+        output = (result.stderr or result.stdout).strip()[-2000:]
+        raise LabError(f'{" ".join(command)}: {output}')
+    return result.stdout
 
 
 def start(folder, role, command, log, env=None, netns=None):
     """Start a process in its own session; return it.
 
-    :param role: what it is, such as ``paris/agent``
-    :param env: its environment, instead of the one of a process of no site
+    :param role: a label that identifies the process, such as ``paris/agent``
+    :param env: the environment; defaults to ``apart.environment()``
     """
     if netns:
         command = ['ip', 'netns', 'exec', netns, *command]
@@ -112,7 +116,7 @@ def start(folder, role, command, log, env=None, netns=None):
 def running(folder):
     """Return {pid: role} of the lab's live processes."""
     mark = f'{MARK}={folder}'.encode()
-    found = {}
+    roles = {}
     for entry in Path('/proc').iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
             continue
@@ -122,7 +126,7 @@ def running(folder):
         except OSError:
             continue
         if mark in variables and state != 'Z':
-            found[int(entry.name)] = next(
+            roles[int(entry.name)] = next(
                 (
                     v.partition(b'=')[2].decode()
                     for v in variables
@@ -130,38 +134,39 @@ def running(folder):
                 ),
                 '?',
             )
-    return found
+    return roles
 
 
 def memory(pid, name):
-    """Return bytes of a process's memory: ``VmRSS`` now, ``VmHWM`` at most."""
+    """Return a process's current (``VmRSS``) or peak (``VmHWM``) bytes."""
     lines = Path(f'/proc/{pid}/status').read_text().splitlines()
-    (line,) = (its for its in lines if its.startswith(f'{name}:'))
+    (line,) = (entry for entry in lines if entry.startswith(f'{name}:'))
     return 1024 * int(line.split()[1])
 
 
 def forget_peak_memory(pid):
-    """Let a process's ``VmHWM`` begin anew."""
+    """Reset a process's peak memory counter, ``VmHWM``."""
     Path(f'/proc/{pid}/clear_refs').write_text('5')
 
 
 def end(folder, role=None, number=signal.SIGTERM, grace=10.0):
-    """End the lab's processes (of one role); by force after the grace.
+    """Stop the lab's processes, or only those of one role.
 
-    When this returns, their sockets and files are closed too. (A process that
-    exits is not ``running`` any more before they are.)
+    Sends signal ``number``, then SIGKILL after ``grace`` seconds. On return,
+    the sockets and files of the processes are closed. (An exiting process
+    disappears from ``running`` before that.)
     """
     while pids := [
         pid
-        for pid, its in running(folder).items()
-        if role is None or its == role
+        for pid, process_role in running(folder).items()
+        if role is None or process_role == role
     ]:
         _end(pids, number, grace)
         number = signal.SIGKILL
 
 
 def _end(pids, number, grace):
-    """Signal processes, and wait for some seconds until they are gone."""
+    """Signal processes, and wait up to ``grace`` seconds for them to exit."""
     deadline = time.monotonic() + grace
     handles = []
     for pid in pids:
@@ -184,7 +189,7 @@ def _end(pids, number, grace):
 
 
 def wait_for(condition, what, seconds=60.0, log=None):
-    """Wait until a condition holds; fail with the end of a log if not."""
+    """Wait for a condition; on timeout, raise LabError with the log's tail."""
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:

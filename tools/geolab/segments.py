@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Packets as a TUN device with offloads hands them over.
+"""Parse and split the packets of a TUN device with segmentation offload.
 
-The kernel gives many segments of a TCP stream as one packet, with a header
-(``virtio_net_hdr``) that says how to cut it. That is what makes a link cheap:
-a system call carries ten segments. Where a link loses one of them, the packet
-is cut around it here, as a network card would have cut all of it.
+The kernel passes many TCP segments as one packet, with a ``virtio_net_hdr``
+that gives the segment size. This makes emulation cheap, because one system
+call carries about ten segments. When a link loses a segment, this module
+splits the packet around it, as a network card would.
 """
 
 import struct
 
 _VIRTIO = struct.Struct('=BBHHHH')
-"""flags, kind, length of headers, segment size, checksum's start and place."""
+"""Flags, type, header length, segment size, checksum start and offset."""
 _HEADER = _VIRTIO.size
 _SHORT = struct.Struct('!H')
 _LONG = struct.Struct('!I')
@@ -31,9 +31,9 @@ def measure(packet: bytes) -> tuple[int, int]:
 
 
 def without(packet: bytes, lost: list[int]) -> list[bytes]:
-    """Return what is left of a packet, in order, without some segments.
+    """Remove segments from a packet; return the remaining packets in order.
 
-    :param lost: the segments' numbers, ascending
+    :param lost: indexes of the segments to remove, ascending
     """
     _, count = measure(packet)
     left, start = [], 0
@@ -74,8 +74,8 @@ def _part(packet: bytes, start: int, stop: int, count: int) -> bytes:
         ip[tcp + _TCP_FLAGS] &= ~_CWR
     if stop < count:
         ip[tcp + _TCP_FLAGS] &= ~_FIN_PSH
-    # Its checksum is still to be made: the field has the sum of the addresses
-    # and of the length, which is another now.
+    # The checksum is still partial: the field holds the sum of the addresses
+    # and the length. Adjust it for the new length.
     old = len(packet) - _HEADER - tcp
     (partial,) = _SHORT.unpack_from(ip, tcp + _TCP_CHECKSUM)
     partial += (~old & 0xFFFF) + length - tcp + len(payload)

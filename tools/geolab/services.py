@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How each service of a site is started, and known to be ready."""
+"""The start command and readiness check of each service of a site."""
 
 import http.client
 import socket
@@ -11,7 +11,7 @@ from geolab import apart, ipfs, keystone
 from geolab.processes import program
 
 APPLICATION = 'glance.common.wsgi_app:init_app()'
-"""What ``glance.wsgi.api`` calls, which Glance 30.0 does not have yet."""
+"""The factory behind ``glance.wsgi.api``, a module that Glance 30.0 lacks."""
 
 
 class Service(typing.NamedTuple):
@@ -37,7 +37,7 @@ def _api(lab, name):
         program('gunicorn', lab.code.get(name)),
         *('-w', str(lab.workers), '--threads', '8'),
         *('-b', urlsplit(site['endpoint']).netloc),
-        # Among dozens that start at once, a worker takes minutes to.
+        # When dozens of workers start at once, each can take minutes.
         *('--timeout', '600', '--graceful-timeout', '3'),
         *('--log-level', 'warning', APPLICATION),
     ]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a link does to packets: pure, without a clock or a device."""
+"""A model of link delay, rate and loss, without a clock or any I/O."""
 
 import dataclasses
 import math
@@ -14,14 +14,14 @@ _USAGE = 'delay=25ms,jitter=2ms,rate=100mbit,loss=0.1%,queue=100ms'
 
 @dataclasses.dataclass(frozen=True)
 class Shape:
-    """What one direction of a link is like.
+    """The properties of one direction of a link.
 
-    :ivar delay: ms on the way, after the last bit was sent
-    :ivar jitter: ms that a packet may take longer; none overtakes another
-    :ivar rate: bytes in a second; 0: unlimited
-    :ivar loss: per cent of the segments, each lost by itself
-    :ivar queue: ms that a packet may wait to be sent; what would wait longer
-        is dropped
+    :ivar delay: propagation delay in ms, after the last bit was sent
+    :ivar jitter: maximum extra delay in ms; packets are never reordered
+    :ivar rate: bytes per second; 0 means unlimited
+    :ivar loss: percentage of segments lost, independently of each other
+    :ivar queue: maximum queueing delay in ms; packets that would wait longer
+        are dropped
     """
 
     delay: float = 0.0
@@ -32,9 +32,9 @@ class Shape:
 
     @classmethod
     def parse(cls, text: str) -> 'Shape':
-        """Return the shape that an option describes.
+        """Parse a shape such as ``delay=25ms,rate=100mbit``.
 
-        :raises LabError: it describes none
+        :raises LabError: the text is invalid
         """
         values = {}
         for part in filter(None, text.split(',')):
@@ -59,12 +59,12 @@ class Shape:
 
 @dataclasses.dataclass
 class Counters:
-    """Of one direction; bytes are those of IP packets, headers included.
+    """Counters of one direction. Byte counts include IP headers.
 
-    :ivar bytes: that arrived
-    :ivar packets: that arrived
-    :ivar lost: packets lost on the way
-    :ivar dropped: packets that the queue had no room for
+    :ivar bytes: bytes delivered
+    :ivar packets: packets delivered
+    :ivar lost: packets lost in transit
+    :ivar dropped: packets dropped because the queue was full
     """
 
     bytes: int = 0
@@ -75,9 +75,9 @@ class Counters:
 
 @dataclasses.dataclass(slots=True)
 class Carried:
-    """A packet on its way.
+    """A packet in flight.
 
-    :ivar due: when it arrives, in seconds
+    :ivar due: arrival time, in seconds
     """
 
     due: float
@@ -87,10 +87,10 @@ class Carried:
 
 
 class Direction:
-    """One direction of a link: a queue, a transmitter, and the way.
+    """One direction of a link: a queue, a transmitter and a delay line.
 
-    :param seed: of what is lost, and of the jitter
-    :ivar cut: nothing arrives
+    :param seed: random seed for loss and jitter
+    :ivar cut: if true, no packet is delivered
     """
 
     def __init__(self, shape: Shape, seed: str):
@@ -106,7 +106,7 @@ class Direction:
 
     @shape.setter
     def shape(self, shape: Shape) -> None:
-        """Take another shape; what is on its way arrives as it would have."""
+        """Change the shape; packets in flight keep their arrival times."""
         self._shape = shape
         self._free = 0.0
         self._next_loss = self._draw()
@@ -121,7 +121,7 @@ class Direction:
         return int(math.log(1 - self._random.random()) / math.log(1 - share))
 
     def send(self, packet: bytes, now: float) -> list[Carried]:
-        """Take a packet; return what will arrive of it."""
+        """Send a packet; return the parts that are neither dropped nor lost."""
         size, count = segments.measure(packet)
         shape = self._shape
         sent = now
@@ -150,7 +150,7 @@ class Direction:
         ]
 
     def arrives(self, carried: Carried) -> bool:
-        """Say whether a packet that is due arrives, and count it."""
+        """Count a due packet; return whether it is delivered."""
         if self.cut:
             self.counters.lost += carried.count
             return False

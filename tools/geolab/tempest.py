@@ -61,20 +61,20 @@ swift = false
 def _parser():
     parser = argparse.ArgumentParser(
         prog='tools/tempest',
-        description="Start a lab with a Keystone per site, run tempest's "
-        'image tests at one site after the other, and take the lab down. '
-        'Exits with 1 unless they pass at every site.',
+        description="Start a lab with one Keystone per site, run Tempest's "
+        'image tests at each site in turn, and stop the lab. Exits with '
+        'status 1 unless the tests pass at every site.',
     )
     parser.add_argument(
         '--sites',
         default='paris,rennes,nantes',
-        help='names, separated by commas (default: %(default)s)',
+        help='comma-separated site names (default: %(default)s)',
     )
     parser.add_argument(
         '--regex',
         default=r'^tempest\.api\.image',
-        help='which tests (default: %(default)s); ^glance_tempest_plugin '
-        "chooses Glance's tests of its policies",
+        help='regular expression that selects the tests (default: '
+        "%(default)s); ^glance_tempest_plugin selects Glance's policy tests",
     )
     parser.add_argument(
         '--env',
@@ -86,7 +86,8 @@ def _parser():
     )
     parser.add_argument(
         '--dir',
-        help='folder for the lab and the logs (default: a new temporary one)',
+        help='directory for the lab and the logs (default: a new temporary '
+        'directory)',
     )
     return parser
 
@@ -99,7 +100,7 @@ def _start(lab, sites):
         stores=layout.Stores(('file', 'geo', 'web'), default='geo'),
         keystone=keystone.PER_SITE,
         extra=[
-            # No test is about limits, and asking for them takes most time.
+            # No test covers limits, and querying them dominates the run time.
             'use_keystone_limits = false',
             'show_multiple_locations = true',
             'enabled_import_methods = '
@@ -107,7 +108,7 @@ def _start(lab, sites):
             '[import_filtering_opts]',
             'allowed_hosts = [127.0.0.1]',
             'allowed_ports = []',
-            # The tests of lists upload random bytes as every format.
+            # The listing tests upload random bytes under every disk format.
             '[image_format]',
             'require_image_format_match = false',
         ],
@@ -115,7 +116,7 @@ def _start(lab, sites):
 
 
 def _serve_an_image(lab, port):
-    """Serve what the tests of web-download and of locations fetch."""
+    """Serve the image that the web-download and location tests fetch."""
     folder = lab.folder / 'web'
     folder.mkdir(exist_ok=True)
     data = random.Random(0).randbytes(_IMAGE_BYTES)
@@ -136,13 +137,13 @@ def _load_definitions(lab, site):
     """
     path = layout.shipped_paste().with_name('metadefs')
     load = ['glance-geo', 'metadefs', 'load', '--path', str(path)]
-    done = processes.run(*lab.command(site, load))
-    if done.returncode:
-        raise LabError(f'metadefs load: {done.stderr.strip()}')
+    result = processes.run(*lab.command(site, load))
+    if result.returncode:
+        raise LabError(f'metadefs load: {result.stderr.strip()}')
 
 
 def _passes(lab, site, program, regex, web_port):
-    """Run the tests at a site, print the totals, and say if all is well."""
+    """Run the tests at a site and print totals; return whether they passed."""
     folder = lab.folder / site / 'tempest'
     folder.mkdir(exist_ok=True)
     config, results = folder / 'tempest.conf', folder / 'results.txt'
@@ -157,7 +158,7 @@ def _passes(lab, site, program, regex, web_port):
     )
     print(f'{site}: running; results go to {results}', flush=True)
     with open(results, 'w') as output:
-        done = subprocess.run(
+        result = subprocess.run(
             [program, 'run', '--serial', '--config-file', config, '-r', regex],
             cwd=folder,
             env={
@@ -171,9 +172,11 @@ def _passes(lab, site, program, regex, web_port):
     totals = dict(
         re.findall(r' - (Passed|Skipped|Failed): (\d+)', results.read_text())
     )
-    said = ', '.join(f'{n} {what.lower()}' for what, n in totals.items())
-    print(f'{site}: {said or "no test ran"}', flush=True)
-    return not done.returncode and int(totals.get('Passed', 0)) > 0
+    summary = ', '.join(
+        f'{n} {outcome.lower()}' for outcome, n in totals.items()
+    )
+    print(f'{site}: {summary or "no test ran"}', flush=True)
+    return not result.returncode and int(totals.get('Passed', 0)) > 0
 
 
 def _run(arguments):

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A paste filter that takes the place of Keystone in the lab.
+"""A paste filter that replaces Keystone in the lab.
 
-The token *is* the identity: ``user:project:role``. Without a token the caller
-is ``admin:demo:admin``, so that ``openstack --os-auth-type none`` works. It
-authenticates nobody: never use it outside the lab.
+The token is the identity itself: ``user:project:role``. Without a token the
+caller is ``admin:demo:admin``, so that ``openstack --os-auth-type none``
+works. The filter performs no authentication: never use it outside the lab.
 """
 
 import hashlib
@@ -21,7 +21,7 @@ _NAMESPACE = uuid.UUID('6a3b9f0e-57d8-4f5c-9d0e-1f3d5c7b9a11')
 
 
 def project_id(name):
-    """Return the id of a project: its name, if that is an id already."""
+    """Return the ID of a project name; a name that is a UUID is its own ID."""
     try:
         return uuid.UUID(name).hex
     except ValueError:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images as glance-api leaves them after an upload, made without one."""
+"""Create images in the state after an upload, without running glance-api."""
 
 import io
 from typing import Any
@@ -11,7 +11,7 @@ KEY = b'k' * 32
 
 
 def create(records, store, home, image, data, **properties):
-    """Store an image at its home, and its record; return its manifest."""
+    """Store an image's data and record at its home; return its manifest."""
     stored = upload(
         store, image, '0' * 16, io.BytesIO(data), len(data), 'sha512'
     )
@@ -20,7 +20,7 @@ def create(records, store, home, image, data, **properties):
 
 
 def record(records, home, image, manifest, size, **properties):
-    """Write the record of an image whose bits have a manifest."""
+    """Write the record of an active image with the given manifest."""
     records.create(
         'image',
         image,
@@ -35,7 +35,7 @@ def record(records, home, image, manifest, size, **properties):
 
 
 def delete(records, image):
-    """Delete an image's record, as a client does who has seen all of it."""
+    """Delete an image's record as a client that has seen all its writes."""
     records.update(
         'image',
         image,
@@ -53,9 +53,9 @@ def delete(records, image):
 def fields(
     home: str, image: str, manifest: bytes, size: int
 ) -> dict[str, Any]:
-    """Return the fields of the record of an image whose bits have a manifest.
+    """Return the record fields of an active image with the given manifest.
 
-    :param image: the id that its location names
+    :param image: the image ID to use in the location URL
     """
     uri = location.issue('geo', image, manifest, '0' * 16, 'k1', KEY).uri
     return {

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
-from geolab import madeup, planning, processes
+from geolab import planning, processes, synthetic
 
 from glance_geo.core import errors
 from glance_geo.core.records.digest_tree import DIGITS, SUM_BYTES
@@ -158,7 +158,7 @@ def run(
             new = data.with_suffix('.new')
             shutil.rmtree(new, ignore_errors=True)
             new.mkdir(parents=True)
-            madeup.cloud(new, names, images, progress)
+            synthetic.cloud(new, names, images, progress)
             new.rename(data)
         shutil.copytree(data, folder)
         running = _Running(folder, names)
@@ -223,7 +223,7 @@ def _fetch(running: _Running) -> None:
 def _change(running: _Running) -> None:
     """Change images as the node's glance-api does."""
     engine = SQLiteBackend(str(running.folder / 'metadata.db'))
-    madeup.wait_for_no_disk(engine._connections)
+    synthetic.disable_fsync(engine._connections)
     records = RecordStore(
         engine,
         running.names[0],

@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keeps the processes of labs and tests apart from the machine's own site.
+"""Isolate lab and test processes from the machine's own Glance configuration.
 
-Glance, and the filters of its paste file, look for files that they are not
-told of: a glance-api.conf.d, a policy, an image schema. oslo.config has them
-search fixed places, /etc/glance among them, where the machine may have a site
-of its own. In a process with this package's folder on ``PYTHONPATH`` and
-``GLANCE_GEO_CONFIG_PLACE`` in its environment they search that one folder
-instead (``sitecustomize`` beside this file sees to it), and the identity and
-the options that the user's environment holds for other clouds are left out.
+Glance and its paste filters load some files implicitly: glance-api.conf.d, the
+policy and the image schema. oslo.config searches fixed directories for them,
+including /etc/glance, where the machine may have a real site.
+
+If this package's directory is on ``PYTHONPATH`` and
+``GLANCE_GEO_CONFIG_PLACE`` is set, ``sitecustomize`` restricts the search to
+the directory in that variable. The user's credentials and options for other
+clouds are also removed from the environment.
 """
 
 import importlib.abc
@@ -20,46 +21,46 @@ PLACE = 'GLANCE_GEO_CONFIG_PLACE'
 _MODULE = 'oslo_config.cfg'
 _TOOLS = Path(__file__).resolve().parents[2]
 NOWHERE = Path(__file__).resolve().parent / 'nowhere'
-"""A folder that does not exist."""
+"""A directory that does not exist."""
 
 
 def environment(place=NOWHERE, given=None):
-    """Return a process's environment, apart from the machine's own site.
+    """Return an environment that isolates a process from /etc/glance.
 
-    :param place: the folder to look in for what would be in /etc/glance
-    :param given: the environment to begin with; this process's by default
+    :param place: the directory to search instead of /etc/glance
+    :param given: the base environment; defaults to that of this process
     """
     given = os.environ if given is None else given
-    # OS_CLOUD, OS_AUTH_URL, … are another cloud's; by OS_<GROUP>__<OPTION>
-    # oslo.config takes options from the environment.
-    kept = {
+    # OS_CLOUD, OS_AUTH_URL and similar variables belong to another cloud, and
+    # oslo.config reads options from OS_<GROUP>__<OPTION>.
+    filtered = {
         name: value
         for name, value in given.items()
         if not name.startswith('OS_')
     }
-    ours = [str(_TOOLS), str(_TOOLS / 'geolab' / 'apart')]
-    others = [
+    tool_paths = [str(_TOOLS), str(_TOOLS / 'geolab' / 'apart')]
+    other_paths = [
         path
-        for path in kept.get('PYTHONPATH', '').split(os.pathsep)
-        if path and path not in ours
+        for path in filtered.get('PYTHONPATH', '').split(os.pathsep)
+        if path and path not in tool_paths
     ]
     return {
-        **kept,
+        **filtered,
         PLACE: str(place),
-        'PYTHONPATH': os.pathsep.join(ours + others),
+        'PYTHONPATH': os.pathsep.join(tool_paths + other_paths),
     }
 
 
 def become_apart():
-    """Keep this process, and those that it starts, apart."""
-    ours = environment()
+    """Isolate this process and its children from /etc/glance."""
+    isolated = environment()
     os.environ.clear()
-    os.environ.update(ours)
+    os.environ.update(isolated)
     keep_apart()
 
 
 def keep_apart(place=NOWHERE):
-    """Let this process's oslo.config search one folder alone."""
+    """Restrict oslo.config in this process to searching one directory."""
 
     def only_there(project=None):
         return [str(place)]
@@ -67,20 +68,20 @@ def keep_apart(place=NOWHERE):
     if _MODULE in sys.modules:
         _replace(sys.modules[_MODULE], only_there)
     else:
-        sys.meta_path.insert(0, _OnceLoaded(only_there))
+        sys.meta_path.insert(0, _ConfigImportHook(only_there))
 
 
 def _replace(module, only_there):
     if not hasattr(module, '_get_config_dirs'):
         raise SystemExit(
-            f'{_MODULE} of this release has no _get_config_dirs: '
-            f"labs can't be kept apart from /etc/glance"
+            f'this release of {_MODULE} has no _get_config_dirs: labs cannot '
+            'be isolated from /etc/glance'
         )
     module._get_config_dirs = only_there
 
 
-class _OnceLoaded(importlib.abc.MetaPathFinder):
-    """Replaces the search in the module when, and if, it is imported."""
+class _ConfigImportHook(importlib.abc.MetaPathFinder):
+    """An import hook that patches oslo.config's search path on import."""
 
     def __init__(self, only_there):
         self._only_there = only_there

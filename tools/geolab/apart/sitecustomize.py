@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Python runs first in the processes of labs and tests."""
+"""Python start-up hook that isolates the processes of labs and tests."""
 
 import os
 

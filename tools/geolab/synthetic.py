@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Very many made-up images, in minutes: their records, manifests, references,
-and what sites tell of them are as real ones are; they share one chunk."""
+"""Generate large numbers of synthetic images in minutes.
+
+Their records, manifests, references and replica reports are realistic, but all
+images share one chunk.
+"""
 
 import contextlib
 import random
@@ -27,17 +30,16 @@ from glance_geo.store.chunks import compression, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
 SIZE = 30_000
-"""Bytes of each image, but for some zeros."""
-_TOGETHER = 5000
-# By whom a site is let in: who joined by some members is found by the others.
-_NAMED = 3
+"""Size of each image in bytes, excluding trailing zeros."""
+_BATCH_SIZE = 5000
+# Number of sites that each site vouches for; it discovers the others.
+_TRUSTED_SITES = 3
 
 Progress = Callable[[str], None]
 
 
-def wait_for_no_disk(connections: ConnectionPool) -> None:
-    """Have a database take writes as ever, and not wait for the disk: what was
-    made up can be made again."""
+def disable_fsync(connections: ConnectionPool) -> None:
+    """Make a database commit without fsync; synthetic data can be rebuilt."""
     turn = connections.turn
 
     def quick(
@@ -48,15 +50,17 @@ def wait_for_no_disk(connections: ConnectionPool) -> None:
     connections.turn = quick  # type: ignore[method-assign]
 
 
-class BulkEngine(SQLiteBackend):
-    """Takes thousands of puts in one transaction, and waits for no disk. For
-    one thread, and no other process."""
+class BulkSQLiteBackend(SQLiteBackend):
+    """A SQLite backend that batches thousands of puts and skips fsync.
+
+    Only one thread of one process may use it.
+    """
 
     _open: Any = None
 
     def __init__(self, path: str):
         super().__init__(path)
-        # Nobody puts it back, so that no number has to be noted elsewhere.
+        # This database is never restored, so rollback detection is not needed.
         self.data_location = self.file = None
         self._open = self._connections.acquire()
         self._open.execute('PRAGMA synchronous=OFF')
@@ -78,13 +82,13 @@ class BulkEngine(SQLiteBackend):
         if number == puts.STALE:
             raise errors.StaleToken(key)
         self._count += 1
-        if self._count % _TOGETHER == 0:
+        if self._count % _BATCH_SIZE == 0:
             self._open.execute('COMMIT')
             self._open.execute('BEGIN IMMEDIATE')
         return PutResult(number)
 
     def _query(self, sql: str, arguments: Sequence[Any] = ()) -> list[tuple]:
-        if self._open is None:  # it is being made
+        if self._open is None:  # still being initialized
             return super()._query(sql, arguments)
         return self._open.execute(sql, arguments).fetchall()
 
@@ -103,10 +107,9 @@ class BulkEngine(SQLiteBackend):
 
 
 def ids(count: int) -> list[str]:
-    """Return the ids of images, the same each time.
+    """Return deterministic image IDs.
 
-    In their order: so they come to the same pages of the index, and not each
-    to another.
+    They are sorted, so that consecutive inserts touch the same index pages.
     """
     rng = random.Random(count)
     return sorted(
@@ -116,8 +119,7 @@ def ids(count: int) -> list[str]:
 
 
 def described(number: int) -> dict[str, Any]:
-    """Return the fields that a user gives an image, as many and as long as
-    theirs are, and when it was made."""
+    """Return realistic user-supplied fields and timestamps for an image."""
     return {
         'name': f'image-{number}',
         'owner': f'{number % 50:032x}',
@@ -147,12 +149,11 @@ def record(
 
 
 def manifests(store: ChunkStore, images: int) -> list[bytes]:
-    """Store images, each with a manifest of its own and the same chunk; return
-    the manifests."""
+    """Store images that share one chunk; return their distinct manifests."""
     data = random.Random(images).randbytes(SIZE)
     session = store.session()
     session.put(name_of(data), *compression.compress(data), len(data))
-    made = []
+    manifest_ids = []
     for number in range(images):
         builder = ManifestBuilder()
         parts = [
@@ -168,18 +169,18 @@ def manifests(store: ChunkStore, images: int) -> list[bytes]:
                 len(part),
                 packs.PART,
             )
-        made.append(name_of(parts[-1]))
+        manifest_ids.append(name_of(parts[-1]))
     session.commit()
-    return made
+    return manifest_ids
 
 
 def hold(
     store: ChunkStore, images: Mapping[str, bytes], copies: Iterable[str] = ()
 ) -> None:
-    """Have a store keep images.
+    """Add references to images to a chunk store.
 
-    :param images: image -> manifest
-    :param copies: those that were not uploaded here
+    :param images: image ID -> manifest
+    :param copies: IDs of the images that were replicated from other sites
     """
     copied = frozenset(copies)
     with store.index.transaction(durable=False) as connection:
@@ -193,7 +194,7 @@ def hold(
 
 
 def settle(store: ChunkStore) -> None:
-    """Let a store know that all it has is whole, as after weeks."""
+    """Mark all images in a store as verified and complete."""
     with store.index.transaction(durable=False) as connection:
         connection.execute('DELETE FROM unsettled')
         connection.execute(
@@ -204,14 +205,14 @@ def settle(store: ChunkStore) -> None:
 
 
 def write(records: RecordStore, holding: str, fields: dict[str, Any]) -> None:
-    """Write a holding record, whatever there is of it."""
+    """Write the fields of a replica report record unconditionally."""
     records.update('holding', holding, lambda present: fields)
 
 
 def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
-    """Write the pages by which a site tells that it has images.
+    """Write the replica index pages that report a site's images.
 
-    :param images: image -> manifest
+    :param images: image ID -> manifest
     """
     owner = node_name(site)
     digits = 0
@@ -222,62 +223,68 @@ def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
     parts: dict[str, dict[str, bytes]] = {'': {}}
     for id, manifest in images.items():
         part = replica_index.image_prefix(id)[:digits]
-        for place in range(digits):  # those that were split
-            parts.setdefault(part[:place], {})
+        for length in range(digits):  # parent pages that were split
+            parts.setdefault(part[:length], {})
         parts.setdefault(part, {})[id] = manifest
     now = int(time.time())
-    for part, its in sorted(parts.items()):
+    for part, page_images in sorted(parts.items()):
         page = replica_index.page_id(owner, part)
-        wholes = {
+        replicas = {
             replica_index.fingerprint(id, manifest.hex()): CompleteReplica(
                 now, SIZE
             )
-            for id, manifest in its.items()
+            for id, manifest in page_images.items()
         }
         value = (
-            report_compaction.encode_page(wholes, {})
-            if its or not digits
+            report_compaction.encode_page(replicas, {})
+            if page_images or not digits
             else None
         )
         write(records, page, {replica_index.FIELD: value})
         if site == records.site:
-            records.save_page_images(page, its)
+            records.save_page_images(page, page_images)
 
 
 def cloud(
     folder: Path, names: Sequence[str], images: int, progress: Progress
 ) -> None:
-    """Make the data of the first of some sites, which holds all images of the
-    cloud; each site is the home of as many.
+    """Create the data of site ``names[0]``, which holds all images.
 
-    ``metadata.db`` and ``chunks`` are in the folder then.
+    Each site is the home of an equal share of the images. The data is written
+    to ``metadata.db`` and ``chunks`` in ``folder``.
     """
-    engine = BulkEngine(str(folder / 'metadata.db'))
+    backend = BulkSQLiteBackend(str(folder / 'metadata.db'))
     store = ChunkStore(folder / 'chunks', limit=1 << 50)
-    names_of_bits = manifests(store, images)
-    mine = RecordStore(engine, names[0])
+    manifest_ids = manifests(store, images)
+    local_records = RecordStore(backend, names[0])
     all_ids = ids(images)
-    held: dict[str, bytes] = {}
+    all_images: dict[str, bytes] = {}
     vector: dict[str, int] = {}
-    for place, name in enumerate(names):
-        progress(f'{len(held):,} of {images:,} images')
-        log = RecordStore(engine, name) if place else mine
-        let_in = [*names, *names][place + 1 : place + 1 + _NAMED]
-        SiteRecordPublisher(name, node_name(name), log, let_in).announce()
-        part = range(len(held), (place + 1) * images // len(names))
-        its = {all_ids[number]: names_of_bits[number] for number in part}
-        for number, (id, manifest) in zip(part, its.items(), strict=True):
-            record(log, name, id, number, manifest)
-        held |= its
-        if place:
-            tell(log, name, its)
-            vector[log.incarnation] = engine.last_number()
-            engine.delete(log.local_state.key('identity'))
+    for position, name in enumerate(names):
+        progress(f'{len(all_images):,} of {images:,} images')
+        records = RecordStore(backend, name) if position else local_records
+        trusted = [*names, *names][
+            position + 1 : position + 1 + _TRUSTED_SITES
+        ]
+        SiteRecordPublisher(name, node_name(name), records, trusted).announce()
+        part = range(len(all_images), (position + 1) * images // len(names))
+        site_images = {
+            all_ids[number]: manifest_ids[number] for number in part
+        }
+        for number, (id, manifest) in zip(
+            part, site_images.items(), strict=True
+        ):
+            record(records, name, id, number, manifest)
+        all_images |= site_images
+        if position:
+            tell(records, name, site_images)
+            vector[records.incarnation] = backend.last_number()
+            backend.delete(records.local_state.key('identity'))
         else:
-            at_home = frozenset(its)
-    tell(mine, names[0], held)
-    mine.advance(vector)
-    engine.close()
-    hold(store, held, held.keys() - at_home)
+            at_home = frozenset(site_images)
+    tell(local_records, names[0], all_images)
+    local_records.advance(vector)
+    backend.close()
+    hold(store, all_images, all_images.keys() - at_home)
     settle(store)
     store.close()
