@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``tools/study`` runs: hundreds of sites in one process.
+"""Implementation of ``tools/study``: simulate hundreds of sites at once.
 
-The records, the exchange between sites and its upkeep are the package's own;
-the network and the clock are made up. ``evaluation`` and ``history`` are
-studies of real sites, through ``users``, in a ``scratch`` folder.
+The simulation uses the package's real record store, replication and
+maintenance code, with a simulated network and clock. ``evaluation`` and
+``history`` study real sites instead. They send requests through ``users`` and
+run their labs in a ``scratch`` directory.
 """

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real agents on this machine: a process, metadata, keys and a chunk store for
-each site."""
+"""Run real agents on this machine, one process per site.
+
+Each site has its own metadata, keys and chunk store.
+"""
 
 import datetime
 import os
@@ -58,11 +60,11 @@ _START_SECONDS = 120.0
 
 
 class Exchange(NamedTuple):
-    """What an agent asked another site's.
+    """One RPC from an agent to the agent of another site.
 
-    :ivar at: when the answer had come, in seconds since 1970
-    :ivar source: who was asked
-    :ivar records: how many came
+    :ivar at: time of the response, in seconds since 1970
+    :ivar source: the site that served the request
+    :ivar records: number of records received
     """
 
     at: float
@@ -73,12 +75,12 @@ class Exchange(NamedTuple):
 
 
 class Agents:
-    """The agents of some sites, which reach each other through a relay.
+    """A group of agents that connect to each other through a relay.
 
-    :param folder: for all that they have
-    :param named: site -> the sites in its ``peers``
-    :param latency: seconds that a packet takes, by the two sites
-    :ivar sites: their names
+    :param folder: directory for all their files
+    :param named: site -> the sites in its ``peers`` option
+    :param latency: one-way delay in seconds for each pair of sites
+    :ivar sites: the site names
     """
 
     def __init__(
@@ -103,23 +105,25 @@ class Agents:
         )
         ports = planning.free_ports()
         listens = {name: next(ports) for name in named}
-        told = {
+        advertised = {
             name: '{}:{}'.format(*self.relay.serve(name, ('127.0.0.1', port)))
             for name, port in listens.items()
         }
         identity.create_authority(folder / 'ca')
         for name, peers in named.items():
-            own = folder / name
+            site_dir = folder / name
             identity.create_node(
-                folder / 'ca', own / 'keys', name, name, [hosts[name]]
+                folder / 'ca', site_dir / 'keys', name, name, [hosts[name]]
             )
-            (own / 'agent.conf').write_text(
+            (site_dir / 'agent.conf').write_text(
                 _CONF.format(
                     site=name,
-                    folder=own,
+                    folder=site_dir,
                     port=listens[name],
-                    told=told[name],
-                    peers=','.join(f'{peer}@{told[peer]}' for peer in peers),
+                    told=advertised[name],
+                    peers=','.join(
+                        f'{peer}@{advertised[peer]}' for peer in peers
+                    ),
                     sync=intervals.sync,
                     tombstones=intervals.tombstones,
                     audit=intervals.audit,
@@ -130,9 +134,9 @@ class Agents:
         return LocalAgent(str(self._folder / site / 'agent.sock'))
 
     def start(self, site: str) -> None:
-        """Start a site's agent, and wait until it runs.
+        """Start a site's agent, and wait until it responds.
 
-        :raises LabError: it does not
+        :raises LabError: the agent does not start in time
         """
         own = self._folder / site
         process = processes.start(
@@ -154,14 +158,14 @@ class Agents:
         )
 
     def stop(self) -> None:
-        """End all agents, and what is between them."""
+        """Stop all agents and the relay."""
         processes.end(self._folder)
         self.relay.close()
 
     def write(self, site: str, *images: str) -> float:
-        """Make images at a site, as a glance-api there does.
+        """Create image records at a site, as its glance-api would.
 
-        :returns: when they were stored, in seconds since 1970
+        :returns: the time when they were stored, in seconds since 1970
         """
         own = self._folder / site
         records = open_records(
@@ -181,31 +185,33 @@ class Agents:
             records.backend.close()
 
     def status(self, site: str) -> dict[str, Any]:
-        """Return what an agent tells of itself.
+        """Return the status document of a site's agent.
 
-        :raises AgentAbsent: it has ended
+        :raises AgentAbsent: the agent has exited
         """
         return dict(self._local(site).call('/status', {}))
 
     def private_mb(self, site: str) -> float:
-        """Return the memory that is an agent's own; its database is mapped."""
+        """Return an agent's anonymous memory in MB, without its mapped
+        database.
+        """
         text = Path(f'/proc/{self._pids[site]}/status').read_text()
-        found = re.search(r'RssAnon:\s+(\d+)', text)
-        assert found is not None
-        return int(found[1]) * 1024 / 1e6
+        match = re.search(r'RssAnon:\s+(\d+)', text)
+        assert match is not None
+        return int(match[1]) * 1024 / 1e6
 
     def traffic(self) -> dict[str, Traffic]:
-        """Return what went over each site's links so far."""
-        found = {site: Traffic() for site in self.sites}
-        for (caller, asked), (there, back) in self.relay.crossed().items():
-            found[caller].out += there
-            found[caller].into += back
-            found[asked].out += back
-            found[asked].into += there
-        return found
+        """Return the total bytes that each site has sent and received."""
+        totals = {site: Traffic() for site in self.sites}
+        for (caller, callee), (there, back) in self.relay.crossed().items():
+            totals[caller].out += there
+            totals[caller].into += back
+            totals[callee].out += back
+            totals[callee].into += there
+        return totals
 
     def exchanges(self) -> list[Exchange]:
-        """Return what agents asked each other since this was called last."""
+        """Return the RPCs that the agents logged since the previous call."""
         return sorted(
             found for site in self._pids for found in self._logged(site)
         )
@@ -214,11 +220,13 @@ class Agents:
         with open(self._folder / site / 'agent.log') as file:
             file.seek(self._read.get(site, 0))
             text = file.read()
-        whole = text[: text.rfind('\n') + 1]
-        self._read[site] = self._read.get(site, 0) + len(whole.encode())
-        for line in whole.splitlines():
-            if found := _LINE.match(line):
-                at, source, path, count = found.groups()
+        complete_lines = text[: text.rfind('\n') + 1]
+        self._read[site] = self._read.get(site, 0) + len(
+            complete_lines.encode()
+        )
+        for line in complete_lines.splitlines():
+            if match := _LINE.match(line):
+                at, source, path, count = match.groups()
                 yield Exchange(
                     datetime.datetime.fromisoformat(at).timestamp(),
                     site,
@@ -229,7 +237,7 @@ class Agents:
 
     # -- for the relay ----------------------------------------------------
     def _whose(self, near: Address, far: Address) -> str:
-        """Return the site whose agent made a connection."""
+        """Return the site whose agent opened a connection."""
         inode = _inode(near, far)
         if inode not in self._sockets:
             self._sockets = {
@@ -241,8 +249,7 @@ class Agents:
 
 
 def _inode(near: Address, far: Address) -> int:
-    """Return the number of the socket with a connection's near end; 0: it is
-    closed."""
+    """Return the inode of a connection's near socket, or 0 if it is closed."""
     ends = [
         f'{socket.inet_aton(host)[::-1].hex()}:{port:04x}'.upper()
         for host, port in (near, far)
@@ -256,12 +263,12 @@ def _inode(near: Address, far: Address) -> int:
 
 
 def _sockets(pid: int) -> Iterator[int]:
-    """Yield the numbers of a process's sockets."""
+    """Yield the inodes of a process's sockets."""
     folder = f'/proc/{pid}/fd'
     for name in os.listdir(folder):
         try:
-            leads = os.readlink(f'{folder}/{name}')
+            target = os.readlink(f'{folder}/{name}')
         except FileNotFoundError:
             continue
-        if leads.startswith('socket:['):
-            yield int(leads[8:-1])
+        if target.startswith('socket:['):
+            yield int(target[8:-1])

@@ -17,135 +17,165 @@ from studylib.evaluation import cli as evaluation
 from studylib.history import cli as history
 
 _FAILURES = (errors.GeoError, LabError, RuntimeError, TimeoutError, ValueError)
-_SCALE = """\
-Hundreds of sites in one process: the package's own records, exchange, audit
-and membership, over a simulated network and clock. Nothing sleeps.
+_SCALE = (
+    'Simulate hundreds of sites in one process. The simulation runs the '
+    'real record\n'
+    'store, replication, audit and membership code on a simulated network '
+    'and clock.\n'
+    '\n'
+    'Summary fields:\n'
+    '  idle_bytes_per_s       mean idle traffic per site and direction, '
+    'with audits\n'
+    '  spread_hops            hops until a change reaches the last site\n'
+    '  spread_seconds         seconds until a change reaches the last site\n'
+    '  spread_sends_per_site  transfers of the changed record, per site\n'
+    '  spread_questions       most write verification requests that one '
+    'site served\n'
+    '  audit_bytes            traffic of an audit that finds one differing '
+    'record\n'
+    '  memory_mb              memory of one real agent (null without '
+    '--images)\n'
+    '\n'
+    'Exits with status 1 if a change is lost or the sites do not converge.\n'
+)
 
-The summary:
-  idle_bytes_per_s       of the mean site, in each direction, with audits
-  spread_hops            of a change, to the last site
-  spread_seconds         the same
-  spread_sends_per_site  how often its record crossed a link, by sites
-  spread_questions       the most that one site was asked about its writes
-  audit_bytes            of an audit that finds one record that differs
-  memory_mb              of one real agent (--images; else null)
-
-Ends with 1 if a change gets lost, or sites do not come to agree.
-"""
-
-_REAL = """\
-Real agents in processes of their own, which are as far from each other as the
-sites of the simulation, beside what that predicts. Takes minutes.
-
-What crosses links is counted by the kernel. Hops are read from the agents'
-logs. The simulation reckons with no time for computing: where the processors
-are busy for more than 80 % of the time, the figures are void.
-
-Ends with 1 if they are, or a change gets lost.
-"""
+_REAL = (
+    'Run real agents as separate processes, with the same latencies as the '
+    'simulated sites, and compare the results with the simulation. Takes '
+    'minutes.\n'
+    '\n'
+    "The kernel counts the traffic, and hops are read from the agents' "
+    'logs. The simulation ignores computing time, so the results are '
+    'invalid if CPU usage exceeds 80 %.\n'
+    '\n'
+    'Exits with status 1 if the results are invalid or a change is lost.\n'
+)
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog='tools/study', description='Studies of whole clouds.'
+        prog='tools/study',
+        description='Measure and check clouds of many sites.',
     )
-    which = parser.add_subparsers(dest='which', required=True)
-    scale = which.add_parser(
+    subparsers = parser.add_subparsers(dest='which', required=True)
+    scale = subparsers.add_parser(
         'scale',
-        help='what hundreds of sites send, idle and after a change',
+        help='simulate the traffic of hundreds of sites, idle and after a '
+        'change',
         description=_SCALE,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     scale.add_argument(
-        '--sites', type=int, default=500, help='(default: %(default)s)'
+        '--sites',
+        type=int,
+        default=500,
+        help='number of sites (default: %(default)s)',
     )
     scale.add_argument(
         '--nodes',
         type=int,
         default=1,
         metavar='N',
-        help='of each site (default: %(default)s)',
+        help='number of nodes per site (default: %(default)s)',
     )
     scale.add_argument(
         '--records',
         type=int,
         default=1000,
         metavar='N',
-        help='images of the whole cloud (default: %(default)s)',
+        help='number of images in the whole cloud (default: %(default)s)',
     )
     scale.add_argument(
         '--images',
         type=int,
         default=0,
         metavar='N',
-        help='also do what "memory" does, with so many (default: not)',
+        help='also run the "memory" study with N images (default: skip it)',
     )
     scale.add_argument(
         '--plot',
         type=Path,
         metavar='FILE',
-        help='also measure smaller clouds, and draw what they send',
+        help='also measure smaller clouds, and plot their idle traffic to '
+        'FILE',
     )
-    memory = which.add_parser(
+    memory = subparsers.add_parser(
         'memory',
-        help='what one real agent of a large cloud takes, whose site holds '
-        'all images: at first, and after each kind of work',
+        help='measure the memory of one real agent whose site holds all '
+        'images of a large cloud, at startup and after each kind of work',
     )
     memory.add_argument(
-        '--sites', type=int, default=500, help='(default: %(default)s)'
+        '--sites',
+        type=int,
+        default=500,
+        help='number of sites (default: %(default)s)',
     )
     memory.add_argument(
-        '--images', type=int, default=100_000, help='(default: %(default)s)'
+        '--images',
+        type=int,
+        default=100_000,
+        help='number of images (default: %(default)s)',
     )
     memory.add_argument(
         '--made',
         type=Path,
         metavar='DIR',
-        help='keep the made-up images there for next time',
+        help='cache the generated images in DIR for later runs',
     )
-    trouble = which.add_parser(
+    trouble = subparsers.add_parser(
         'trouble',
-        help='cuts, one-way links, a restored backup, joins and retirements, '
-        'and nodes that stop, while sites write: 1 unless '
-        'all agree afterwards',
+        help='simulate partitions, one-way links, a restored backup, joins, '
+        'retirements and node failures during writes; exit with status 1 '
+        'unless all sites converge',
     )
     trouble.add_argument(
-        '--sites', type=int, default=20, help='(default: %(default)s)'
+        '--sites',
+        type=int,
+        default=20,
+        help='number of sites (default: %(default)s)',
     )
-    real = which.add_parser(
+    real = subparsers.add_parser(
         'real',
-        help='what as many real agents send as fit on this machine, beside '
-        'what "scale" predicts',
+        help='measure the traffic of real agents on this machine, and '
+        'compare it with the prediction of "scale"',
         description=_REAL,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     real.add_argument(
-        '--sites', type=int, default=12, help='(default: %(default)s)'
+        '--sites',
+        type=int,
+        default=12,
+        help='number of sites (default: %(default)s)',
     )
     real.add_argument(
         '--seconds',
         type=float,
         default=120.0,
-        help='for which they are idle (default: %(default)s)',
+        help='duration of the idle measurement in seconds (default: '
+        '%(default)s)',
     )
-    link = which.add_parser(
+    link = subparsers.add_parser(
         'link',
-        help='what HTTP, TLS and TCP/IP add to a message between two real '
-        'agents: bytes there and back',
+        help='measure the bytes that HTTP, TLS and TCP/IP add to requests '
+        'and responses between two real agents',
     )
-    for each in (scale, trouble, real):
-        each.add_argument('--seed', type=int, default=1)
-    own = {
+    for subparser in (scale, trouble, real):
+        subparser.add_argument('--seed', type=int, default=1)
+    handlers = {
         scale: _scale,
         memory: _memory,
         trouble: _trouble,
         real: _real,
         link: _link,
     }
-    for each, run in own.items():
-        each.set_defaults(run=run)
-    for each in (*own, *evaluation.add(which), *history.add(which)):
-        each.add_argument(
+    for subparser, run in handlers.items():
+        subparser.set_defaults(run=run)
+    for subparser in (
+        *handlers,
+        *evaluation.add(subparsers),
+        *history.add(subparsers),
+    ):
+        subparser.add_argument(
             '-f', '--format', choices=('table', 'json'), default='table'
         )
     return parser
@@ -154,7 +184,7 @@ def _parser() -> argparse.ArgumentParser:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run a study; return the exit code."""
     options = _parser().parse_args(argv)
-    # What agents say of cut links is no news here.
+    # Agents would log every simulated link failure.
     logging.getLogger('glance_geo').setLevel(logging.CRITICAL)
     try:
         return options.run(options)
@@ -171,7 +201,9 @@ def _progress(text: str) -> None:
         print(f'\r\x1b[Kstudy: {text} ', end='', file=sys.stderr, flush=True)
 
 
-def _tell(results: Any, text: str, options: argparse.Namespace) -> None:
+def _print_results(
+    results: Any, text: str, options: argparse.Namespace
+) -> None:
     _progress('')
     print(json.dumps(results) if options.format == 'json' else text)
 
@@ -180,9 +212,14 @@ def _scale(options: argparse.Namespace) -> int:
     from studylib import memory, report, scale
 
     if not 2 <= options.sites <= 1000 or options.records < options.sites:
-        raise ValueError('2 to 1000 --sites, and an image or more of each')
+        raise ValueError(
+            '--sites must be between 2 and 1000, and --records at least as '
+            'large'
+        )
     if not 1 <= options.nodes <= membership.NODES_MAXIMUM:
-        raise ValueError(f'1 to {membership.NODES_MAXIMUM} --nodes')
+        raise ValueError(
+            f'--nodes must be between 1 and {membership.NODES_MAXIMUM}'
+        )
     sizes = [options.sites]
     if options.plot:
         sizes = [
@@ -195,7 +232,7 @@ def _scale(options: argparse.Namespace) -> int:
         )
         for size in sizes
     ]
-    taken = (
+    memory_usage = (
         memory.run(options.sites, options.images, None, _progress)
         if options.images
         else None
@@ -203,15 +240,15 @@ def _scale(options: argparse.Namespace) -> int:
     results = {
         'summary': {
             **scale.summary(clouds[-1]),
-            'memory_mb': taken and taken['most'],
+            'memory_mb': memory_usage and memory_usage['most'],
         },
         'seed': options.seed,
         'clouds': clouds,
-        'memory': taken,
+        'memory': memory_usage,
     }
     if options.plot:
         report.plot(clouds, options.plot)
-    _tell(results, report.table(results), options)
+    _print_results(results, report.table(results), options)
     return 0
 
 
@@ -219,11 +256,16 @@ def _memory(options: argparse.Namespace) -> int:
     from studylib import memory, report
 
     if not 2 <= options.sites <= 1000 or options.images < options.sites:
-        raise ValueError('2 to 1000 --sites, and an image or more of each')
-    found = memory.run(options.sites, options.images, options.made, _progress)
-    _tell(
-        {'summary': {'memory_mb': found['most']}, **found},
-        '\n'.join(report.memory(found)),
+        raise ValueError(
+            '--sites must be between 2 and 1000, and --images at least as '
+            'large'
+        )
+    results = memory.run(
+        options.sites, options.images, options.made, _progress
+    )
+    _print_results(
+        {'summary': {'memory_mb': results['most']}, **results},
+        '\n'.join(report.memory(results)),
         options,
     )
     return 0
@@ -233,32 +275,34 @@ def _trouble(options: argparse.Namespace) -> int:
     from studylib import report, scenarios
 
     if options.sites < 6:
-        raise ValueError('6 --sites or more')
-    found = [
+        raise ValueError('--sites must be at least 6')
+    results = [
         scenarios.run(name, options.sites, options.seed, _progress)
         for name in scenarios.SCENARIOS
     ]
-    _tell(*report.outcomes(found), options)
-    return 0 if all(each.is_good for each in found) else 1
+    _print_results(*report.outcomes(results), options)
+    return 0 if all(each.is_good for each in results) else 1
 
 
 def _real(options: argparse.Namespace) -> int:
     from studylib import real, report
 
     if not 2 <= options.sites <= 250 or options.seconds < 1:
-        raise ValueError('2 to 250 --sites, and a second or more')
-    found = real.run(options.sites, options.seconds, options.seed, _progress)
-    _tell(found, report.comparison(found), options)
-    return 1 if found['summary']['void'] else 0
+        raise ValueError(
+            '--sites must be between 2 and 250, and --seconds at least 1'
+        )
+    results = real.run(options.sites, options.seconds, options.seed, _progress)
+    _print_results(results, report.comparison(results), options)
+    return 1 if results['summary']['void'] else 0
 
 
 def _link(options: argparse.Namespace) -> int:
     from studylib import links
 
-    found = links.run()
+    results = links.run()
     text = '\n'.join(
         f'{name:12}{there:6} there{back:6} back'
-        for name, (there, back) in found.items()
+        for name, (there, back) in results.items()
     )
-    _tell(found, text, options)
+    _print_results(results, text, options)
     return 0

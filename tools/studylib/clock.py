@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A clock that nobody waits for, and work that goes on at its times.
+"""A discrete-event clock that runs tasks in simulated time.
 
-Whoever waits gives way to what is due sooner. Each piece of work has a stack
-of its own (a greenlet), so that code which waits for an answer in the middle
-of a function runs as it is; there are no threads.
+A task that waits yields to tasks that are due earlier. Each task is a greenlet
+with its own stack, so blocking code runs unchanged and without threads.
 """
 
 import contextlib
@@ -26,20 +25,20 @@ from glance_geo.replication.pki import certificates
 from glance_geo.replication.runtime.worker_pool import PooledWorker, WorkerPool
 
 DRAWN_SECONDS = 24.0
-"""When sites draw new random partners, for the first time."""
-# They do at whole multiples of ten minutes.
+"""Simulated time at which sites first choose new random gossip peers."""
+# Sites choose gossip peers at multiples of ten minutes.
 _EPOCH = 1_790_000_400.0 - DRAWN_SECONDS
-# Agents take a monotonic clock at 0 for one that has just begun.
+# Agents treat a monotonic time of 0 as a clock that has just started.
 _UPTIME = 1_000_000.0
 _ROUNDS = 1024
 _LOOK_SECONDS = 0.05
 
 
 class Process:
-    """What ends at once as a whole, or stands still: an agent.
+    """A simulated agent process, whose tasks are paused or killed together.
 
-    :ivar stands: whether it stands still
-    :ivar has_ended: whether it does nothing any more
+    :ivar stands: whether the process is paused
+    :ivar has_ended: whether the process was killed
     """
 
     def __init__(self, clock: 'Clock') -> None:
@@ -49,36 +48,36 @@ class Process:
         self.stands = False
 
     def does(self, work: Callable[[], Any]) -> bool:
-        """Say whether work that is due is done now; it may be done later."""
+        """Return whether a due task may run now; defer it if paused."""
         if self.stands:
             self._held.append(work)
         return not (self.stands or self.has_ended)
 
     def stall(self) -> None:
-        """Stand still, as if stopped by a signal."""
+        """Pause the process, as SIGSTOP does."""
         self.stands = True
 
     def go_on(self) -> None:
-        """Go on where it stood still."""
+        """Resume the process and its deferred tasks."""
         self.stands = False
         held, self._held = self._held, []
         for work in held:
             self._clock.at(0.0, work, self)
 
     def end(self) -> None:
-        """End in the middle of whatever it does, as if killed."""
+        """Kill the process in the middle of its tasks."""
         self.stands, self.has_ended = False, True
         self._held.clear()
 
 
 class _Work(greenlet.greenlet):
-    """Some work, and the process that does it."""
+    """A task, and the process that runs it."""
 
     process: Process | None = None
 
 
 class Clock:
-    """Knows what happens when.
+    """The simulated time and the queue of scheduled tasks.
 
     :ivar now: seconds since the simulation began
     """
@@ -98,28 +97,28 @@ class Clock:
         work: Callable[[], Any],
         process: Process | None = None,
     ) -> None:
-        """Do some work after a while.
+        """Run ``work`` as a new task after a delay.
 
-        :param process: that does it; None: one that never ends
+        :param process: the task's process, or None if it cannot be killed
         """
 
         def begin() -> None:
-            made = _Work(work)
-            made.process = process
-            made.switch()
+            task = _Work(work)
+            task.process = process
+            task.switch()
 
         self.at(seconds, begin, process)
 
     def at(
         self, seconds: float, call: Callable[[], Any], process: Process | None
     ) -> None:
-        """Call something after a while that does not wait itself."""
+        """Schedule a callback that does not block."""
         heapq.heappush(
             self._due, (self.now + seconds, next(self._order), call, process)
         )
 
     def wait(self, seconds: float) -> None:
-        """Let others work meanwhile."""
+        """Sleep in simulated time while other tasks run."""
         me = greenlet.getcurrent()
         if not isinstance(me, _Work):
             self.run(seconds)
@@ -128,7 +127,7 @@ class Clock:
         self._main.switch()
 
     def wait_for(self, happens: Callable[[], bool], seconds: float) -> bool:
-        """Wait until something is true, or for so long; say whether it is."""
+        """Wait up to ``seconds`` for a condition; return whether it holds."""
         ends = self.now + seconds
         while not happens() and self.now < ends:
             self.wait(min(_LOOK_SECONDS, ends - self.now))
@@ -137,7 +136,7 @@ class Clock:
     def run(
         self, seconds: float, until: Callable[[], bool] = lambda: False
     ) -> None:
-        """Let some time pass, or less, if something becomes true."""
+        """Advance the time by ``seconds``, or until ``until`` returns true."""
         end = self.now + seconds
         while self._due and self._due[0][0] <= end and not until():
             self.now, _, call, process = heapq.heappop(self._due)
@@ -148,18 +147,19 @@ class Clock:
 
     @contextlib.contextmanager
     def ticking(self) -> Iterator[None]:
-        """Make this the process's clock, and random names repeatable."""
+        """Patch ``time`` to use this clock, and make UUIDs reproducible."""
         with (
-            _instead('monotonic', lambda: _UPTIME + self.now),
-            _instead('time', lambda: _EPOCH + self.now),
-            _instead('time_ns', lambda: int((_EPOCH + self.now) * 1e9)),
-            _instead('sleep', self.wait),
+            _patch_time('monotonic', lambda: _UPTIME + self.now),
+            _patch_time('time', lambda: _EPOCH + self.now),
+            _patch_time('time_ns', lambda: int((_EPOCH + self.now) * 1e9)),
+            _patch_time('sleep', self.wait),
             mock.patch.object(uuid, 'uuid4', self._uuid),
-            # Pure functions, of which hundreds of sites ask the same.
-            _remembered(codec, 'decode', 8192),
-            _remembered(local_state, 'unpack', 1024),
-            _remembered(certificates, '_time', 16),
-            _remembered(certificates, 'parse_uri', 2048),
+            # Cache pure functions that hundreds of sites call with the same
+            # arguments.
+            _patch_cached(codec, 'decode', 8192),
+            _patch_cached(local_state, 'unpack', 1024),
+            _patch_cached(certificates, '_time', 16),
+            _patch_cached(certificates, 'parse_uri', 2048),
             mock.patch.object(stability_rounds, 'from_document', _Rounds()),
         ):
             yield
@@ -168,9 +168,11 @@ class Clock:
         return uuid.UUID(int=self._chance.getrandbits(128), version=4)
 
 
-def _instead(name: str, simulated: Callable[..., Any]) -> Any:
-    """Replace a function of ``time``, for this thread: others of the process
-    have nothing to do with the simulation."""
+def _patch_time(name: str, simulated: Callable[..., Any]) -> Any:
+    """Patch a function of ``time`` for the calling thread only.
+
+    Other threads are not part of the simulation.
+    """
     real, here = getattr(time, name), threading.get_ident()
 
     def call(*arguments: float) -> Any:
@@ -180,36 +182,38 @@ def _instead(name: str, simulated: Callable[..., Any]) -> Any:
     return mock.patch.object(time, name, call)
 
 
-def _remembered(module: Any, name: str, most: int) -> Any:
+def _patch_cached(module: Any, name: str, most: int) -> Any:
     return mock.patch.object(
         module, name, functools.lru_cache(most)(getattr(module, name))
     )
 
 
 class _Rounds:
-    """``rounds.of_document``, which remembers what it made of a note: those
-    are remembered, too."""
+    """``stability_rounds.from_document``, cached by document identity.
+
+    This works because the decoded documents are cached too.
+    """
 
     def __init__(self) -> None:
         self._made: dict[int, tuple[object, stability_rounds.Round]] = {}
         self._of_document = stability_rounds.from_document
 
     def __call__(
-        self, found: object, base: Mapping[str, int]
+        self, document: object, base: Mapping[str, int]
     ) -> stability_rounds.Round:
         if base:
-            return self._of_document(found, base)
-        before, made = self._made.get(id(found), (None, None))
-        if made is None or before is not found:
-            made = self._of_document(found, base)
+            return self._of_document(document, base)
+        before, parsed = self._made.get(id(document), (None, None))
+        if parsed is None or before is not document:
+            parsed = self._of_document(document, base)
             if len(self._made) > _ROUNDS:
                 self._made.clear()
-            self._made[id(found)] = found, made
-        return made
+            self._made[id(document)] = document, parsed
+        return parsed
 
 
 class SimulatedPool(WorkerPool):
-    """Runs an agent's workers when the clock says, in no thread."""
+    """Runs an agent's workers on the simulated clock, without threads."""
 
     def __init__(self, clock: Clock, process: Process) -> None:
         super().__init__('simulated')
@@ -223,7 +227,7 @@ class SimulatedPool(WorkerPool):
         worker.due = at
 
         def run() -> None:
-            # What was scheduled anew since runs at another time.
+            # Skip this run if the worker was rescheduled in the meantime.
             if worker.due == at:
                 worker.due = None
                 worker.run()

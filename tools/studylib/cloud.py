@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cloud of simulated sites that have the same records."""
+"""A cloud of simulated sites that start with identical records."""
 
 import dataclasses
 import random
@@ -18,17 +18,18 @@ from glance_geo.db.records.vectors import ROUND
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.sync.gossip import Intervals
 from studylib.clock import Clock
-from studylib.layers import Ground, LayeredEngine, SharedEngine
+from studylib.layers import BaseLayer, LayeredBackend, SharedLayeredBackend
 from studylib.network import Network, nodes_of
 from studylib.sites import Site
 
 Progress = Callable[[str], None]
-# By whom a site is let in: who joined by some members is found by the others.
+# Number of sites that each site vouches for. The others discover a new site
+# through them.
 _NAMED = 3
 
 
 def image(number: int) -> dict[str, Any]:
-    """Return the fields of an image, as many and as long as users' are."""
+    """Return image fields of realistic number and size."""
     return {
         'name': f'image-{number}',
         'owner': f'{number % 50:032x}',
@@ -45,35 +46,39 @@ def image(number: int) -> dict[str, Any]:
 
 
 def creation(number: int) -> Callable[[Any], dict[str, Any]]:
-    """Return the change that makes an image."""
+    """Return a change function that creates an image."""
     return lambda present: image(number)
 
 
 def _announce(
-    log: RecordStore, site: str, nodes: int, named: list[str]
+    records: RecordStore, site: str, nodes: int, named: list[str]
 ) -> None:
-    """Write what a site's first node says of it."""
-    known = nodes_of(site, nodes)
-    first, address = next(iter(known.items()))
+    """Write the site record, as the site's first node would."""
+    addresses = nodes_of(site, nodes)
+    first, address = next(iter(addresses.items()))
     SiteRecordPublisher(
         site,
         first,
-        log,
+        records,
         named,
         lambda: address if nodes > 1 else None,
-        lambda: {name: Node(its) for name, its in known.items()},
+        lambda: {
+            name: Node(node_address)
+            for name, node_address in addresses.items()
+        },
     ).announce()
 
 
 class Cloud:
-    """Sites on a map, each with the records of all. To be used while
-    ``clock.ticking``.
+    """Simulated sites at random positions, each with all records.
 
-    :param records: images in all
-    :param awaited: how many sites more may begin later
-    :param nodes: of each site
-    :ivar sites: by name
-    :ivar awaited: the names of sites that did not begin yet
+    Use it inside ``clock.ticking()``.
+
+    :param records: total number of images
+    :param awaited: number of additional sites that may join later
+    :param nodes: number of nodes per site
+    :ivar sites: the sites by name
+    :ivar awaited: names of the sites that may join later
     """
 
     def __init__(
@@ -100,7 +105,7 @@ class Cloud:
                 for name in self.names + self.awaited
             },
         )
-        self._ground = Ground()
+        self._ground = BaseLayer()
         with self.clock.ticking():
             origins, vector = self._written(records // count)
             self.sites = {
@@ -114,11 +119,13 @@ class Cloud:
     def _written(
         self, images: int
     ) -> tuple[dict[str, MemoryBackend], Context]:
-        """Write each site's part of what all have."""
+        """Write each site's share of the common records."""
         collected = RecordStore(self._ground, 'all')
         origins, vector = {}, {}
         for place, name in enumerate(self.names):
-            self._progress(f'records of site {place} of {len(self.names)}')
+            self._progress(
+                f'writing records of site {place} of {len(self.names)}'
+            )
             engine = MemoryBackend()
             origin = RecordStore(engine, name)
             _announce(origin, name, self._nodes, self._named(name))
@@ -131,21 +138,23 @@ class Cloud:
             vector[origin.incarnation] = origin.backend.last_number()
         return origins, vector
 
-    def _engine(self, ground: Ground, origin: MemoryBackend) -> LayeredEngine:
+    def _engine(
+        self, ground: BaseLayer, origin: MemoryBackend
+    ) -> LayeredBackend:
         if self._nodes == 1:
-            return LayeredEngine(ground, origin)
-        return SharedEngine(ground, origin, self.clock)
+            return LayeredBackend(ground, origin)
+        return SharedLayeredBackend(ground, origin, self.clock)
 
     def _named(self, name: str) -> list[str]:
-        """Return the sites that one lets others find."""
+        """Return the sites that a site vouches for."""
         place = self.names.index(name) + 1 if name in self.names else 0
         return (self.names * 2)[place : place + _NAMED]
 
     def others(self, name: str) -> list[str]:
-        """Return all sites but one."""
+        """Return the names of all sites except ``name``."""
         return [each for each in self.names + self.awaited if each != name]
 
-    def _site(self, name: str, engine: LayeredEngine) -> Site:
+    def _site(self, name: str, engine: LayeredBackend) -> Site:
         return Site(
             name,
             self._nodes,
@@ -157,40 +166,42 @@ class Cloud:
             self.intervals,
         )
 
-    def begin(self, name: str, engine: LayeredEngine | None = None) -> None:
-        """Start a site's agents on its data; None: it has none yet."""
+    def begin(self, name: str, engine: LayeredBackend | None = None) -> None:
+        """Start a site's agents on a backend, or on an empty one if None."""
         if engine is None:
-            engine = self._engine(Ground(), MemoryBackend())
+            engine = self._engine(BaseLayer(), MemoryBackend())
         self.sites[name] = self._site(name, engine)
         self.sites[name].start()
 
     def _settle(self, vector: Context) -> None:
-        """Let all know that all have everything, as after a quiet hour."""
-        kept = RoundHistory()
+        """Put all sites into the converged state that follows an idle hour."""
+        history = RoundHistory()
         for name in self.names:
-            kept = stability_rounds.advance(
-                RoundHistory(kept.current),
+            history = stability_rounds.advance(
+                RoundHistory(history.current),
                 None,
                 RoundEntry(name, vector, {}),
                 self.names,
-                may_start=kept.current is None,
+                may_start=history.current is None,
             )
-        assert kept.current is not None and kept.done is not None
-        over = dataclasses.replace(
-            kept.current, informed=frozenset(self.names)
+        assert history.current is not None and history.done is not None
+        completed = dataclasses.replace(
+            history.current, informed=frozenset(self.names)
         )
         note = round_notes._encode_history(
-            RoundHistory(over, over, over.id, vectors.digest(vector))
+            RoundHistory(
+                completed, completed, completed.id, vectors.digest(vector)
+            )
         )
         for place, site in enumerate(self.sites.values()):
             self._progress(f'site {place} of {len(self.sites)}')
             site.records.advance(vector)
             site.records.local_state.change(ROUND, lambda _: note)
             for node in site.nodes:
-                node.know(vector, over)
+                node.know(vector, completed)
 
     def start(self) -> None:
-        """Start all agents, not quite at once."""
+        """Start all agents, at random times within one sync interval."""
         for site in self.sites.values():
             for node in site.nodes:
                 node.serve()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata that many sites share until one of them changes it."""
+"""Copy-on-write metadata backends, so that simulated sites share memory."""
 
 import copy
 import dataclasses
@@ -20,16 +20,18 @@ from glance_geo.db.backends.memory import MemoryBackend
 from studylib.clock import Clock
 
 
-class Ground(MemoryBackend):
-    """What all sites have. Nothing changes it once sites stand on it."""
+class BaseLayer(MemoryBackend):
+    """The base layer that all sites share. Read-only once sites use it."""
 
     def __init__(self) -> None:
         super().__init__()
         self._named: dict[str, list[str]] = {}
 
     def ends_before(self, index: str, start: bytes | None) -> bool:
-        """Say whether an index has nothing from a term on: mostly so, where
-        sites ask for what is new."""
+        """Return whether an index has no term at or after ``start``.
+
+        This is the usual case when sites ask for new records.
+        """
         positions = self._indexes.get(index)
         return not positions or (
             start is not None and positions[-1][0] < start
@@ -39,7 +41,7 @@ class Ground(MemoryBackend):
         return self._entries.get(key)
 
     def places(self, key: str) -> Sequence[tuple[str, bytes]]:
-        """Return where in the indexes a key is."""
+        """Return the (index, term) pairs of a key."""
         return self._terms.get(key, ())
 
     def indexes(self, prefix: str) -> list[str]:
@@ -48,24 +50,24 @@ class Ground(MemoryBackend):
         return self._named[prefix]
 
 
-class LayeredEngine(MemoryBackend):
-    """One site's metadata: its own changes over what all have.
+class LayeredBackend(MemoryBackend):
+    """One site's metadata: its own changes on top of the shared base layer.
 
-    Its own entries and positions are those of the memory engine; ``_hidden``
-    names what they take the place of.
+    The inherited memory backend holds the site's own entries and positions.
+    ``_hidden`` lists the keys of the base layer that they replace.
 
-    :param origin: where the site wrote its part of the ground: it goes on as
-        if it were still there
-    :ivar changes: how often anything changed
+    :param origin: the backend in which the site wrote its part of the base
+        layer; this backend continues its generation and numbering
+    :ivar changes: number of modifications so far
     """
 
-    def __init__(self, ground: Ground, origin: MemoryBackend):
+    def __init__(self, ground: BaseLayer, origin: MemoryBackend):
         super().__init__()
         self.changes = 0
         self._ground = ground
         self._generation = origin.generation()
         self._number = origin.last_number()
-        # No token of the ground's entries may be given again.
+        # Tokens must not collide with those of the base layer.
         self._tokens = itertools.count(1 << 40)
         self._hidden: set[str] = set()
         self._gone: dict[str, set[Position]] = defaultdict(set)
@@ -74,14 +76,14 @@ class LayeredEngine(MemoryBackend):
                 self.put(key, entry.values[0], None, ())
 
     def get_many(self, keys: Sequence[str]) -> dict[str, Entry]:
-        found = {}
+        entries = {}
         for key in keys:
             entry = self._entries.get(key)
             if entry is None and key not in self._hidden:
                 entry = self._ground.entry(key)
             if entry is not None:
-                found[key] = entry
-        return found
+                entries[key] = entry
+        return entries
 
     def _check(self, key: str, token: Any) -> None:
         present = self.get(key)
@@ -110,9 +112,11 @@ class LayeredEngine(MemoryBackend):
         shared = self._ground._positions(range)
         if not own and not gone:
             return shared
-        found = [each for each in shared if each not in gone] + own
-        found.sort(reverse=range.reverse)
-        return found if limit is None else found[:limit]
+        merged = [
+            position for position in shared if position not in gone
+        ] + own
+        merged.sort(reverse=range.reverse)
+        return merged if limit is None else merged[:limit]
 
     def indexes(self, prefix: str) -> list[str]:
         shared, own = self._ground.indexes(prefix), super().indexes(prefix)
@@ -131,7 +135,7 @@ class LayeredEngine(MemoryBackend):
                 yield index, term, key
 
     def repair(self, repair: Repair) -> bool:
-        raise NotImplementedError('nothing breaks here')
+        raise NotImplementedError('a simulated backend never needs repair')
 
     def skip(self, number: int) -> None:
         self.changes += 1
@@ -143,7 +147,7 @@ class LayeredEngine(MemoryBackend):
 
     # -- backups ----------------------------------------------------------
     def copied(self) -> tuple[Any, ...]:
-        """Return what ``put_back`` takes: a backup."""
+        """Return a backup for ``put_back``."""
         return copy.deepcopy(
             (
                 self._entries,
@@ -156,7 +160,7 @@ class LayeredEngine(MemoryBackend):
         )
 
     def put_back(self, backup: tuple[Any, ...]) -> None:
-        """Have again what was there when a backup was made."""
+        """Restore a backup from ``copied``."""
         self.changes += 1
         (
             self._entries,
@@ -168,12 +172,12 @@ class LayeredEngine(MemoryBackend):
         ) = copy.deepcopy(backup)
 
 
-class SharedEngine(LayeredEngine):
-    """One site's metadata where several nodes share them."""
+class SharedLayeredBackend(LayeredBackend):
+    """The metadata backend of a site with several nodes."""
 
-    traits = LayeredEngine.traits | {Trait.SHARED}
+    traits = LayeredBackend.traits | {Trait.SHARED}
 
-    def __init__(self, ground: Ground, origin: MemoryBackend, clock: Clock):
+    def __init__(self, ground: BaseLayer, origin: MemoryBackend, clock: Clock):
         super().__init__(ground, origin)
         self._clock = clock
 

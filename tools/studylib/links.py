@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study link``: what HTTP, TLS and TCP/IP add to what two real agents
-tell each other. The figures of ``overhead`` are from here."""
+"""``tools/study link``: measure the protocol overhead between two agents.
+
+The constants in ``overhead`` come from this measurement.
+"""
 
 import tempfile
 import time
@@ -20,12 +22,12 @@ from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.relay import Crossed, Relay
 
 _ROUNDS = 20
-# As between two pulls: what comes is acknowledged by a packet of its own.
+# As between two pulls, each response is acknowledged by a separate packet.
 _PAUSE_SECONDS = 0.1
 
 
 class _Bodies:
-    """An application, and how long the bodies are that it gets and gives."""
+    """WSGI middleware that counts the bytes of request and response bodies."""
 
     def __init__(self, application: Any):
         self._application = application
@@ -41,37 +43,38 @@ class _Bodies:
 
 
 def run() -> dict[str, Any]:
-    """Return what a handshake takes, and what is added to each kind of
-    exchange: bytes there and back."""
+    """Return [request, response] overhead bytes of a handshake and each RPC."""
     with tempfile.TemporaryDirectory(prefix='geo-study-') as folder:
         return _run(Path(folder))
 
 
 def _run(folder: Path) -> dict[str, Any]:
     identity.create_authority(folder / 'ca')
-    shows = {}
+    credentials = {}
     for name in ('paris', 'nantes'):
         keys = folder / name
         identity.create_node(folder / 'ca', keys, name, name, ['127.0.0.1'])
         files = [str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')]
-        shows[name] = Credentials(name, *files)
-    log = RecordStore(MemoryBackend(), 'paris')
+        credentials[name] = Credentials(name, *files)
+    record_store = RecordStore(MemoryBackend(), 'paris')
     bodies = _Bodies(
         PeerServer(
             'paris',
-            log,
+            record_store,
             NullChunkStore(),
             lambda site, news: None,
             lambda *promised: None,
-            Admission(log, 'paris', ['nantes']),
+            Admission(record_store, 'paris', ['nantes']),
         )
     )
-    serving = serve_peers(bodies, ('127.0.0.1', 0), shows['paris'].server, 5.0)
+    serving = serve_peers(
+        bodies, ('127.0.0.1', 0), credentials['paris'].server, 5.0
+    )
     relay = Relay(lambda near, far: 'nantes')
     client = PeerClient(
         'paris',
         *relay.serve('paris', serving.address[:2]),
-        shows['nantes'].client,
+        credentials['nantes'].client,
         5.0,
     )
 
@@ -79,10 +82,10 @@ def _run(folder: Path) -> dict[str, Any]:
         return relay.crossed().get(('nantes', 'paris'), Crossed(0, 0))
 
     def added(call: Callable[[], Any]) -> Crossed:
-        before, said = crossed(), bodies.crossed
+        before, bodies_before = crossed(), bodies.crossed
         call()
         time.sleep(_PAUSE_SECONDS)
-        return crossed().less(before).less(bodies.crossed.less(said))
+        return crossed().less(before).less(bodies.crossed.less(bodies_before))
 
     def records() -> None:
         with client.records({'nantes.0123456789ab': 1}) as frames:
@@ -95,15 +98,15 @@ def _run(folder: Path) -> dict[str, Any]:
     }
     try:
         first = added(client.hint)
-        found = {}
+        overheads = {}
         for name, call in calls.items():
-            each = [added(call) for _ in range(_ROUNDS)]
-            found[name] = [
-                round(sum(way) / _ROUNDS) for way in zip(*each, strict=True)
+            samples = [added(call) for _ in range(_ROUNDS)]
+            overheads[name] = [
+                round(sum(way) / _ROUNDS) for way in zip(*samples, strict=True)
             ]
     finally:
         client.close()
         relay.close()
         serving.stop()
-    handshake = first.less(Crossed(*found['hint']))
-    return {'handshake': [*handshake], **found}
+    handshake = first.less(Crossed(*overheads['hint']))
+    return {'handshake': [*handshake], **overheads}

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The memory of one real agent of a large cloud, whose site holds all images.
+"""Measure the memory of an agent whose site holds all images of a large cloud.
 
-What counts is what is resident of its process, as ``ps`` and ``top`` tell it.
-A cgroup is charged for the pages of files that were read, too, and takes them
-back when it needs them.
+The figure is the resident set size, as ``ps`` and ``top`` show it. A cgroup is
+also charged for the page cache, but reclaims it when needed.
 """
 
 import contextlib
@@ -34,10 +33,10 @@ from studylib.cloud import Progress
 _CHANGES = 1000
 _SETTLES_SECONDS = 15.0
 _STARTS_SECONDS = 7200.0
-# Whose first run tells that an agent has begun.
+# The agent has started once each of these workers has run.
 _WORKERS = frozenset(('watcher', 'index', 'gc'))
-# Nobody listens there: all others are down.
-_NOBODY = '127.0.0.1:9'
+# Nothing listens at this address, so all other sites are down.
+_UNREACHABLE_ADDRESS = '127.0.0.1:9'
 _CONF = """\
 [DEFAULT]
 config_source = glance_geo
@@ -64,7 +63,7 @@ _AGENT = 'import sys; from glance_geo.cmd.agent import main; sys.exit(main())'
 
 
 class _Running:
-    """The agent of the first of some sites, and those that ask it."""
+    """The running agent of the first site, and clients for it."""
 
     def __init__(self, folder: Path, names: Sequence[str]):
         self.folder, self.names = folder, names
@@ -77,7 +76,9 @@ class _Running:
                 folder=folder,
                 site=names[0],
                 port=self._port,
-                peers=', '.join(f'{each}@{_NOBODY}' for each in names[1:]),
+                peers=', '.join(
+                    f'{each}@{_UNREACHABLE_ADDRESS}' for each in names[1:]
+                ),
             )
         )
         self.process = subprocess.Popen(
@@ -98,7 +99,7 @@ class _Running:
 
     @contextlib.contextmanager
     def client(self, site: str) -> Iterator[PeerClient]:
-        """Ask it as another site does."""
+        """Yield a client that connects to the agent as ``site``."""
         keys = self.folder / site
         client = PeerClient(
             self.names[0],
@@ -114,8 +115,9 @@ class _Running:
             shutil.rmtree(keys)
 
     def resident(self) -> dict[str, int]:
-        """Return what is resident of it, in MB (10⁶ bytes): now, of that what
-        is its own, and at most since it began."""
+        """Return the agent's resident, anonymous and peak memory in MB (10⁶
+        bytes).
+        """
         text = Path(f'/proc/{self.process.pid}/status').read_text()
         sizes = dict(re.findall(r'(\w+):\s+(\d+) kB', text))
         return {
@@ -128,14 +130,14 @@ class _Running:
         }
 
     def has_begun(self) -> bool:
-        """Say whether it has followed all images, and read all records."""
+        """Return whether the agent has processed all images and records."""
         if self.process.poll() is not None:
             raise RuntimeError(f'the agent ended: see {self.folder}/agent.log')
         try:
-            found = self.local.call('/status', {})['workers']
+            workers = self.local.call('/status', {})['workers']
         except errors.GeoError:
             return False
-        if _WORKERS - {each['name'] for each in found if each['runs']}:
+        if _WORKERS - {worker['name'] for worker in workers if worker['runs']}:
             return False
         nothing = bytes(SUM_BYTES * len(DIGITS))
         with self.client(self.names[1]) as client:
@@ -145,10 +147,11 @@ class _Running:
 def run(
     sites: int, images: int, made: Path | None, progress: Progress
 ) -> dict[str, Any]:
-    """Return what is resident of an agent after each kind of work, in MB
-    (10⁶ bytes).
+    """Return an agent's resident memory after each kind of work.
 
-    :param made: the made-up data is kept there for the next time; None: no
+    Sizes are in MB (10⁶ bytes).
+
+    :param made: directory that caches the generated data, or None
     """
     names = [f's{number:03}' for number in range(sites)]
     with tempfile.TemporaryDirectory(prefix='geo-study-') as work:
@@ -170,7 +173,7 @@ def run(
 
 
 def _measured(running: _Running, progress: Progress) -> dict[str, Any]:
-    progress('the agent begins')
+    progress('starting the agent')
     processes.wait_for(running.has_begun, 'the agent', _STARTS_SECONDS)
     steps: dict[str, Callable[[_Running], object]] = {
         'idle': lambda _: None,
@@ -178,19 +181,19 @@ def _measured(running: _Running, progress: Progress) -> dict[str, Any]:
         'audited': _audit,
         'fetched by a new site': _fetch,
         f'{_CHANGES:,} images changed': _change,
-        'collected': lambda its: its.local.call('/collect', {}),
+        'collected': lambda agent: agent.local.call('/collect', {}),
     }
-    found = {}
+    usage = {}
     for name, act in steps.items():
         progress(name)
         act(running)
         time.sleep(_SETTLES_SECONDS)
-        found[name] = running.resident()
-    return {'steps': found, 'most': running.resident()['most']}
+        usage[name] = running.resident()
+    return {'steps': usage, 'most': running.resident()['most']}
 
 
 def _pulls(running: _Running) -> None:
-    """Have all other sites ask for what is new."""
+    """Pull new records from the agent as each of the other sites."""
     vector: Context = {}
     for name in running.names[1:]:
         with running.client(name) as client:
@@ -201,7 +204,7 @@ def _pulls(running: _Running) -> None:
 
 
 def _audit(running: _Running) -> None:
-    """Have it read all records, and another site compare them one by one."""
+    """Make the agent read all records, then audit it record by record."""
     running.local.call('/audit', {})
     with running.client(running.names[1]) as client:
         for index in client.digest({})['indexes']:
@@ -222,14 +225,14 @@ def _fetch(running: _Running) -> None:
 
 def _change(running: _Running) -> None:
     """Change images as the node's glance-api does."""
-    engine = SQLiteBackend(str(running.folder / 'metadata.db'))
-    synthetic.disable_fsync(engine._connections)
+    backend = SQLiteBackend(str(running.folder / 'metadata.db'))
+    synthetic.disable_fsync(backend._connections)
     records = RecordStore(
-        engine,
+        backend,
         running.names[0],
         running.local.changed,
         fence_dir=str(running.folder),
     )
     for record, _ in zip(records.list('image'), range(_CHANGES), strict=False):
         records.update('image', record.id, lambda present: {'min_disk': 1})
-    engine.close()
+    backend.close()

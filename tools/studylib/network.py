@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The links between simulated sites, and the agents' own client on them.
+"""The simulated network, and an adapter for the agents' real RPC client.
 
-Bodies are packed as on a real link. What HTTP, TLS and TCP/IP add to them is
-reckoned from what was measured between two real agents (``overhead``).
+Bodies are encoded as on a real link. The bytes that HTTP, TLS and TCP/IP add
+are estimated from measurements between two real agents (``overhead``).
 """
 
 import contextlib
@@ -25,17 +25,17 @@ from studylib.clock import Clock
 
 Server = Callable[[webob.Request], webob.Response]
 
-# One way: across the map, and from one place to the next.
+# One-way delays: per unit of distance on the map, and the minimum.
 _FAR_SECONDS, _NEAR_SECONDS = 0.060, 0.001
 _BYTES_PER_SECOND = 100e6 / 8
-# As long as agents keep a connection.
+# How long agents keep an idle connection open.
 _KEPT_SECONDS = 60.0
 TIMEOUT_SECONDS = 10.0
 _PORT = 9494
 
 
 def nodes_of(site: str, count: int) -> dict[NodeName, Address]:
-    """Return the nodes of a site that has so many, and where each is."""
+    """Return the names and addresses of a site's ``count`` nodes."""
     if count == 1:
         return {node_name(site): Address(site, _PORT)}
     return {
@@ -45,17 +45,17 @@ def nodes_of(site: str, count: int) -> dict[NodeName, Address]:
 
 
 def _node_at(host: str) -> tuple[str, str]:
-    """Return which node of which site has a host's name."""
+    """Return the (site, node) of a host name."""
     site, _, node = host.partition('.')
     return site, node or site
 
 
 @dataclasses.dataclass
 class Traffic:
-    """What went over all of one site's links to others.
+    """The total traffic between one site and all others.
 
-    :ivar out: bytes that it sent
-    :ivar into: bytes that it got
+    :ivar out: bytes sent
+    :ivar into: bytes received
     """
 
     out: int = 0
@@ -63,15 +63,16 @@ class Traffic:
 
 
 class Network:
-    """Carries calls from host to host.
+    """Delivers RPCs between simulated hosts.
 
-    :param places: of the sites
-    :ivar cuts: (asking, asked): sites whose calls get no answer
-    :ivar servers: by host, of those that are on
-    :ivar traffic: by site
-    :ivar calls: by path, how many there were
-    :ivar bytes: by path, what they took, in both directions
-    :ivar questions: by site, how many it got about its own writes
+    :param places: coordinates of each site
+    :ivar cuts: (caller, callee) pairs of sites whose requests time out
+    :ivar servers: the running servers, by host
+    :ivar traffic: traffic by site
+    :ivar calls: number of requests by path
+    :ivar bytes: bytes in both directions by path
+    :ivar questions: number of write verification requests that each site
+        served
     """
 
     def __init__(self, clock: Clock, places: dict[str, tuple[float, float]]):
@@ -84,7 +85,7 @@ class Network:
         self.forget()
 
     def forget(self) -> None:
-        """Count from now on."""
+        """Reset the counters."""
         self.traffic = {name: Traffic() for name in self._places}
         self.calls, self.bytes = Counter[str](), Counter[str]()
         self.questions = Counter[str]()
@@ -95,16 +96,16 @@ class Network:
         return _NEAR_SECONDS + _FAR_SECONDS * math.hypot(x - a, y - b)
 
     def call(self, here: str, host: str, path: str, body: bytes) -> 'Answer':
-        """Carry a request there, and the answer back.
+        """Deliver a request and return the response.
 
-        :raises httpx.TimeoutException: none comes
+        :raises httpx.TimeoutException: the link is cut or a host is down
         """
-        caller, asked = _node_at(here)[0], _node_at(host)[0]
-        one_way = self.latency(caller, asked)
-        known = self._used.get((here, host), -math.inf)
-        if self.clock.now - known > _KEPT_SECONDS:
+        caller, callee = _node_at(here)[0], _node_at(host)[0]
+        one_way = self.latency(caller, callee)
+        last_used = self._used.get((here, host), -math.inf)
+        if self.clock.now - last_used > _KEPT_SECONDS:
             self._reach(here, host)
-            self._count(caller, asked, '(handshakes)', overhead.HANDSHAKE)
+            self._count(caller, callee, '(handshakes)', overhead.HANDSHAKE)
             self.clock.wait(4 * one_way)  # TCP's, then TLS's
         self.clock.wait(one_way + len(body) / _BYTES_PER_SECOND)
         self._reach(here, host)
@@ -114,7 +115,7 @@ class Network:
         content = b''.join(response.app_iter)
         self._count(
             caller,
-            asked,
+            callee,
             path,
             overhead.exchange(path, len(body), len(content)),
         )
@@ -158,7 +159,7 @@ def _certificate(host: str) -> dict[str, Any]:
 
 
 class Answer:
-    """An answer, with what ``PeerClient`` reads of httpx's."""
+    """A response with the parts of httpx's interface that ``PeerClient`` uses."""
 
     def __init__(self, shown: dict[str, Any], status: int, content: bytes):
         self.status_code = status
@@ -182,9 +183,9 @@ class Answer:
 
 
 class OverNetwork:
-    """What makes a release's ``PeerClient`` one over the simulated network.
+    """Mixin that connects any release's ``PeerClient`` to the simulation.
 
-    :param here: the host that asks
+    :param here: the calling host
     """
 
     site: str
@@ -221,4 +222,4 @@ class OverNetwork:
 
 
 class SimulatedClient(OverNetwork, PeerClient):
-    """An agent, as another site's sees it over the simulated network."""
+    """A ``PeerClient`` on the simulated network."""

@@ -9,10 +9,12 @@ _OTHERS = (295, 190)
 _SEGMENT, _HEADERS = 1448, 52
 
 
-def exchange(path: str, asked: int, answered: int) -> tuple[int, int]:
-    """Return the bytes that cross a link each way: there, and back."""
+def exchange(
+    path: str, request_bytes: int, response_bytes: int
+) -> tuple[int, int]:
+    """Return the wire sizes of a request and response, given their body sizes."""
     there, back = _ADDED.get(path, _OTHERS)
     return (
-        there + asked + asked // _SEGMENT * _HEADERS,
-        back + answered + answered // _SEGMENT * _HEADERS,
+        there + request_bytes + request_bytes // _SEGMENT * _HEADERS,
+        back + response_bytes + response_bytes // _SEGMENT * _HEADERS,
     )

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study real``: what real agents send each other, beside what the
-simulation predicts for as many sites."""
+"""``tools/study real``: compare real agents' traffic with the simulation."""
 
 import dataclasses
 import itertools
@@ -25,15 +24,15 @@ from studylib.network import Traffic
 from studylib.scale import Spread
 
 MOST_CPU = 0.8
-"""With a higher share of the processors' time, the machine is measured."""
-# What all sites have passed is found out sooner than in a real cloud, where
-# that takes minutes. It costs nothing while nothing changes.
+"""Above this CPU usage, the results reflect the machine and are invalid."""
+# Stability rounds complete sooner than in a real cloud, where they take
+# minutes. They cost nothing while the sites are idle.
 INTERVALS = Intervals(tombstones=5.0)
-# Whom each site has in ``peers``: its neighbours on a ring of all, since each
-# must let the other in. It finds the rest.
+# Each site lists its neighbours on a ring in ``peers``, because trust must be
+# mutual. It discovers the other sites.
 _NAMED = (-2, -1, 1, 2)
 _CHANGES = 3
-# Connections to former partners are gone by then.
+# Connections to former gossip peers are closed after this time.
 _KEPT_SECONDS = 75.0
 _QUIET_INTERVALS = 3
 _SETTLED_SECONDS = 5.0
@@ -43,14 +42,14 @@ _JOINED_SECONDS = 1200.0
 
 
 @dataclasses.dataclass
-class Found:
-    """What was measured of a cloud, real or simulated.
+class CloudMeasurement:
+    """The measurements of a real or simulated cloud.
 
-    :ivar idle: bytes a second of the mean site, in each direction
-    :ivar most_out: of the site that sent most
-    :ivar most_in: of the site that got most
-    :ivar calls: how many there were in that time, by path
-    :ivar spread: how changes went to all sites
+    :ivar idle: mean idle bytes per second, per site and direction
+    :ivar most_out: the highest sending rate of a site
+    :ivar most_in: the highest receiving rate of a site
+    :ivar calls: number of requests while idle, by path
+    :ivar spread: how each change propagated
     """
 
     idle: float
@@ -60,7 +59,7 @@ class Found:
     spread: list[Spread]
 
     def summary(self, sites: int) -> dict[str, float]:
-        """Return the figures that are compared; of changes, the mean."""
+        """Return the figures to compare, averaged over the changes."""
 
         def mean(name: str) -> float:
             return statistics.fmean(
@@ -76,13 +75,13 @@ class Found:
         }
 
 
-def _found(
+def _summarize(
     traffic: Collection[Traffic],
     seconds: float,
     calls: Counter[str],
     spread: list[Spread],
-) -> Found:
-    return Found(
+) -> CloudMeasurement:
+    return CloudMeasurement(
         statistics.fmean(each.out for each in traffic) / seconds,
         max(each.out for each in traffic) / seconds,
         max(each.into for each in traffic) / seconds,
@@ -98,8 +97,8 @@ def _simulated(
     seed: int,
     intervals: Intervals,
     progress: Progress,
-) -> tuple[Found, dict[tuple[str, str], float]]:
-    """Return what the simulation says, and how far its sites are apart."""
+) -> tuple[CloudMeasurement, dict[tuple[str, str], float]]:
+    """Return the simulation's results and the latencies between its sites."""
     cloud = Cloud(sites, sites, seed, lambda text: None, intervals)
     with cloud.clock.ticking():
         progress('simulation')
@@ -113,20 +112,21 @@ def _simulated(
         pair: cloud.network.latency(*pair)
         for pair in itertools.permutations(cloud.sites, 2)
     }
-    return _found([*traffic.values()], seconds, calls, spread), latency
+    return _summarize([*traffic.values()], seconds, calls, spread), latency
 
 
 # -- real agents --------------------------------------------------------------
 class _Processors:
-    """Says how busy the machine was since this was made."""
+    """Measures the machine's CPU usage since the creation of this object."""
 
     def __init__(self) -> None:
         self._before = self._read()
 
     @staticmethod
     def _read() -> tuple[int, int]:
-        """Return the ticks so far: all, and those that were free. What runs
-        with a lower priority makes way."""
+        """Return the cumulative (total, free) ticks. Niced time counts as
+        free.
+        """
         with open('/proc/stat') as file:
             ticks = [int(each) for each in file.readline().split()[1:9]]
         _, low_priority, _, idle, waits_for_disk, *_ = ticks
@@ -140,10 +140,10 @@ class _Processors:
         return 1 - idle / max(1, everything)
 
 
-class _Way:
-    """Follows one change from site to site, by what agents asked each other.
+class _PropagationTrace:
+    """Traces the propagation of one change through the agents' RPCs.
 
-    :ivar hops: of the sites that have it
+    :ivar hops: hop count of each site that has the change
     """
 
     def __init__(self, writer: str, began: float):
@@ -174,7 +174,7 @@ class _Way:
 class _Measurement:
     """Measures real agents.
 
-    :ivar shares: of the processors' time, by what was measured then
+    :ivar shares: CPU usage (0 to 1) during each phase
     """
 
     def __init__(
@@ -186,21 +186,20 @@ class _Measurement:
         self.shares = {'idle': 0.0, 'changes': 0.0}
 
     def start(self) -> None:
-        """Start one agent after the other; wait until all know all, and have
-        nothing to tell each other.
+        """Start the agents in turn, and wait until they converge and are idle.
 
-        :raises TimeoutError: they do not come to agree
+        :raises TimeoutError: the agents do not converge
         """
         for number, site in enumerate(self._agents.sites):
             self._progress(f'agent {number + 1} of {len(self._agents.sites)}')
             self._agents.write(site, str(uuid.uuid4()))
             self._agents.start(site)
-        self._progress('agents get to know each other')
+        self._progress('waiting for the agents to discover each other')
         ends = time.monotonic() + _JOINED_SECONDS
         quiet = 0
         while quiet < _QUIET_INTERVALS or not self._agree():
             if time.monotonic() > ends:
-                raise TimeoutError('agents do not come to agree')
+                raise TimeoutError('the agents did not converge in time')
             time.sleep(self._intervals.sync)
             is_quiet = not any(map(_is_news, self._agents.exchanges()))
             quiet = quiet + 1 if is_quiet else 0
@@ -216,8 +215,7 @@ class _Measurement:
     def idle(
         self, seconds: float
     ) -> tuple[list[Traffic], float, Counter[str]]:
-        """Return what each site sends while nothing changes, in how many
-        seconds, and by which calls."""
+        """Return the idle traffic per site, the duration and requests by path."""
         count = len(self._agents.sites)
         if overlay.degree(count) < count - 1:
             self._pass_drawing(seconds)
@@ -230,33 +228,37 @@ class _Measurement:
         self.shares['idle'] = processors.share()
         calls = Counter(each.path for each in self._agents.exchanges())
         traffic = [
-            Traffic(its.out - before[site].out, its.into - before[site].into)
-            for site, its in after.items()
+            Traffic(
+                total.out - before[site].out, total.into - before[site].into
+            )
+            for site, total in after.items()
         ]
         return traffic, took, calls
 
     def _pass_drawing(self, seconds: float) -> None:
-        """Wait until no new partners are drawn for some seconds, nor were
-        just now: the prediction is without."""
+        """Wait for a period in which the sites keep their gossip peers.
+
+        The prediction does not include the cost of choosing new peers.
+        """
         since = time.time() % scale.DRAW_INTERVAL
         if since + seconds > scale.DRAW_INTERVAL:
-            self._progress('new partners are drawn')
+            self._progress('choosing new gossip peers')
             time.sleep(scale.DRAW_INTERVAL - since)
             since = 0.0
         time.sleep(max(0.0, _KEPT_SECONDS - since))
 
     def spread(self, writer: str) -> Spread:
-        """Change something at a site; return how it went to all.
+        """Write at one site, and return how the change propagated.
 
-        :raises TimeoutError: some never get it
+        :raises TimeoutError: the change does not reach all sites
         """
         self._agents.exchanges()
         processors = _Processors()
         began = self._agents.write(writer, str(uuid.uuid4()))
-        way = _Way(writer, began)
+        way = _PropagationTrace(writer, began)
         while len(way.hops) < len(self._agents.sites):
             if time.time() > began + _LOST_SECONDS:
-                raise TimeoutError('a change does not come to all')
+                raise TimeoutError('a change did not reach all sites in time')
             time.sleep(_LOOK_SECONDS)
             way.follow(self._agents.exchanges())
         self.shares['changes'] = max(
@@ -268,7 +270,7 @@ class _Measurement:
 
 
 def _is_news(exchange: Exchange) -> bool:
-    """Say whether sites had something to tell each other."""
+    """Return whether an RPC was anything other than an empty pull."""
     return exchange.records > 0 or exchange.path != '/v1/records'
 
 
@@ -281,8 +283,8 @@ def run(
 ) -> dict[str, Any]:
     """Measure real agents, and compare them with simulated ones.
 
-    :param seconds: for which they are idle
-    :raises TimeoutError: they do not come to agree
+    :param seconds: duration of the idle measurement
+    :raises TimeoutError: the agents do not converge
     :raises LabError: an agent does not start
     """
     simulated, latency = _simulated(sites, seconds, seed, intervals, progress)
@@ -301,30 +303,31 @@ def run(
         measurement = _Measurement(agents, intervals, progress)
         measurement.start()
         idle = measurement.idle(seconds)
-        chance = random.Random(seed)
+        rng = random.Random(seed)
         spread = []
         for number in range(_CHANGES):
             progress(f'change {number + 1} of {_CHANGES}')
-            spread.append(measurement.spread(chance.choice(names)))
+            spread.append(measurement.spread(rng.choice(names)))
         memory = statistics.fmean(map(agents.private_mb, names))
     finally:
         agents.stop()
         shutil.rmtree(folder)
-    real = _found(*idle, spread)
+    real = _summarize(*idle, spread)
     return {
         'summary': {
             'real': real.summary(sites),
             'simulated': simulated.summary(sites),
             'void': [
-                what
-                for what, share in measurement.shares.items()
+                phase
+                for phase, share in measurement.shares.items()
                 if share > MOST_CPU
             ],
         },
         'sites': sites,
         'seconds': seconds,
         'cpu': {
-            what: round(share, 2) for what, share in measurement.shares.items()
+            phase: round(share, 2)
+            for phase, share in measurement.shares.items()
         },
         'memory_mb': round(memory),
         'real': dataclasses.asdict(real),

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site's records, as the package has them.
+"""The real record store, with caching for the simulation.
 
-What a site finds in data that did not change is remembered: hundreds of sites
-ask themselves again and again.
+Hundreds of sites repeat the same queries, so results are cached until the
+site's data changes.
 """
 
 from collections.abc import Callable, Mapping
@@ -12,31 +12,31 @@ from glance_geo.core.records.record import Context, Record
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.records.record_store import RecordStore
-from studylib.layers import LayeredEngine
+from studylib.layers import LayeredBackend
 
 _T = TypeVar('_T')
 
 
 class SimulatedRecords(RecordStore):
-    """The record store on metadata that counts its changes.
+    """A record store that caches queries until its backend changes.
 
-    :ivar came: how many records other sites sent
+    :ivar came: number of records received from other sites
     """
 
-    backend: LayeredEngine
+    backend: LayeredBackend
 
-    def __init__(self, engine: LayeredEngine, site: str):
+    def __init__(self, engine: LayeredBackend, site: str):
         self._found: dict[str, tuple[int, Any, Any]] = {}
         self.came = 0
         super().__init__(engine, site)
 
-    def _once(self, name: str, asked: Any, find: Callable[[], _T]) -> _T:
-        changes, before, found = self._found.get(name, (-1, None, None))
-        if changes != self.backend.changes or before != asked:
-            found = find()
-            # Finding it may have changed something.
-            self._found[name] = self.backend.changes, asked, found
-        return found  # type: ignore[no-any-return]
+    def _once(self, name: str, arguments: Any, find: Callable[[], _T]) -> _T:
+        changes, before, result = self._found.get(name, (-1, None, None))
+        if changes != self.backend.changes or before != arguments:
+            result = find()
+            # The query itself may have changed the backend.
+            self._found[name] = self.backend.changes, arguments, result
+        return result  # type: ignore[no-any-return]
 
     def merge(self, incoming: Record) -> bool:
         self.came += 1

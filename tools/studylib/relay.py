@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Links between agents on this machine: as slow as on a map, and counted as
-the kernel does."""
+"""A TCP relay between local agents that adds latency and counts bytes.
+
+The byte counts come from the kernel.
+"""
 
 import asyncio
 import collections
@@ -11,12 +13,12 @@ import threading
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-# Of IPv4 and TCP with time stamps, per packet.
+# Header bytes per packet: IPv4, and TCP with timestamps.
 _HEADERS = 52
-# As on Ethernet. Loopback would carry in one packet what takes forty.
+# The segment size of Ethernet. One loopback packet would hold forty segments.
 _SEGMENT = 1460
-# In Linux's struct tcp_info: bytes that were acknowledged, and that came;
-# packets that went out, and that came in.
+# Fields of Linux's struct tcp_info: bytes acknowledged, bytes received,
+# packets sent and packets received.
 _TCP_INFO = struct.Struct('@120xQQII')
 _CLOSING_SECONDS = 10.0
 
@@ -24,8 +26,8 @@ _CLOSING_SECONDS = 10.0
 class Crossed(NamedTuple):
     """Bytes that a link carried.
 
-    :ivar there: from who asks
-    :ivar back: to who asks
+    :ivar there: from the client
+    :ivar back: to the client
     """
 
     there: int
@@ -40,17 +42,18 @@ class Crossed(NamedTuple):
 
 Address = tuple[str, int]
 Pair = tuple[str, str]
-"""The site that asks, and the one that is asked."""
+"""The client site and the server site."""
 
 
 class _End(asyncio.Protocol):
-    """One end of a connection; hands what comes to the other end.
+    """One end of a connection, which forwards data to the other end.
 
-    :param begun: called once it is there
-    :param ended: called while the kernel still knows what it carried
-    :ivar early: what came before there was an ``other``. Before 3.11.4,
-        Python can't keep a new connection from being read.
-    :ivar one_way: seconds that it takes to there
+    :param begun: called when the connection is established
+    :param ended: called on close, while the kernel's counters are still
+        readable
+    :ivar early: data received before ``other`` was set. Before 3.11.4, Python
+        cannot pause reading on a new connection.
+    :ivar one_way: delay to the other end, in seconds
     """
 
     other: '_End'
@@ -100,12 +103,12 @@ class _End(asyncio.Protocol):
 
 
 class Relay:
-    """Carries connections between sites, in a thread of its own.
+    """Forwards connections between sites, in its own thread.
 
-    :param whose: returns the site that made a connection, given both of its
-        ends; '' if it is gone
-    :param latency: returns the seconds that a packet takes between two sites
-    :param hosts: site -> the address of this machine that it calls from
+    :param whose: given both addresses of a connection, returns the site that
+        opened it, or '' if it is closed
+    :param latency: returns the one-way delay between two sites, in seconds
+    :param hosts: site -> its local source address
     """
 
     def __init__(
@@ -131,9 +134,9 @@ class Relay:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
     def serve(self, site: str, server: Address) -> Address:
-        """Return the address at which others reach a site's agent.
+        """Listen on behalf of a site's agent; return the relay's address.
 
-        :param server: where the agent is
+        :param server: the address of the agent
         """
         return self._do(self._serve(site, server))  # type: ignore[no-any-return]
 
@@ -153,7 +156,7 @@ class Relay:
         return host, port
 
     async def _connect(self, near: _End, site: str, server: Address) -> None:
-        """Bring a connection that somebody made to where it leads."""
+        """Connect an accepted connection to the destination agent."""
         caller = self._whose(
             near.transport.get_extra_info('peername'),
             near.transport.get_extra_info('sockname'),
@@ -163,14 +166,14 @@ class Relay:
             return
         one_way = self._latency(caller, site)
         await asyncio.sleep(2 * one_way)  # TCP's own handshake
-        made = socket.socket()
-        made.setblocking(False)
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _SEGMENT)
+        upstream = socket.socket()
+        upstream.setblocking(False)
+        upstream.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, _SEGMENT)
         try:
-            made.bind((self._hosts.get(caller, '127.0.0.1'), 0))
-            await self._loop.sock_connect(made, server)
+            upstream.bind((self._hosts.get(caller, '127.0.0.1'), 0))
+            await self._loop.sock_connect(upstream, server)
         except OSError:
-            made.close()
+            upstream.close()
             near.transport.abort()
             return
         pair = caller, site
@@ -178,12 +181,12 @@ class Relay:
             lambda: _End(
                 lambda end: self._open.update({end: pair}), self._count
             ),
-            sock=made,
+            sock=upstream,
         )
         far.other, near.other = near, far
         far.one_way = near.one_way = one_way
         if near.transport.is_closing():
-            far.transport.close()  # its caller did not wait for it
+            far.transport.close()  # the client has already disconnected
         elif near.early:
             near.data_received(near.early)
 
@@ -192,14 +195,14 @@ class Relay:
         self._ended[pair] = self._ended[pair].plus(end.crossed())
 
     def crossed(self) -> dict[Pair, Crossed]:
-        """Return what each two sites have told each other so far."""
+        """Return the total bytes transferred between each pair of sites."""
         return self._do(self._crossed())  # type: ignore[no-any-return]
 
     async def _crossed(self) -> dict[Pair, Crossed]:
-        found = dict(self._ended)
+        totals = dict(self._ended)
         for end, pair in self._open.items():
-            found[pair] = found.get(pair, Crossed(0, 0)).plus(end.crossed())
-        return found
+            totals[pair] = totals.get(pair, Crossed(0, 0)).plus(end.crossed())
+        return totals
 
     def close(self) -> None:
         """End all connections."""

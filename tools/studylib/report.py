@@ -10,7 +10,7 @@ from studylib.scale import summary
 from studylib.scenarios import Outcome
 
 SIZES = (20, 50, 100, 200)
-"""Smaller clouds that a plot has, too."""
+"""Sizes of the smaller clouds that a plot includes."""
 _ROWS = {
     'idle: bytes a second, each way': 'idle_bytes_per_s',
     'a change: hops': 'spread_hops',
@@ -22,7 +22,7 @@ _ROWS = {
 
 
 def table(results: dict[str, Any]) -> str:
-    """Return what clouds send, a column each, and an agent's memory."""
+    """Format the traffic, one column per cloud, and an agent's memory."""
     clouds = results['clouds']
     summaries = [summary(cloud) for cloud in clouds]
     lines = [
@@ -46,17 +46,17 @@ def table(results: dict[str, Any]) -> str:
     return '\n'.join(lines)
 
 
-def memory(taken: dict[str, Any]) -> list[str]:
-    """Return the lines of a table of what is resident of an agent."""
-    title = f'an agent with {taken["images"]:,} images, MB'
+def memory(usage: dict[str, Any]) -> list[str]:
+    """Return the lines of a table of an agent's memory usage."""
+    title = f'an agent with {usage["images"]:,} images, MB'
     return [
         f'{title:38}{"resident":>9}{"own":>7}',
         '-' * 54,
         *(
-            f'{name:38}{its["resident"]:9}{its["own"]:7}'
-            for name, its in taken['steps'].items()
+            f'{name:38}{sizes["resident"]:9}{sizes["own"]:7}'
+            for name, sizes in usage['steps'].items()
         ),
-        f'{"at most":38}{taken["most"]:9}',
+        f'{"at most":38}{usage["most"]:9}',
     ]
 
 
@@ -70,7 +70,7 @@ _COMPARED = {
 
 
 def comparison(results: dict[str, Any]) -> str:
-    """Return what real agents did beside what was predicted."""
+    """Format the results of real agents next to the simulation's."""
     real, simulated = (
         results['summary'][which] for which in ('real', 'simulated')
     )
@@ -91,25 +91,25 @@ def comparison(results: dict[str, Any]) -> str:
     return '\n'.join(lines)
 
 
-def outcomes(found: Sequence[Outcome]) -> tuple[dict[str, Any], str]:
-    """Return how troubles ended, as a document and as text."""
+def outcomes(results: Sequence[Outcome]) -> tuple[dict[str, Any], str]:
+    """Return the outcomes of fault scenarios as a document and as text."""
     lines = [
         f'{"":24}{"writes":>8}{"agree after":>13}{"differ":>8}{"lost":>6}'
     ]
     lines += [
-        f'{each.scenario:24}{each.writes:8}{each.seconds:11.0f} s'
-        f'{each.differing:8}{each.lost:6}'
-        for each in found
+        f'{outcome.scenario:24}{outcome.writes:8}{outcome.seconds:11.0f} s'
+        f'{outcome.differing:8}{outcome.lost:6}'
+        for outcome in results
     ]
     document = {
-        'summary': {'agree': all(each.is_good for each in found)},
-        'scenarios': [dataclasses.asdict(each) for each in found],
+        'summary': {'agree': all(outcome.is_good for outcome in results)},
+        'scenarios': [dataclasses.asdict(outcome) for outcome in results],
     }
     return document, '\n'.join(lines)
 
 
 def plot(clouds: Sequence[dict[str, Any]], path: Path) -> None:
-    """Draw what an idle site sends in clouds of several sizes."""
+    """Plot the traffic of an idle site against the number of sites."""
     import matplotlib
 
     matplotlib.use('Agg')

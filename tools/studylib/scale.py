@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What hundreds of sites send: idle, after a change, and when they audit."""
+"""Simulate the traffic of hundreds of sites: idle, on change and in audits."""
 
 import dataclasses
 import gc
@@ -13,7 +13,7 @@ from studylib.cloud import Cloud, Progress, image
 from studylib.network import Traffic
 
 _CHANGES = 3
-# After this, nobody passes anything on any more.
+# After this time, no site forwards the change any more.
 _SETTLED_SECONDS = 3.0
 _LOST_SECONDS = 120.0
 DRAW_INTERVAL = 600.0
@@ -21,13 +21,13 @@ DRAW_INTERVAL = 600.0
 
 @dataclasses.dataclass
 class Spread:
-    """How one change went to all sites.
+    """How one change propagated to all sites.
 
-    :ivar hops: the most that lie between a site and the writer
-    :ivar seconds: until the last site had it
-    :ivar sends: how often it crossed a link
-    :ivar messages: what was asked meanwhile, hints and pulls
-    :ivar questions: the most that one site got, whether there is such a write
+    :ivar hops: maximum number of hops from the writer
+    :ivar seconds: time until the last site had the change
+    :ivar sends: number of times that the record crossed a link
+    :ivar messages: number of change notifications and pulls
+    :ivar questions: most write verification requests that one site served
     """
 
     hops: int
@@ -37,7 +37,7 @@ class Spread:
     questions: int
 
 
-class _Way:
+class _PropagationTrace:
     """Follows one change from site to site."""
 
     def __init__(self, cloud: Cloud, writer: str):
@@ -54,15 +54,15 @@ class _Way:
 
 
 def spread(cloud: Cloud) -> Spread:
-    """Change something at one site, and wait until all have it.
+    """Write at one site, and return how the change propagated.
 
-    :raises TimeoutError: some never get it
+    :raises TimeoutError: the change does not reach all sites
     """
     writer = cloud.chance.choice(sorted(cloud.sites))
-    way = _Way(cloud, writer)
+    way = _PropagationTrace(cloud, writer)
     cloud.network.forget()
     id = str(uuid.uuid4())
-    before = _came(cloud)
+    before = _count_received(cloud)
     cloud.sites[writer].write(id, lambda _: image(0))
     cloud.clock.run(
         _LOST_SECONDS, until=lambda: len(way.hops) == len(cloud.sites)
@@ -74,18 +74,18 @@ def spread(cloud: Cloud) -> Spread:
         if site.records.get('image', id) is None
     ]
     if lacking:
-        raise TimeoutError(f'a change never came to {", ".join(lacking)}')
+        raise TimeoutError(f'a change never reached {", ".join(lacking)}')
     network = cloud.network
     return Spread(
         max(way.hops.values()),
         way.seconds,
-        _came(cloud) - before,
+        _count_received(cloud) - before,
         network.calls['/v1/hint'] + network.calls['/v1/records'],
         max(network.questions.values()),
     )
 
 
-def _came(cloud: Cloud) -> int:
+def _count_received(cloud: Cloud) -> int:
     """Return how many records sites have sent each other."""
     return sum(site.records.came for site in cloud.sites.values())
 
@@ -105,7 +105,7 @@ def _rates(cloud: Cloud, seconds: float) -> dict[str, float]:
 
 
 def _idle(cloud: Cloud, progress: Progress) -> dict[str, Any]:
-    """Measure sites that have nothing to tell each other."""
+    """Measure the traffic of idle sites."""
     interval = cloud.intervals.sync
     progress('agents start')
     cloud.clock.run(1.2 * interval)
@@ -113,10 +113,10 @@ def _idle(cloud: Cloud, progress: Progress) -> dict[str, Any]:
     cloud.network.forget()
     cloud.clock.run(interval)
     pulls = _rates(cloud, interval)
-    progress('new partners are drawn')
+    progress('choosing new gossip peers')
     cloud.clock.run(DRAWN_SECONDS - cloud.clock.now)
     cloud.network.forget()
-    # Each chooses its partners once in an interval.
+    # Each site chooses its gossip peers once per interval.
     cloud.clock.run(1.2 * interval)
     both = _rates(cloud, 1.2 * interval)
     drawn = max(0.0, both['mean'] - pulls['mean'])
@@ -124,16 +124,15 @@ def _idle(cloud: Cloud, progress: Progress) -> dict[str, Any]:
 
 
 def audits(cloud: Cloud) -> dict[str, int]:
-    """Return the bytes of an audit between two sites that have the same, and
-    where one lacks a record.
+    """Return the bytes of an audit of equal sites, and with a record missing.
 
-    :raises RuntimeError: the audit does not bring it back
+    :raises RuntimeError: the audit does not restore the record
     """
     site, other = [*cloud.sites.values()][:2]
     sync = site.syncs[other.name]
     for each in (site, other):
         each.leader.read_records()
-    found = {}
+    sizes = {}
     key = next(f'image/{each.id}' for each in site.records.list('image'))
     for name in ('same', 'one_differs'):
         if name == 'one_differs':
@@ -142,25 +141,25 @@ def audits(cloud: Cloud) -> dict[str, int]:
         healed = sync.maintenance.repaired
         sync.maintenance.audit()
         if sync.maintenance.repaired - healed != (name == 'one_differs'):
-            raise RuntimeError('an audit did not heal what differs')
-        found[name] = sum(
+            raise RuntimeError('an audit did not repair the differing record')
+        sizes[name] = sum(
             number
             for path, number in cloud.network.bytes.items()
             if path in ('/v1/ranges', '/v1/digest', '/v1/states')
         )
-    return found
+    return sizes
 
 
 def run(
     sites: int, records: int, seed: int, progress: Progress, nodes: int = 1
 ) -> dict[str, Any]:
-    """Measure a cloud of so many sites that have so many images.
+    """Simulate and measure a cloud of ``sites`` sites and ``records`` images.
 
-    :param nodes: of each site
-    :raises TimeoutError, RuntimeError: sites did not come to agree
+    :param nodes: number of nodes per site
+    :raises TimeoutError, RuntimeError: the sites did not converge
     """
-    # Millions of objects that stay: looking for garbage among them takes
-    # longer than all else.
+    # Python's garbage collector would spend most of the run on scanning
+    # millions of long-lived objects.
     gc.disable()
     cloud = Cloud(sites, records, seed, progress, nodes=nodes)
     gc.freeze()
@@ -178,7 +177,8 @@ def run(
             sum(sync.is_gossip_peer for sync in site.syncs.values())
             for site in cloud.sites.values()
         )
-    # Half of an audit's bytes go each way; who audits is audited as often.
+    # Half of an audit's bytes go each way, and each site is audited as often
+    # as it audits.
     idle['audits'] = partners * audited['same'] / Intervals().audit
     idle['all'] = idle['pulls']['mean'] + idle['drawing'] + idle['audits']
     return {
@@ -192,17 +192,21 @@ def run(
     }
 
 
-def summary(found: dict[str, Any]) -> dict[str, Any]:
+def summary(results: dict[str, Any]) -> dict[str, Any]:
     """Return the figures by which a cloud is judged."""
     return {
-        'idle_bytes_per_s': round(found['idle']['all']),
-        'spread_hops': max(each['hops'] for each in found['spread']),
+        'idle_bytes_per_s': round(results['idle']['all']),
+        'spread_hops': max(change['hops'] for change in results['spread']),
         'spread_seconds': round(
-            max(each['seconds'] for each in found['spread']), 1
+            max(change['seconds'] for change in results['spread']), 1
         ),
         'spread_sends_per_site': round(
-            max(each['sends'] for each in found['spread']) / found['sites'], 2
+            max(change['sends'] for change in results['spread'])
+            / results['sites'],
+            2,
         ),
-        'spread_questions': max(each['questions'] for each in found['spread']),
-        'audit_bytes': found['audit']['one_differs'],
+        'spread_questions': max(
+            change['questions'] for change in results['spread']
+        ),
+        'audit_bytes': results['audit']['one_differs'],
     }

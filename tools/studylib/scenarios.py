@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Troubles while sites write: afterwards all agree, and nothing is lost."""
+"""Fault scenarios during writes. Sites must converge and lose no image."""
 
 import dataclasses
 import uuid
@@ -18,17 +18,17 @@ _INTERVALS = Intervals(sync=5.0, tombstones=20.0, audit=300.0)
 _WRITE_SECONDS = 0.5
 _TROUBLE_SECONDS = 60.0
 _AGREE_SECONDS = 600.0
-# Sooner than the other nodes of a site notice that one goes on.
+# Too short for the other nodes of a site to notice that a node has resumed.
 _MOMENT_SECONDS = 0.1
-# Of all writes; the others change an image, or delete one.
+# Cumulative shares of creations and updates. The other writes are deletions.
 _NEW, _CHANGED = 0.5, 0.9
 
 
 class Writers:
-    """Writes to images at sites drawn at random.
+    """Writes to images at random sites.
 
-    :ivar made: image -> the site that made it
-    :ivar deleted: images
+    :ivar made: image -> the site that created it
+    :ivar deleted: ids of the deleted images
     """
 
     def __init__(self, cloud: Cloud):
@@ -52,7 +52,7 @@ class Writers:
             else:
                 self._change(site, cloud.chance.choice(here), kind >= _CHANGED)
         except errors.GeoError:
-            return  # a site that is behind, or was retired, takes no writes
+            return  # a stale or retired site rejects writes
         self.count += 1
 
     def _change(self, site: Site, id: str, deletes: bool) -> None:
@@ -78,7 +78,7 @@ class Writers:
             self.deleted.add(id)
 
     def go_on(self, seconds: float) -> None:
-        """Write again and again for so long."""
+        """Keep writing for ``seconds`` of simulated time."""
         ends = self._cloud.clock.now + seconds
         while self._cloud.clock.now < ends:
             self.write()
@@ -87,17 +87,14 @@ class Writers:
 
 
 def _check_leaders(cloud: Cloud) -> None:
-    """Check that no two nodes of a site lead.
-
-    :raises RuntimeError: they do
-    """
+    """Raise RuntimeError if a site has more than one leader."""
     for name, site in cloud.sites.items():
         if sum(node.is_leader for node in site.nodes) > 1:
-            raise RuntimeError(f'two nodes of {name} lead')
+            raise RuntimeError(f'site {name} has more than one leader')
 
 
-def _is_there(record: Any) -> bool:
-    """Say whether a record was not deleted."""
+def _is_live(record: Any) -> bool:
+    """Return whether a record exists and is not deleted."""
     return not (
         record is None
         or record.is_marker
@@ -121,13 +118,12 @@ def _differing(cloud: Cloud) -> int:
 
 
 def _wait_until_equal(cloud: Cloud, most: float) -> int:
-    """Wait until all sites have the same, for so long at most; return how many
-    records still differ."""
+    """Wait up to ``most`` seconds for convergence; count differing records."""
     began = cloud.clock.now
     while (differing := _differing(cloud)) and (
         cloud.clock.now < began + most
     ):
-        # Comparing them takes more time than all that they do.
+        # Comparing the sites costs more than simulating them.
         cloud.clock.run(max(1.0, (cloud.clock.now - began) / 10))
     return differing
 
@@ -139,9 +135,9 @@ def _all_to_all(cloud: Cloud) -> Iterator[tuple[str, str]]:
                 yield one, other
 
 
-# -- troubles -------------------------------------------------------------
+# -- faults ---------------------------------------------------------------
 def _cuts(cloud: Cloud, writers: Writers) -> set[str]:
-    """The cloud falls into two halves, and each loses links."""
+    """Partition the cloud into two halves, and cut some links within each."""
     names = sorted(cloud.sites)
     half = {*cloud.chance.sample(names, len(names) // 2)}
     cloud.network.cuts = {
@@ -155,7 +151,7 @@ def _cuts(cloud: Cloud, writers: Writers) -> set[str]:
 
 
 def _one_way(cloud: Cloud, writers: Writers) -> set[str]:
-    """Of half of all pairs, one can't call the other."""
+    """Cut one direction between half of all pairs of sites."""
     cloud.network.cuts = {
         (one, other)
         for one, other in _all_to_all(cloud)
@@ -167,20 +163,20 @@ def _one_way(cloud: Cloud, writers: Writers) -> set[str]:
 
 
 def _restored(cloud: Cloud, writers: Writers) -> set[str]:
-    """One site's data is put back to where it was while others write."""
+    """Restore one site from a backup while the others write."""
     name = cloud.chance.choice(sorted(cloud.sites))
-    engine = cloud.sites[name].records.backend
-    backup = engine.copied()
+    backend = cloud.sites[name].records.backend
+    backup = backend.copied()
     writers.go_on(_TROUBLE_SECONDS / 2)
     cloud.sites.pop(name).stop()
     writers.go_on(_TROUBLE_SECONDS / 4)
-    engine.put_back(backup)
-    cloud.begin(name, engine)
+    backend.put_back(backup)
+    cloud.begin(name, backend)
     writers.go_on(_TROUBLE_SECONDS / 4)
     return {name}
 
 
-def _come_and_go(cloud: Cloud, writers: Writers) -> set[str]:
+def _join_and_retire(cloud: Cloud, writers: Writers) -> set[str]:
     """Two sites join, and two others are retired."""
     gone = cloud.chance.sample(sorted(cloud.sites), 2)
     for name in cloud.awaited[:2]:
@@ -196,11 +192,12 @@ def _come_and_go(cloud: Cloud, writers: Writers) -> set[str]:
 
 
 def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
-    """At half of the sites the node that leads dies, or stands still. So does
-    the next one, when it leads and is about to change a record.
+    """Kill or pause the leader at half of the sites.
 
-    :raises RuntimeError: two nodes lead, or one that stood still changes what
-        the next one wrote
+    The next leader is paused just before it changes a record.
+
+    :raises RuntimeError: a site has two leaders, or a resumed node overwrites
+        the record of its successor
     """
     chosen = cloud.chance.sample(sorted(cloud.sites), len(cloud.sites) // 2)
     sites = [cloud.sites[name] for name in chosen]
@@ -230,7 +227,10 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
             site.leader is not third[site.name]
             or resolved_values(record)['site']['node'] != site.leader.name
         ):
-            raise RuntimeError(f'a node of {site.name} led that stood still')
+            raise RuntimeError(
+                f'a paused node of site {site.name} acted as leader after it '
+                'resumed'
+            )
     writers.go_on(_TROUBLE_SECONDS / 4)
     for place, site in enumerate(sites):
         if place % 2:
@@ -242,10 +242,10 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
 
 
 class Scenario(NamedTuple):
-    """A trouble.
+    """A fault scenario.
 
-    :ivar happens: returns the sites that may lose what they wrote last
-    :ivar nodes: of each site
+    :ivar happens: runs it; returns the sites that may lose their latest writes
+    :ivar nodes: number of nodes per site
     """
 
     happens: Callable[[Cloud, Writers], set[str]]
@@ -256,20 +256,19 @@ SCENARIOS = {
     'cuts': Scenario(_cuts),
     'one-way links': Scenario(_one_way),
     'restored backup': Scenario(_restored),
-    'joins and retirements': Scenario(_come_and_go),
+    'joins and retirements': Scenario(_join_and_retire),
     'nodes that stop': Scenario(_nodes, nodes=3),
 }
 
 
 @dataclasses.dataclass
 class Outcome:
-    """How a scenario ended.
+    """The result of a scenario.
 
-    :ivar writes: how many there were meanwhile
-    :ivar seconds: until all agreed
-    :ivar differing: records that were not the same everywhere in the end
-    :ivar lost: images that a site made which had no trouble, and that are
-        nowhere
+    :ivar writes: number of writes during the scenario
+    :ivar seconds: time until the sites converged
+    :ivar differing: number of records that still differed at the end
+    :ivar lost: number of missing images that unaffected sites had created
     """
 
     scenario: str
@@ -284,9 +283,9 @@ class Outcome:
 
 
 def run(name: str, sites: int, seed: int, progress: Progress) -> Outcome:
-    """Let sites go through a trouble, and wait until they agree.
+    """Run a fault scenario, and wait for the sites to converge.
 
-    :raises RuntimeError: something went wrong before
+    :raises RuntimeError: an invariant was violated during the scenario
     """
     scenario = SCENARIOS[name]
     cloud = Cloud(
@@ -305,14 +304,14 @@ def run(name: str, sites: int, seed: int, progress: Progress) -> Outcome:
         progress(f'{name}: {sites} sites write')
         troubled = scenario.happens(cloud, writers)
         began = cloud.clock.now
-        progress(f'{name}: they come to agree')
+        progress(f'{name}: waiting for convergence')
         differing = _wait_until_equal(cloud, _AGREE_SECONDS)
         site = next(iter(cloud.sites.values()))
         lost = [
             id
             for id in writers.made.keys() - writers.deleted
             if writers.made[id] not in troubled
-            and not _is_there(site.records.get('image', id))
+            and not _is_live(site.records.get('image', id))
         ]
         return Outcome(
             name, writers.count, cloud.clock.now - began, differing, len(lost)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A folder for a study's labs, which are taken down even after a kill."""
+"""A working directory for a study's labs, cleaned up even after a kill."""
 
 import contextlib
 import fcntl
@@ -17,25 +17,25 @@ from geolab.lab import Lab
 
 
 def _clear(folder: Path) -> None:
-    for each in folder.iterdir():
-        Lab(each).down()
-        for disk in filter(Path.is_mount, each.iterdir()):
+    for lab_dir in folder.iterdir():
+        Lab(lab_dir).down()
+        for disk in filter(Path.is_mount, lab_dir.iterdir()):
             processes.check(['umount', '--lazy', disk])
-        shutil.rmtree(each)
+        shutil.rmtree(lab_dir)
 
 
 def keep_logs(lab: Path, out: Path) -> None:
-    """Copy the logs of a lab's sites to where they outlast it."""
+    """Copy the logs of a lab's sites to the directory ``out``."""
     out.mkdir(parents=True, exist_ok=True)
     for log in lab.glob('*/log/*.log'):
         shutil.copy(log, out / f'{log.parts[-3]}-{log.name}')
 
 
 def folder_of(out: Path) -> Path:
-    """Return the folder of all runs with the same results.
+    """Return the working directory of all runs that write results to ``out``.
 
-    It is not beside them, since paths of sockets must be short, and servers
-    that run as other users must reach it.
+    It is in the temporary directory because socket paths must be short, and
+    servers that run as other users need access.
     """
     mark = hashlib.sha256(bytes(out.resolve())).hexdigest()[:8]
     return Path(tempfile.gettempdir()) / f'geo-study-{mark}'
@@ -43,9 +43,9 @@ def folder_of(out: Path) -> Path:
 
 @contextlib.contextmanager
 def of(out: Path) -> Iterator[Path]:
-    """Yield that folder, empty.
+    """Lock and empty the working directory for ``out``, and yield it.
 
-    :raises LabError: another run has it
+    :raises LabError: another run or another user owns the directory
     """
     folder = folder_of(out)
     folder.mkdir(exist_ok=True)

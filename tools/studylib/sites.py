@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Simulated sites, and their nodes: the package's own records, server,
-exchange and lease, put together as ``glance_geo.replication.agent`` does."""
+"""Simulated sites and nodes.
+
+They assemble the real record store, RPC server, replication and leader
+election as ``glance_geo.replication.agent`` does.
+"""
 
 import functools
 import hashlib
@@ -31,18 +34,18 @@ from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
 from glance_geo.replication.sync.tombstone_gc import TombstoneStats
 from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.clock import Clock, Process, SimulatedPool
-from studylib.layers import LayeredEngine
+from studylib.layers import LayeredBackend
 from studylib.network import Network, SimulatedClient, nodes_of
 from studylib.records import SimulatedRecords
 
 _TRASH_DAYS = 0.0
 _FEED_SECONDS = 10.0
-# Of real ones.
+# The sizes of real certificates and signatures.
 _CERTIFICATE_BYTES, _SIGNATURE_BYTES = 480, 71
 
 
 class SimulatedSigner(Signer):
-    """Signs for a site with as many bytes as a real one, always the same."""
+    """A deterministic signer whose output has the size of real signatures."""
 
     def __init__(self, site: str):
         self._site = site
@@ -67,11 +70,12 @@ def _noise(seed: bytes, length: int) -> bytes:
 class Node:
     """One node of a site, with its agent.
 
-    :param others: all other sites
-    :param named: those that the site lets others find
-    :ivar records: its site's
-    :ivar syncs: its exchange with the other sites
-    :ivar has_looked: called when it leads, and is about to change a record
+    :param others: addresses of all other sites
+    :param named: the sites that this site vouches for
+    :ivar records: the site's record store
+    :ivar syncs: replication with the other sites
+    :ivar has_looked: called when the node is leader and is about to change a
+        record
     """
 
     def __init__(
@@ -79,7 +83,7 @@ class Node:
         site: str,
         name: NodeName,
         nodes: Mapping[NodeName, Address],
-        engine: LayeredEngine,
+        engine: LayeredBackend,
         network: Network,
         clock: Clock,
         others: Mapping[str, Address],
@@ -96,7 +100,8 @@ class Node:
         self._intervals = intervals
         self._check = functools.partial(admission.check_peer, self.records)
         pool = SimulatedPool(clock, self.process)
-        # Who is alone says nothing of its address: all know it.
+        # A single node does not advertise its address, since all sites know
+        # it.
         address = nodes[name] if len(nodes) > 1 else None
         self.presence = NodeHeartbeat(
             BackendNodeRegistry(
@@ -176,10 +181,13 @@ class Node:
             self._network, self._host, site, address.host, check=self._check
         )
 
-    # -- life -------------------------------------------------------------
+    # -- life cycle -------------------------------------------------------
     def know(self, vector: Context, agreed: Round) -> None:
-        """Know how far all others are, as after hours; of its partners also
-        what they have, and that they know of the same round."""
+        """Preload the state that the node would have after hours of running.
+
+        This includes all round-trip times, and the version vector and
+        stability round of its gossip peers.
+        """
         self.presence.join()
         self._server._sent_vectors.remember(vector)
         for site, sync in self.syncs.items():
@@ -191,8 +199,7 @@ class Node:
                 sync.maintenance._agreed = agreed
 
     def read_records(self) -> None:
-        """Have the digests of all records at hand for audits, as agents have
-        soon after they start."""
+        """Prepare the digests for audits, as agents do soon after they start."""
         digests = DigestCache(self.records)
         digests.prepare()
         self._server._digests = digests
@@ -213,12 +220,12 @@ class Node:
             self._feed.start()
 
     def stall(self) -> None:
-        """Stand still with all that it does."""
+        """Pause the node's server and all its tasks."""
         self._network.servers.pop(self._host, None)
         self.process.stall()
 
     def go_on(self) -> None:
-        """Go on where it stood still."""
+        """Resume a paused node."""
         self.process.go_on()
         self.serve()
 
@@ -235,9 +242,11 @@ class Node:
     def is_leader(self) -> bool:
         return self.presence.is_leader() and not self.process.has_ended
 
-    # -- what an agent does -----------------------------------------------
+    # -- agent tasks ------------------------------------------------------
     def _look(self) -> bool:
-        """Say whether this node leads, before it changes a record."""
+        """Return whether this node is leader. Called before it changes a
+        record.
+        """
         leads = self.presence.is_leader()
         if leads:
             self.has_looked(self)
@@ -246,7 +255,7 @@ class Node:
         return leads
 
     def _forget(self) -> float:
-        """Do what a site does once each minute; not at once."""
+        """Run the periodic leader tasks, except on the first call."""
         if self._has_begun:
             self._work.once()
         self._has_begun = True
@@ -261,13 +270,13 @@ class Node:
         return 0.0
 
     def _nodes_changed(self) -> None:
-        """Another node of this site leads, came or went."""
+        """Handle a change of the site's leader or nodes."""
         self.syncs.choose_soon()
         self._work.announce()
         self.syncs.written()
 
     def _came(self) -> None:
-        """Records came from another site."""
+        """Handle records received from another site."""
         if self.records.has_change_feed:
             self._beside.notify_soon()
 
@@ -279,17 +288,17 @@ class Node:
 
 
 class Site:
-    """A site: nodes that share a metadata engine.
+    """A site: nodes that share a metadata backend.
 
-    :param nodes: how many
-    :param others: all other sites
+    :param nodes: number of nodes
+    :param others: names of all other sites
     """
 
     def __init__(
         self,
         name: str,
         nodes: int,
-        engine: LayeredEngine,
+        engine: LayeredBackend,
         network: Network,
         clock: Clock,
         others: Iterable[str],
@@ -316,7 +325,7 @@ class Site:
 
     @property
     def leader(self) -> Node:
-        """The node that leads; while none does, the first that runs."""
+        """The leader, or the first running node while there is no leader."""
         running = [node for node in self.nodes if node.runs] or self.nodes
         return next((node for node in running if node.is_leader), running[0])
 
@@ -342,7 +351,7 @@ class Site:
             node.stop()
 
     def replace(self, node: Node) -> None:
-        """Start the agent of a node again that was stopped."""
+        """Restart the agent of a stopped node."""
         place = self.nodes.index(node)
         self.nodes[place] = self._make(node.name)
         self.nodes[place].start()

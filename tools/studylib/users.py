@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A user of one site, who knows Glance's image API and nothing of ours."""
+"""A client of one site that uses only Glance's standard image API."""
 
 import hashlib
 import json
@@ -9,20 +9,20 @@ import httpx
 
 _PATCH = 'application/openstack-images-v2.1-json-patch'
 _RAW = {'disk_format': 'raw', 'container_format': 'bare'}
-# Labs serve plain HTTP; a client would load all authorities for nothing.
+# Labs serve plain HTTP, so avoid the cost of loading all CA certificates.
 _TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
 def checksum(data: bytes) -> str:
-    """Return the ``checksum`` that Glance shows for some bits."""
+    """Return the ``checksum`` that Glance shows for image data."""
     return hashlib.md5(data, usedforsecurity=False).hexdigest()
 
 
 class User:
-    """Every call raises ``httpx.HTTPError`` unless it is answered with
-    success, and none is repeated.
+    """An image API client. Failed calls raise ``httpx.HTTPError`` without
+    retry.
 
-    :param patience: seconds of silence after which a request is given up
+    :param patience: seconds without a response before a request times out
     """
 
     def __init__(self, endpoint: str, patience: float = 120.0):
@@ -35,12 +35,12 @@ class User:
             limits=httpx.Limits(max_keepalive_connections=0),
         )
 
-    def _ask(self, method, path, **how) -> httpx.Response:
-        answer = self.http.request(method, f'images{path}', **how)
-        return answer.raise_for_status()
+    def _ask(self, method, path, **options) -> httpx.Response:
+        response = self.http.request(method, f'images{path}', **options)
+        return response.raise_for_status()
 
     def create(self, data: bytes | None = None, **values) -> str:
-        """Create an image, with bits if there are some; return its id."""
+        """Create an image, upload ``data`` if given, and return the image id."""
         image = self._ask('POST', '', json={**_RAW, **values}).json()['id']
         if data is not None:
             self.upload(image, data)
@@ -54,7 +54,7 @@ class User:
         return self._ask('GET', f'/{image}/file').content
 
     def show(self, image: str) -> dict | None:
-        """Return an image; None: the site says that there is none."""
+        """Return an image, or None if the site responds with HTTP 404."""
         answer = self.http.get(f'images/{image}')
         if answer.status_code == httpx.codes.NOT_FOUND:
             return None

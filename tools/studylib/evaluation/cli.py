@@ -20,24 +20,28 @@ from studylib import scratch
 from studylib.evaluation import matrix
 from studylib.evaluation.results import Results
 
-_WAN = """\
-Scenarios x round-trip times x losses x engines x sites, on real sites behind
-shaped links (needs root), and one report. Each cell is a file: the same
-command goes on where it was stopped, and another one adds to the report.
-
-examples:
-  tools/study wan --sites 3 --budget 20m
-  tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 --dry-run
-
-Ends with 1 if a cell failed.
-"""
-_COMPARE = """\
-Two commits answer the same requests in turns; says which kinds changed beyond
-noise. Ends with 1 if one became slower.
-
-example:
-  tools/study compare HEAD~1 HEAD
-"""
+_WAN = (
+    'Run every combination of scenario, round-trip time, packet loss, '
+    'backend and number of sites on real sites behind shaped links, and '
+    'write a report. Needs root. Each combination (a cell) is saved in its '
+    'own file, so the same command resumes an interrupted run, and a '
+    'different command adds to the report.\n'
+    '\n'
+    'examples:\n'
+    '  tools/study wan --sites 3 --budget 20m\n'
+    '  tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 '
+    '--dry-run\n'
+    '\n'
+    'Exits with status 1 if a cell failed.\n'
+)
+_COMPARE = (
+    'Send the same requests to two commits in turn, and report which kinds '
+    'of request changed significantly. Exits with status 1 if any became '
+    'slower.\n'
+    '\n'
+    'example:\n'
+    '  tools/study compare HEAD~1 HEAD\n'
+)
 
 
 def _listed(each):
@@ -74,9 +78,9 @@ def _engine(text):
 
 
 def _duration(text):
-    if not (found := re.fullmatch(r'(\d+)([smh])', text)):
+    if not (match := re.fullmatch(r'(\d+)([smh])', text)):
         raise argparse.ArgumentTypeError(f'{text}: write it as 90s, 20m or 3h')
-    return int(found[1]) * 60 ** 'smh'.index(found[2])
+    return int(match[1]) * 60 ** 'smh'.index(match[2])
 
 
 def _add_factors(wan):
@@ -87,12 +91,18 @@ def _add_factors(wan):
             'engines',
             _engine,
             ('sqlite', 'redis', 'postgresql'),
-            'also shared-redis, mariadb, riak=URL, cockroachdb=URL, '
-            'galera=URL; on postgresql, mariadb and galera Glance is stock',
+            'metadata backends; also available: shared-redis, mariadb, '
+            'riak=URL, cockroachdb=URL, galera=URL; postgresql, mariadb and '
+            'galera run stock Glance',
         ),
         ('sites', sites, matrix.SITES, ''),
         ('rtts', _between(float, 0, 2000), sorted(matrix.RTTS), 'ms; 0: LAN'),
-        ('losses', _between(float, 0, 50), sorted(matrix.LOSSES), 'per cent'),
+        (
+            'losses',
+            _between(float, 0, 50),
+            sorted(matrix.LOSSES),
+            'packet loss in per cent',
+        ),
     ):
         wan.add_argument(
             f'--{name}',
@@ -104,11 +114,12 @@ def _add_factors(wan):
 
 
 def add(which):
-    """Add the commands; return their parsers."""
+    """Add the subcommands to argparse subparsers; return their parsers."""
     raw = argparse.RawDescriptionHelpFormatter
     wan = which.add_parser(
         'wan',
-        help='engines beside stock Glance, under delay and loss: a report',
+        help='compare the backends with stock Glance under delay and packet '
+        'loss',
         description=_WAN,
         formatter_class=raw,
     )
@@ -118,18 +129,19 @@ def add(which):
         type=_duration,
         default=math.inf,
         metavar='TIME',
-        help='such as 20m: run the cells that tell most (default: all)',
+        help='time limit, such as 20m; the most informative cells that fit '
+        'are run (default: no limit)',
     )
     wan.add_argument(
         '--rate',
         type=_between(float, 0.1, 10_000),
         default=100.0,
-        help='Mbit/s of each link but a LAN (default: %(default)s)',
+        help='bandwidth of each WAN link in Mbit/s (default: %(default)s)',
     )
     wan.add_argument(
         '--cc',
         default='cubic',
-        help="the sites' congestion control (default: %(default)s)",
+        help='TCP congestion control of the sites (default: %(default)s)',
     )
     wan.add_argument(
         '--testbed',
@@ -138,11 +150,13 @@ def add(which):
         help='run on machines that EnOSlib provides; see tools/enos/testbeds',
     )
     wan.add_argument(
-        '--dry-run', action='store_true', help='list the cells, and run none'
+        '--dry-run',
+        action='store_true',
+        help='list the cells without running them',
     )
     wan.set_defaults(run=_wan)
     report = which.add_parser(
-        'report', help='write the report of "wan" from the cells that it has'
+        'report', help='write the report from the cells that "wan" has saved'
     )
     report.set_defaults(run=_report)
     for each in (wan, report):
@@ -151,11 +165,12 @@ def add(which):
             type=Path,
             default='.cache/evaluation',
             metavar='DIR',
-            help='of the cells and the report (default: %(default)s)',
+            help='directory for the cells and the report (default: '
+            '%(default)s)',
         )
     compare = which.add_parser(
         'compare',
-        help='what became slower or faster between two commits',
+        help='compare the request latencies of two commits',
         description=_COMPARE,
         formatter_class=raw,
     )
@@ -168,11 +183,17 @@ def add(which):
         '--rounds',
         type=_between(int, 5, 300),
         default=15,
-        help='after each of three starts (default: %(default)s)',
+        help='rounds of requests after each of three starts (default: '
+        '%(default)s)',
     )
     compare.set_defaults(run=_compare)
     for each in (wan, compare):
-        each.add_argument('--seed', type=int, default=1, help='of the order')
+        each.add_argument(
+            '--seed',
+            type=int,
+            default=1,
+            help='random seed for the order of measurements',
+        )
     return wan, report, compare
 
 
@@ -181,8 +202,11 @@ def _this_run():
         r'model name\s*: (.*)', Path('/proc/cpuinfo').read_text()
     )
     memory = os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGE_SIZE')
-    # Reports are passed on, and URLs have passwords.
-    words = (re.sub(r'://[^,]*', '://ADDRESS', its) for its in sys.argv[1:])
+    # Reports are shared, and URLs may contain passwords.
+    words = (
+        re.sub(r'://[^,]*', '://ADDRESS', argument)
+        for argument in sys.argv[1:]
+    )
     return {
         'command': shlex.join(['tools/study', *words]),
         'date': datetime.date.today().isoformat(),
@@ -196,7 +220,7 @@ def _this_run():
 
 
 def _check_machine(settings, engines):
-    """Say now what would fail each cell later."""
+    """Fail early on problems that would make every cell fail."""
     if os.geteuid():
         raise LabError('shaped links need root: run it with sudo')
     for name in engines:
@@ -207,15 +231,15 @@ def _check_machine(settings, engines):
 
 def _wan(options):
     engines, results = dict(options.engines), Results(options.out)
-    wanted = matrix.cells(
+    requested = matrix.cells(
         options.scenarios, engines, options.sites, options.rtts, options.losses
     )
-    lacking = results.lacking(wanted)
-    chosen = matrix.within(options.budget, lacking)
-    if lacking and not chosen:
-        raise LabError('no comparison fits into this --budget: give more')
+    missing = results.lacking(requested)
+    chosen = matrix.within(options.budget, missing)
+    if missing and not chosen:
+        raise LabError('no comparison fits into this --budget: increase it')
     print(
-        f'{len(wanted)} cells, {len(wanted) - len(lacking)} done; '
+        f'{len(requested)} cells, {len(requested) - len(missing)} done; '
         f'{len(chosen)} take about {matrix.seconds(chosen) / 60:.0f} minutes',
         file=sys.stderr,
     )
@@ -264,10 +288,12 @@ def _report(options):
 def _compare(options):
     from studylib.evaluation import compare
 
-    found = compare.run(
+    results = compare.run(
         options.old, options.new, options.engine, options.rounds, options.seed
     )
     print(
-        json.dumps(found) if options.format == 'json' else compare.table(found)
+        json.dumps(results)
+        if options.format == 'json'
+        else compare.table(results)
     )
-    return 1 if found['summary']['slower'] else 0
+    return 1 if results['summary']['slower'] else 0

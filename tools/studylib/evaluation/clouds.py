@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What scenarios run on: some sites, and links between each two."""
+"""The clouds that scenarios run on: sites with a link between each pair."""
 
 import abc
 import contextlib
@@ -21,26 +21,26 @@ from studylib.evaluation.matrix import ENGINES, Deployment
 from studylib.users import User
 
 EDGE, CORE = 'edge1', 'core'
-"""Where requests are timed, and where a central database is."""
+"""The site where requests are timed, and the site of a central database."""
 IMAGES = 50
-"""That every cloud has before anything is measured."""
-_PATIENCE = 300
+"""Number of images that every cloud has before the measurements."""
+_TIMEOUT_SECONDS = 300
 
 
 def together(work, some):
-    """Return what a function gives for each of some, all at once."""
+    """Call ``work`` on all items concurrently; return the results in order."""
     with ThreadPoolExecutor(len(some) or 1) as pool:
         return list(pool.map(work, some))
 
 
 @dataclasses.dataclass(frozen=True)
 class Settings:
-    """What all clouds of a study have in common.
+    """Settings shared by all clouds of a study.
 
-    :ivar rate: of each link, in Mbit/s
-    :ivar cc: the congestion control of the sites' TCP
-    :ivar addresses: engine -> URL, of servers that run elsewhere
-    :ivar testbed: the description of one, for EnOSlib; None: this machine
+    :ivar rate: bandwidth of each link, in Mbit/s
+    :ivar cc: TCP congestion control of the sites
+    :ivar addresses: backend -> URL, for external servers
+    :ivar testbed: EnOSlib testbed description, or None for this machine
     """
 
     rate: float = 100.0
@@ -53,9 +53,9 @@ class Settings:
 
 
 class Cloud(abc.ABC):
-    """Its calls raise ``LabError`` when the cloud itself fails.
+    """A cloud under test. Methods raise ``LabError`` if the cloud fails.
 
-    :ivar sites: as in a lab's ``sites.json``, once it is up
+    :ivar sites: as in a lab's ``sites.json``, once the cloud is up
     """
 
     def __init__(
@@ -70,8 +70,9 @@ class Cloud(abc.ABC):
             'stock': self.is_stock,
         }
         if deployment.has_keystone:
-            # Keystone is at the site that is asked, so that the time is
-            # Glance's. Limits would be most of it, and are off by default.
+            # Keystone runs at the measured site, so that the latency is
+            # Glance's own. Keystone limits would dominate it, and are off by
+            # default.
             self._options.update(
                 keystone=keystone.CENTRAL,
                 apis=[EDGE],
@@ -80,11 +81,11 @@ class Cloud(abc.ABC):
 
     @abc.abstractmethod
     def up(self) -> None:
-        """Start all sites; return when they answer."""
+        """Start all sites, and wait until they respond."""
 
     @abc.abstractmethod
     def down(self) -> None:
-        """End all that ``up`` began; may be repeated."""
+        """Stop everything that ``up`` started. Safe to call again."""
 
     @abc.abstractmethod
     def shape(self, rtt: float = 0.0, loss: float = 0.0) -> None:
@@ -92,11 +93,11 @@ class Cloud(abc.ABC):
 
     @abc.abstractmethod
     def isolate(self, site: str) -> None:
-        """Let a site's links lose everything, in silence."""
+        """Silently drop all packets on a site's links."""
 
     @abc.abstractmethod
     def heal(self) -> None:
-        """End what ``isolate`` began."""
+        """Undo ``isolate``."""
 
     @abc.abstractmethod
     def sent(self) -> dict[str, int]:
@@ -104,15 +105,16 @@ class Cloud(abc.ABC):
 
     @abc.abstractmethod
     def processor_times(self) -> list[tuple[float, float]]:
-        """Return (busy, all) ticks of each machine so far."""
+        """Return the cumulative (busy, total) CPU ticks of each machine."""
 
     @contextlib.contextmanager
     def measured(
         self, rtt: float, loss: float, shares: list[float]
     ) -> Iterator[None]:
-        """Have shaped links for a while.
+        """Shape the links for the duration of the block.
 
-        :param shares: gets how busy the busiest machine was meanwhile
+        :param shares: the CPU usage (0 to 1) of the busiest machine is
+            appended
         """
         self.shape(rtt, loss)
         before = self.processor_times()
@@ -130,15 +132,18 @@ class Cloud(abc.ABC):
         return User(self.sites[site]['endpoint'], patience)
 
     def reader(self, site: str, patience: float) -> User:
-        """Return who reads at a site what was uploaded at the core. A stock
-        Glance has those bits there only, so its users ask there."""
+        """Return a user at ``site`` who reads images uploaded at the core.
+
+        Stock Glance stores the data only at the core, so its users connect
+        there.
+        """
         if not self.is_stock:
             return self.user(site, patience)
         host = urlsplit(self.sites[site]['endpoint']).hostname
         return User(f'http://{host}:{gateways.CENTRAL_API_PORT}', patience)
 
     def wait_until_shown(self, image: str, status: str | None) -> None:
-        """Return when every site shows an image so; None: not at all."""
+        """Wait until every site shows an image in a status (None: absent)."""
 
         def is_shown(site):
             with contextlib.suppress(httpx.HTTPError):
@@ -148,27 +153,27 @@ class Cloud(abc.ABC):
         self.wait_at_all(is_shown, f'image {image} is {status or "gone"}')
 
     def wait_at_all(self, holds: Callable[[str], bool], what: str) -> None:
-        """Ask all sites at once until something holds at each."""
-        end = time.monotonic() + _PATIENCE
-        lacking = self.names
+        """Poll all sites concurrently until a condition holds at each."""
+        end = time.monotonic() + _TIMEOUT_SECONDS
+        pending = self.names
         while True:
-            answers = zip(lacking, together(holds, lacking), strict=True)
-            lacking = [site for site, answer in answers if not answer]
-            if not lacking:
+            answers = zip(pending, together(holds, pending), strict=True)
+            pending = [site for site, answer in answers if not answer]
+            if not pending:
                 return
             if time.monotonic() > end:
                 raise processes.LabError(
-                    f'not at {lacking[0]} within {_PATIENCE} s: {what}'
+                    f'not at {pending[0]} within {_TIMEOUT_SECONDS} s: {what}'
                 )
-            # Asking must leave the processors to what is waited for.
-            time.sleep(0.02 * len(lacking))
+            # Polling must leave CPU time for the sites.
+            time.sleep(0.02 * len(pending))
 
     def populate(self) -> None:
         """Create the images that ``benchlib.apirequests`` asks for."""
         user, rng = self.user(CORE), random.Random(0)
         for number in range(IMAGES):
             image = population.image_id(number)
-            if user.show(image):  # A server elsewhere outlives our clouds.
+            if user.show(image):  # An external server outlives our clouds.
                 continue
             user.create(
                 rng.randbytes(1000 + number),
@@ -183,7 +188,7 @@ class Cloud(abc.ABC):
 
 
 class LabCloud(Cloud):
-    """Network namespaces on this machine."""
+    """A cloud of network namespaces on this machine."""
 
     def __init__(self, folder, deployment, settings):
         super().__init__(folder, deployment, settings)

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What changed between two commits, beyond noise.
+"""Detect significant latency changes between two commits.
 
-Both run at once, as two sites each, and answer the same round of requests one
-after the other, in a random order. Pairs of rounds are judged by the exact
-sign test, which asks nothing of how times are distributed, with the
-correction of Holm (1979) for looking at many kinds. Two processes of the same
-code differ by some per cent for as long as they live, which no number of
-rounds averages out: so both are started several times, and a change has to
-show after each start.
+Both commits run at once, as two sites each, and serve the same round of
+requests in random order. Pairs of rounds are compared with the exact sign
+test, which assumes no distribution, and with the correction of Holm (1979) for
+multiple comparisons. Two processes of the same code differ by a few per cent
+for their whole lifetime, which more rounds cannot average out. Both commits
+are therefore started several times, and a change must appear after each start.
 """
 
 import collections
@@ -39,7 +38,7 @@ Starts = list[list[tuple[float, float]]]
 
 
 def sign_test(pairs: list[tuple[float, float]]) -> float:
-    """Return how likely chance alone makes one side win so often."""
+    """Return the two-sided p-value of the sign test on (old, new) pairs."""
     up = sum(new > old for old, new in pairs)
     down = sum(new < old for old, new in pairs)
     tail = sum(math.comb(up + down, n) for n in range(min(up, down) + 1))
@@ -51,25 +50,27 @@ def _ratio(pairs):
 
 
 def judge(times: dict[str, Starts]) -> dict[str, dict]:
-    """Return for each kind medians, ratio, corrected ``p`` and ``change``."""
+    """Return medians, ratio, corrected ``p`` and ``change`` by request kind."""
     pairs = {kind: sum(starts, []) for kind, starts in times.items()}
-    found, corrected = {}, 0.0
-    ranked = sorted((sign_test(its), kind) for kind, its in pairs.items())
-    for rank, (chance, kind) in enumerate(ranked):
-        corrected = min(1.0, max(corrected, chance * (len(ranked) - rank)))
+    verdicts, corrected = {}, 0.0
+    ranked = sorted(
+        (sign_test(samples), kind) for kind, samples in pairs.items()
+    )
+    for rank, (p_value, kind) in enumerate(ranked):
+        corrected = min(1.0, max(corrected, p_value * (len(ranked) - rank)))
         ratios, change = [_ratio(start) for start in times[kind]], None
         if corrected < LEVEL and min(ratios) >= LEAST:
             change = 'slower'
         elif corrected < LEVEL and max(ratios) <= 1 / LEAST:
             change = 'faster'
-        found[kind] = {
+        verdicts[kind] = {
             'old_ms': statistics.median(old for old, _ in pairs[kind]),
             'new_ms': statistics.median(new for _, new in pairs[kind]),
             'ratio': _ratio(pairs[kind]),
             'p': corrected,
             'change': change,
         }
-    return {kind: found[kind] for kind in times}
+    return {kind: verdicts[kind] for kind in times}
 
 
 class _OnLoopback(LabCloud):
@@ -110,7 +111,7 @@ def _one_start(clouds, numbers, rng):
         _round(cloud, -1)  # The first one loads modules.
     pairs = collections.defaultdict(list)
     for number in numbers:
-        took = {its: _round(its, number) for its in rng.sample(clouds, 2)}
+        took = {side: _round(side, number) for side in rng.sample(clouds, 2)}
         old, new = (took[cloud] for cloud in clouds)
         for kind in old:
             pairs[kind].append((old[kind], new[kind]))
@@ -120,7 +121,7 @@ def _one_start(clouds, numbers, rng):
 
 
 def run(old: str, new: str, engine: str, rounds: int, seed: int) -> dict:
-    """Measure two commits; return the results as JSON has them."""
+    """Measure two commits; return the results as a JSON document."""
     rng, times = random.Random(seed), collections.defaultdict(list)
     with scratch.of(Path('compare')) as folder:
         codes = {
@@ -153,16 +154,16 @@ def run(old: str, new: str, engine: str, rounds: int, seed: int) -> dict:
     return {'summary': summary, 'test': TEST, 'kinds': kinds}
 
 
-def table(found: dict) -> str:
+def table(results: dict) -> str:
     """Return the results as text."""
     lines = [f'{"median ms":30}{"old":>8}{"new":>8}{"ratio":>7}{"p":>9}']
     lines += [
-        f'{kind:30}{its["old_ms"]:8.1f}{its["new_ms"]:8.1f}'
-        f'{its["ratio"]:7.2f}{its["p"]:9.1g}  {its["change"] or ""}'.rstrip()
-        for kind, its in found['kinds'].items()
+        f'{kind:30}{row["old_ms"]:8.1f}{row["new_ms"]:8.1f}'
+        f'{row["ratio"]:7.2f}{row["p"]:9.1g}  {row["change"] or ""}'.rstrip()
+        for kind, row in results['kinds'].items()
     ]
     lines += [
         f'{change.capitalize()}: {"; ".join(kinds) or "nothing"}'
-        for change, kinds in found['summary'].items()
+        for change, kinds in results['summary'].items()
     ]
-    return '\n'.join([*lines, f'Test: {found["test"]}.'])
+    return '\n'.join([*lines, f'Test: {results["test"]}.'])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Figures from the cells of a study. Pure."""
+"""Aggregate the cells of a study into figures. Does no I/O."""
 
 import collections
 import dataclasses
@@ -29,7 +29,7 @@ class Where(NamedTuple):
 
 @dataclasses.dataclass
 class Measured:
-    """A cell with its repeats; those that are void count only if all are."""
+    """A cell and its repeats. Invalid runs are used only if none is valid."""
 
     runs: list[dict]
     is_void: bool
@@ -47,13 +47,15 @@ class Measured:
         """The median ms of each kind of request."""
         times: dict[str, list[float]] = collections.defaultdict(list)
         for run in self.runs:
-            for kind, its in run['ms'].items():
-                times[kind] += its
-        return {kind: statistics.median(its) for kind, its in times.items()}
+            for kind, samples in run['ms'].items():
+                times[kind] += samples
+        return {
+            kind: statistics.median(samples) for kind, samples in times.items()
+        }
 
     @property
     def ms(self) -> float | None:
-        """Of the median kind; None: nothing was answered."""
+        """Median latency over all request kinds; None without any response."""
         return statistics.median(self.kinds.values()) if self.kinds else None
 
     @property
@@ -62,32 +64,36 @@ class Measured:
 
 
 Row = dict[str, Measured]
-"""By engine."""
+"""Measurements by backend."""
 Grid = dict[Where, Row]
 
 
 def grid(cells: dict[Cell, dict], scenario: str) -> Grid:
-    """Return what was measured of a scenario, in order."""
-    found: dict = collections.defaultdict(
+    """Return a scenario's measurements, sorted by their conditions."""
+    results: dict = collections.defaultdict(
         lambda: collections.defaultdict(list)
     )
-    for cell, its in cells.items():
-        if cell.scenario == scenario and 'figures' in its:
+    for cell, result in cells.items():
+        if cell.scenario == scenario and 'figures' in result:
             where = Where(cell.sites, cell.loss, cell.rtt)
-            found[where][cell.engine].append(its)
+            results[where][cell.engine].append(result)
     return {
         where: {
             name: Measured.of(row[name]) for name in ENGINES if name in row
         }
-        for where, row in sorted(found.items())
+        for where, row in sorted(results.items())
     }
 
 
-def valid(found: Grid) -> Grid:
-    """Return what a verdict may rest on."""
+def valid(measurements: Grid) -> Grid:
+    """Return the grid without its invalid measurements."""
     rows = {
-        where: {name: its for name, its in row.items() if not its.is_void}
-        for where, row in found.items()
+        where: {
+            name: measured
+            for name, measured in row.items()
+            if not measured.is_void
+        }
+        for where, row in measurements.items()
     }
     return {where: row for where, row in rows.items() if row}
 
@@ -97,25 +103,32 @@ def typical(found: Grid) -> Where:
     return min(found, key=lambda at: (at.loss, at.sites, abs(at.rtt - 100)))
 
 
-def against_stock(found: Grid) -> Grid:
-    """Return for our engines how many ``kinds`` are ``faster`` than on
-    whichever stock Glance is fastest at each. One that ours did not answer
-    counts as slower."""
-    made: Grid = {}
-    for where, row in found.items():
-        stock = [its for name, its in row.items() if ENGINES[name].is_stock]
+def against_stock(measurements: Grid) -> Grid:
+    """Count the request kinds in which our backends beat stock Glance.
+
+    Each result has ``kinds`` (the total) and ``faster``. A kind is compared
+    with the stock Glance that is fastest at it, and counts as slower if our
+    backend did not respond.
+    """
+    counts: Grid = {}
+    for where, row in measurements.items():
+        stock = [
+            measured
+            for name, measured in row.items()
+            if ENGINES[name].is_stock
+        ]
         best: dict[str, float] = {}
         for each in stock:
             for kind, ms in each.kinds.items():
                 best[kind] = min(ms, best.get(kind, ms))
-        for name, its in row.items():
+        for name, measured in row.items():
             if best and not ENGINES[name].is_stock:
-                ours = its.kinds
+                ours = measured.kinds
                 faster = sum(
                     ours.get(kind, ms) < ms for kind, ms in best.items()
                 )
-                made.setdefault(where, {})[name] = Measured(
+                counts.setdefault(where, {})[name] = Measured(
                     [{'faster': faster, 'kinds': len(best)}],
-                    any(each.is_void for each in (its, *stock)),
+                    any(each.is_void for each in (measured, *stock)),
                 )
-    return made
+    return counts

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The questions that a report answers, each with a verdict and its evidence.
 
-Pure. Every word of a verdict that could be otherwise comes from the cells,
-and none from a cell that is void.
+Verdicts are computed only from valid cells. This module does no I/O.
 """
 
 import dataclasses
@@ -19,11 +18,11 @@ _LAN_GOAL, _FAR_MS = 80, 100
 
 @dataclasses.dataclass
 class Table:
-    """Figures by row and engine.
+    """Figures by row and backend.
 
-    :ivar rows: label -> engine -> (value, whether it is void); a value of
-        None: the work did not end
-    :ivar plot: ``bars``, or ``lines`` over ``x``, which has a number by label
+    :ivar rows: label -> backend -> (value, whether it is invalid); the value
+        is None if the work did not finish
+    :ivar plot: ``bars``, or ``lines`` over ``x``, which maps labels to numbers
     """
 
     title: str
@@ -42,7 +41,7 @@ class Table:
         if engine not in self.rows[label]:
             return '–'
         value, is_void = self.rows[label][engine]
-        return said(value, self.unit) + VOID * is_void
+        return format_value(value, self.unit) + VOID * is_void
 
 
 @dataclasses.dataclass
@@ -53,8 +52,8 @@ class Finding:
     tables: list[Table]
 
 
-def said(value: float | None, unit: str) -> str:
-    """Return a figure with as many digits as mean something."""
+def format_value(value: float | None, unit: str) -> str:
+    """Format a value with its unit and only its significant digits."""
     if value is None:
         return 'gave up'
     if unit == 'ms' and value >= 1000:
@@ -65,24 +64,25 @@ def said(value: float | None, unit: str) -> str:
 Read = Callable[[Measured], float | None]
 
 
-def _table(title, unit, found: Grid, read: Read, plot=None) -> Table:
+def _table(title, unit, grid: Grid, read: Read, plot=None) -> Table:
     rows = {
         str(where): {
-            name: (read(its), its.is_void) for name, its in row.items()
+            name: (read(measured), measured.is_void)
+            for name, measured in row.items()
         }
-        for where, row in found.items()
+        for where, row in grid.items()
     }
-    first = min(found)
-    x = {str(at): at.rtt for at in found if at[:2] == first[:2]}
+    first = min(grid)
+    x = {str(at): at.rtt for at in grid if at[:2] == first[:2]}
     if plot == 'lines' and len(x) < 2:
         plot = 'bars'
     return Table(title, unit, rows, plot, x)
 
 
-def _by_kind(title: str, found: Grid, is_detail: bool) -> list[Table]:
-    made = []
-    for where, row in found.items():
-        kinds = {name: its.kinds for name, its in row.items()}
+def _by_kind(title: str, grid: Grid, is_detail: bool) -> list[Table]:
+    tables = []
+    for where, row in grid.items():
+        kinds = {name: measured.kinds for name, measured in row.items()}
         rows = {
             kind: {
                 name: (kinds[name].get(kind), row[name].is_void)
@@ -90,43 +90,45 @@ def _by_kind(title: str, found: Grid, is_detail: bool) -> list[Table]:
             }
             for kind in max(kinds.values(), key=len)
         }
-        made.append(
+        tables.append(
             Table(f'{title}: {where}', 'ms', rows, is_detail=is_detail)
         )
-    return made
+    return tables
 
 
-def _sentence(
-    lead, unit, found: Grid, read: Read, pick=figures.typical
-) -> str:
-    """Return one figure of all engines, under one of the conditions."""
-    if not (found := figures.valid(found)):
+def _sentence(lead, unit, grid: Grid, read: Read, pick=figures.typical) -> str:
+    """Return a sentence with one figure per backend, for one condition."""
+    if not (grid := figures.valid(grid)):
         return _ALL_VOID
-    where = pick(found)
+    where = pick(grid)
     each = '; '.join(
-        f'{ENGINES[name].title} {said(read(its), unit)}'
-        for name, its in found[where].items()
+        f'{ENGINES[name].title} {format_value(read(measured), unit)}'
+        for name, measured in grid[where].items()
     )
     return f'{lead} ({where}): {each}.'
 
 
-def _ms(its):
-    return its.ms
+def _ms(measured):
+    return measured.ms
 
 
-def _faster(its):
-    return 100 * its.get('faster') / its.get('kinds')
+def _faster(measured):
+    return 100 * measured.get('faster') / measured.get('kinds')
 
 
-def _working(its):
-    return 100 * sum(its.get('works').values()) / len(its.get('works'))
+def _working(measured):
+    return (
+        100 * sum(measured.get('works').values()) / len(measured.get('works'))
+    )
 
 
-def _choice(found: Grid) -> Finding:
-    verdict = _sentence('The median request', 'ms', found, _ms)
-    if good := figures.valid(found):
+def _choice(grid: Grid) -> Finding:
+    verdict = _sentence('The median request', 'ms', grid, _ms)
+    if good := figures.valid(grid):
         row = good[figures.typical(good)]
-        times = {name: its.ms for name, its in row.items() if its.ms}
+        times = {
+            name: measured.ms for name, measured in row.items() if measured.ms
+        }
         best = [
             ENGINES[name].title
             for name, ms in times.items()
@@ -141,8 +143,8 @@ def _choice(found: Grid) -> Finding:
         'lists, tags, members, definitions. A central database is one link '
         'away. Engines within a quarter of the fastest are named with it.',
         [
-            _table('The median kind of request', 'ms', found, _ms, 'lines'),
-            *_by_kind('Each kind', found, True),
+            _table('The median kind of request', 'ms', grid, _ms, 'lines'),
+            *_by_kind('Each kind', grid, True),
         ],
     )
 
@@ -155,15 +157,15 @@ def _goal(lead: str, goal: int, rows: list[figures.Row]) -> str:
     if not worst:
         return f'{lead}: no valid cell.'
     each = '; '.join(
-        f'{ENGINES[name].title} {said(share, "%")}'
+        f'{ENGINES[name].title} {format_value(share, "%")}'
         for name, share in worst.items()
     )
     outcome = 'met' if min(worst.values()) >= goal else 'MISSED'
-    return f'{lead}: {each} (goal {said(goal, "%")}: {outcome}).'
+    return f'{lead}: {each} (goal {format_value(goal, "%")}: {outcome}).'
 
 
-def _beside_stock(found: Grid) -> Finding:
-    good = figures.valid(found)
+def _beside_stock(grid: Grid) -> Finding:
+    good = figures.valid(grid)
     near = [row for at, row in good.items() if not at.rtt + at.loss]
     far = [row for at, row in good.items() if at.rtt >= _FAR_MS]
     return Finding(
@@ -172,17 +174,17 @@ def _beside_stock(found: Grid) -> Finding:
         f'{_goal(f"At {_FAR_MS} ms and more", 100, far)}',
         'Medians of each kind, against the stock Glance that is fastest at '
         'it. The goals are for engines per site; the worst cell counts.',
-        [_table('Kinds that are faster', '%', found, _faster, 'bars')],
+        [_table('Kinds that are faster', '%', grid, _faster, 'bars')],
     )
 
 
-def _partition(found: Grid) -> Finding:
-    def healed(its):
-        return its.get('heal_seconds')
+def _partition(grid: Grid) -> Finding:
+    def healed(measured):
+        return measured.get('heal_seconds')
 
     sentences = (
-        _sentence('Requests that work', '%', found, _working),
-        _sentence('All sites agree after', 's', found, healed),
+        _sentence('Requests that work', '%', grid, _working),
+        _sentence('All sites agree after', 's', grid, healed),
     )
     return Finding(
         'What works at a site that is cut off?',
@@ -193,26 +195,30 @@ def _partition(found: Grid) -> Finding:
         'Sites with one database have nothing to exchange: their time is '
         'that of asking.',
         [
-            _table('Requests that work in the cut', '%', found, _working),
-            _table('Until all agree again', 's', found, healed, 'bars'),
+            _table('Requests that work in the cut', '%', grid, _working),
+            _table('Until all agree again', 's', grid, healed, 'bars'),
         ],
     )
 
 
-def _distribution(found: Grid) -> Finding:
+def _distribution(grid: Grid) -> Finding:
     def of(version, name, scale=1):
-        return lambda its: its.get(version) and its.get(version)[name] / scale
+        return lambda measured: (
+            measured.get(version) and measured.get(version)[name] / scale
+        )
 
     origin, seconds = (
         of('first', 'origin_bytes', 2**20),
         of('first', 'seconds'),
     )
     sentences = (
-        _sentence('Its origin sends', 'MiB', found, origin),
-        _sentence('The last site has it after', 's', found, seconds),
+        _sentence('Its origin sends', 'MiB', grid, origin),
+        _sentence('The last site has it after', 's', grid, seconds),
     )
     firsts = (
-        its.get('first') for row in found.values() for its in row.values()
+        measured.get('first')
+        for row in grid.values()
+        for measured in row.values()
     )
     method = (
         'All other sites read a new image of the core at once, then its next '
@@ -231,46 +237,44 @@ def _distribution(found: Grid) -> Finding:
         ' '.join(dict.fromkeys(sentences)),
         method,
         [
-            _table('Sent by the origin', 'MiB', found, origin, 'bars'),
-            _table(
-                'Over all links', 'MiB', found, of('first', 'bytes', 2**20)
-            ),
-            _table('Until the last has it', 's', found, seconds),
+            _table('Sent by the origin', 'MiB', grid, origin, 'bars'),
+            _table('Over all links', 'MiB', grid, of('first', 'bytes', 2**20)),
+            _table('Until the last has it', 's', grid, seconds),
             _table(
                 'The next version, over all links',
                 'MiB',
-                found,
+                grid,
                 of('updated', 'bytes', 2**20),
             ),
         ],
     )
 
 
-def _burst(found: Grid) -> Finding:
+def _burst(grid: Grid) -> Finding:
     def largest(good):
-        # One engine alone compares with nothing.
+        # A single backend gives no comparison.
         good = {at: row for at, row in good.items() if len(row) > 1} or good
         most = max(where.sites for where in good)
         return figures.typical(
             {at: good[at] for at in good if at.sites == most}
         )
 
-    def spread(its):
-        return its.get('spread_seconds')
+    def spread(measured):
+        return measured.get('spread_seconds')
 
     return Finding(
         'And when all sites work at once?',
-        _sentence('The median request', 'ms', found, _ms, largest),
+        _sentence('The median request', 'ms', grid, _ms, largest),
         'The burst of juice: a user at every site creates, shows, updates, '
         'lists and deletes, a quarter of a second apart. Times are of the '
         'edge sites; the verdict is of the largest cloud in which two '
         'engines are not void.',
         [
-            _table('The median kind of request', 'ms', found, _ms),
+            _table('The median kind of request', 'ms', grid, _ms),
             _table(
                 'From a creation until all sites show it',
                 's',
-                found,
+                grid,
                 spread,
                 'bars',
             ),
@@ -278,23 +282,25 @@ def _burst(found: Grid) -> Finding:
     )
 
 
-def _rally(found: Grid) -> Finding:
+def _rally(grid: Grid) -> Finding:
     failed = sum(
-        len(its.failures) for row in found.values() for its in row.values()
+        len(measured.failures)
+        for row in grid.values()
+        for measured in row.values()
     )
     return Finding(
         'What does Rally say?',
-        f'{_sentence("The median scenario", "ms", found, _ms)} '
+        f'{_sentence("The median scenario", "ms", grid, _ms)} '
         f'Iterations that failed: {failed}.',
         "Rally's Glance scenarios at an edge site with a Keystone of its own, "
         "on images of 1 MiB, without Rally's pauses: five iterations, or one "
         'where links take most of the time.',
-        _by_kind('Each scenario', found, False),
+        _by_kind('Each scenario', grid, False),
     )
 
 
 def of(cells: dict[Cell, dict]) -> list[Finding]:
-    """Return the findings that some cells allow."""
+    """Return the findings for which the cells contain data."""
     requests = figures.grid(cells, 'requests')
     asked = (
         (_choice, requests),
@@ -304,4 +310,4 @@ def of(cells: dict[Cell, dict]) -> list[Finding]:
         (_burst, figures.grid(cells, 'burst')),
         (_rally, figures.grid(cells, 'rally')),
     )
-    return [answer(found) for answer, found in asked if found]
+    return [answer(grid) for answer, grid in asked if grid]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which cells a study has, which of them tell most, and their order. Pure."""
+"""Define, prioritize and order the cells of a study. Does no I/O."""
 
 import dataclasses
 import itertools
@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 
 class Engine(NamedTuple):
-    """Where metadata is kept, and by which Glance.
+    """A metadata backend, and the variant of Glance that uses it.
 
-    :ivar metadata: as for ``tools/lab up``; ``{}`` is an address
-    :ivar round_trips: over the WAN, of a mean request; for estimates only
-    :ivar is_stock: Glance runs without glance_geo: a baseline
+    :ivar metadata: as for ``tools/lab up``; ``{}`` stands for an address
+    :ivar round_trips: WAN round trips of a mean request; for estimates only
+    :ivar is_stock: Glance runs without glance_geo, as a baseline
     """
 
     title: str
@@ -40,7 +40,7 @@ ENGINES = {
     'galera': Engine('Stock on Galera', 'central+sql+{}', 16, True),
 }
 
-# The values of each factor, and how much less than the first each tells.
+# The values of each factor, with their rank. Lower is more informative.
 SCENARIOS = {
     'requests': 0,
     'partition': 1,
@@ -52,9 +52,9 @@ RTTS: dict[float, int] = {100: 0, 0: 0, 20: 3, 50: 4, 300: 5, 200: 7}
 LOSSES: dict[float, int] = {0: 0, 1: 3, 10: 7, 0.1: 8}
 SITES: dict[float, int] = {3: 0, 9: 6, 45: 12}
 _UNLISTED, _INTERACTION = 6, 6
-# On a LAN engines differ by little more than one minute from the next does.
+# On a LAN, backends differ by little more than the noise between runs.
 _LAN_REPEATS = 3
-# Of a scenario: seconds on a LAN, and requests that it makes one by one.
+# Per scenario: seconds on a LAN, and the number of sequential requests.
 _COSTS = {
     'requests': (6, 31),
     'partition': (8, 2),
@@ -63,11 +63,11 @@ _COSTS = {
     'rally': (20, 50),
 }
 SITES_AT_ONCE = 15
-"""Clouds stand side by side as long as they have no more sites together."""
+"""Maximum total number of sites in clouds that run at the same time."""
 
 
 class Deployment(NamedTuple):
-    """What a cloud is set up as; cells with the same one share it."""
+    """The configuration of a cloud. Cells with equal deployments share one."""
 
     engine: str
     sites: int
@@ -75,7 +75,7 @@ class Deployment(NamedTuple):
 
     @property
     def seconds(self) -> float:
-        """An estimate of bringing it up, on two cores."""
+        """Estimated startup time on two cores."""
         return 10 + 3 * self.sites
 
 
@@ -102,7 +102,7 @@ class Cell:
 
     @property
     def point(self) -> 'Cell':
-        """What it has in common with the cells that it is compared to."""
+        """The cell without its backend: cells of one point are compared."""
         return dataclasses.replace(self, engine='')
 
     @property
@@ -127,13 +127,13 @@ class Cell:
 
 def cells(scenarios, engines, sites, rtts, losses) -> list[Cell]:
     """Return every combination of the factors."""
-    made = []
+    combinations = []
     for factors in itertools.product(scenarios, engines, sites, rtts, losses):
         cell = Cell(*factors)
         is_close = cell.scenario == 'requests' and not cell.rtt + cell.loss
         for repeat in range(_LAN_REPEATS if is_close else 1):
-            made.append(dataclasses.replace(cell, repeat=repeat))
-    return list(dict.fromkeys(made))
+            combinations.append(dataclasses.replace(cell, repeat=repeat))
+    return list(dict.fromkeys(combinations))
 
 
 def _rank(cell: Cell) -> tuple[int, Cell]:
@@ -156,8 +156,11 @@ def seconds(some: Sequence[Cell]) -> float:
 
 
 def within(budget: float, wanted: Iterable[Cell]) -> list[Cell]:
-    """Return the cells that tell most in some seconds. A point is taken with
-    all of its engines or not at all: one alone compares with nothing."""
+    """Return the most informative cells that fit into ``budget`` seconds.
+
+    A point is selected with all its backends or not at all, because a single
+    backend gives no comparison.
+    """
     if budget == math.inf:
         return list(wanted)
     chosen: list[Cell] = []
@@ -169,12 +172,14 @@ def within(budget: float, wanted: Iterable[Cell]) -> list[Cell]:
 
 
 def ordered(chosen: Sequence[Cell], seed: int, at_once: int) -> list[Cell]:
-    """Return cells in a random order, so that the machine's drift doesn't
-    look like an effect: in blocks, whose clouds stand side by side.
+    """Shuffle cells, so that drift of the machine does not look like an
+    effect.
 
-    :param at_once: the most sites of a block, unless it is one cloud
+    The cells are grouped in blocks whose clouds run at the same time.
+
+    :param at_once: maximum number of sites in a block of several clouds
     """
-    rng, made = random.Random(seed), []
+    rng, blocks = random.Random(seed), []
     deployments = sorted({cell.deployment for cell in chosen})
     rng.shuffle(deployments)
     for kind in sorted({each[1:] for each in deployments}):
@@ -183,6 +188,6 @@ def ordered(chosen: Sequence[Cell], seed: int, at_once: int) -> list[Cell]:
         for first in range(0, len(alike), size):
             together = alike[first : first + size]
             block = [cell for cell in chosen if cell.deployment in together]
-            made.append(rng.sample(block, len(block)))
-    rng.shuffle(made)
-    return [cell for block in made for cell in block]
+            blocks.append(rng.sample(block, len(block)))
+    rng.shuffle(blocks)
+    return [cell for block in blocks for cell in block]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A table of a report as a picture. What is void is drawn hollow."""
+"""Plot the tables of a report. Invalid measurements are drawn hollow."""
 
 import io
 
@@ -10,7 +10,8 @@ from matplotlib.patches import Patch
 from studylib.evaluation.findings import Table
 from studylib.evaluation.matrix import ENGINES
 
-# Of Okabe and Ito, which the colour-blind tell apart; stock ones are warm.
+# The colour-blind-safe palette of Okabe and Ito. Stock Glance has warm
+# colours.
 _PALETTE = '#0072b2 #009e73 #56b4e9 #777777 #000000 #d55e00 #e69f00 #cc79a7'
 _COLOURS = dict(zip(ENGINES, _PALETTE.split(), strict=True))
 _STYLE = {
@@ -31,7 +32,9 @@ def _lines(axes, table):
             if table.rows[label].get(engine, (None,))[0]
         ]
         axes.plot(
-            [its[0] for its in points], [its[1] for its in points], colour
+            [point[0] for point in points],
+            [point[1] for point in points],
+            colour,
         )
         for x, y, is_void in points:
             axes.plot(x, y, 'o', mec=colour, mfc='w' if is_void else colour)
@@ -43,7 +46,7 @@ def _lines(axes, table):
 
 
 def _bars(axes, table):
-    # A lone bar compares with nothing, and may set the scale for all.
+    # A single bar gives no comparison, and could distort the scale.
     rows = {
         label: row for label, row in table.rows.items() if len(row) > 1
     } or table.rows
@@ -58,7 +61,7 @@ def _bars(axes, table):
             axes.bar_label(bar, [table.text(label, engine)], padding=3, size=8)
             place += 1
         place += 1
-    axes.set_yticks(ticks, [its.replace('ms, ', 'ms,\n') for its in rows])
+    axes.set_yticks(ticks, [name.replace('ms, ', 'ms,\n') for name in rows])
     axes.invert_yaxis()
     axes.margins(x=0.2, y=0.01)
     axes.xaxis.set_visible(False)

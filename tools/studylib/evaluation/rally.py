@@ -36,8 +36,10 @@ glance_image_import_poll_interval = 0.05
 
 
 def programs() -> Path:
-    """Return the folder with the commands of Rally and EnOSlib, which are
-    installed first if need be."""
+    """Return the directory with the Rally and EnOSlib commands.
+
+    Installs them on first use.
+    """
     default = environments.TOP / '.venv-evaluation'
     return environments.installed(
         Path(os.environ.get('GLANCE_GEO_EVALUATION_ENV', default)).absolute(),
@@ -98,7 +100,7 @@ def _task(image, times):
                 'title': name,
                 'scenario': {f'GlanceImages.{name}': others.get(name, raw)},
                 'runner': {'serial': {'times': times}},
-                # Failures are figures here, and no reason to stop.
+                # Failures are counted, and must not stop the run.
                 'sla': {'failure_rate': {'max': 100}},
             }
             for name in SCENARIOS
@@ -111,11 +113,17 @@ def figures(report: dict) -> dict:
     times, failures = {}, []
     for subtask in report['tasks'][0]['subtasks']:
         name, iterations = subtask['title'], subtask['workloads'][0]['data']
-        good = [its['duration'] for its in iterations if not its['error']]
+        good = [
+            iteration['duration']
+            for iteration in iterations
+            if not iteration['error']
+        ]
         if good:
             times[name] = [round(1000 * seconds, 1) for seconds in good]
         failures += [
-            f'{name}: {its["error"][0]}' for its in iterations if its['error']
+            f'{name}: {iteration["error"][0]}'
+            for iteration in iterations
+            if iteration['error']
         ]
         if not iterations:
             failures.append(f'{name}: did not run')

@@ -40,17 +40,17 @@ def _setting(conditions: dict) -> str:
     )
 
 
-def _trouble(found: dict) -> str | None:
-    if 'error' in found:
-        return found['error']
-    failures = found['figures'].get('failures')
+def _trouble(result: dict) -> str | None:
+    if 'error' in result:
+        return result['error']
+    failures = result['figures'].get('failures')
     return (
         f'{len(failures)} failed, first: {failures[0]}' if failures else None
     )
 
 
 def write(results: Results) -> dict:
-    """Write the three files and the plots; return what the JSON has."""
+    """Write the three report files and the plots; return the JSON document."""
     about, cells, folder = results.about(), results.cells(), results.folder
     found = findings.of(cells)
     document = {
@@ -85,11 +85,11 @@ def write(results: Results) -> dict:
 
 
 def verdicts(document: dict) -> str:
-    """Return the top of a report, for a terminal."""
+    """Return the verdicts of a report, formatted for a terminal."""
     lines = []
-    for each in document['findings']:
-        verdict = textwrap.fill(each['verdict'], 76)
-        lines += [each['question'], textwrap.indent(verdict, '  '), '']
+    for finding in document['findings']:
+        verdict = textwrap.fill(finding['verdict'], 76)
+        lines += [finding['question'], textwrap.indent(verdict, '  '), '']
     void, failed = len(document['void']), len(document['failed'])
     lines.append(
         f'{document["cells"]} cells: {void} void, {failed} with failures'

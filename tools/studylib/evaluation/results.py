@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A study's folder: ``study.json`` says what was run, on what, and each cell
-is a file in ``cells``, whole or not there."""
+"""Store the results of a study in a directory.
+
+``study.json`` records the commands and conditions. Each cell is a file in
+``cells``, written atomically.
+"""
 
 import dataclasses
 import json
@@ -31,7 +34,7 @@ def _read(path: Path) -> dict:
 
 
 class Results:
-    """The folder."""
+    """The result directory of a study."""
 
     def __init__(self, folder: Path):
         self.folder = folder
@@ -46,9 +49,10 @@ class Results:
         return _read(self._about)
 
     def begin(self, conditions: dict, run: dict) -> None:
-        """Note one more run.
+        """Record the start of a run.
 
-        :raises LabError: the cells that are there are of other conditions
+        :raises LabError: the existing cells were measured under other
+            conditions
         """
         about: dict = {'conditions': conditions, 'runs': []}
         if self._about.exists():
@@ -61,16 +65,16 @@ class Results:
                 )
         _write(self._about, {**about, 'runs': [*about['runs'], run]})
 
-    def keep(self, cell: Cell, found: dict) -> None:
-        """Keep ``figures`` and ``cpu`` of a cell, or its ``error``."""
+    def keep(self, cell: Cell, result: dict) -> None:
+        """Save a cell's ``figures`` and ``cpu``, or its ``error``."""
         path = self.folder / 'cells' / f'{cell}.json'
-        _write(path, {'cell': dataclasses.asdict(cell), **found})
+        _write(path, {'cell': dataclasses.asdict(cell), **result})
 
     def cells(self) -> dict[Cell, dict]:
-        found = map(_read, sorted(self.folder.glob('cells/*.json')))
-        return {Cell(**each['cell']): each for each in found}
+        documents = map(_read, sorted(self.folder.glob('cells/*.json')))
+        return {Cell(**document['cell']): document for document in documents}
 
     def lacking(self, wanted: list[Cell]) -> list[Cell]:
-        """Return those that have no figures yet, failed ones too."""
+        """Return the cells that have no figures yet, including failed cells."""
         kept = self.cells()
         return [cell for cell in wanted if 'figures' not in kept.get(cell, {})]

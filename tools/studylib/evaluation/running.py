@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs cells, unattended: one that fails is noted, and the next goes on."""
+"""Run cells unattended. A failure is recorded, and the run continues."""
 
 import functools
 import itertools
@@ -27,9 +27,9 @@ _SCENARIOS = {
 
 
 class Runner:
-    """Brings up each cloud for its first cell, and down after its last.
+    """Starts each cloud for its first cell, and stops it after its last.
 
-    :param folder: for the clouds
+    :param folder: working directory for the clouds
     """
 
     def __init__(self, results: Results, settings: Settings, folder: Path):
@@ -39,9 +39,11 @@ class Runner:
         self._unable: dict[Deployment, Exception] = {}
 
     def run(self, chosen: list[Cell], seed: int, budget: float) -> int:
-        """Run those that fit into some seconds; return how many failed."""
+        """Run the cells that fit into ``budget`` seconds; return how many
+        failed.
+        """
         end, failed = time.monotonic() + budget, 0
-        # The machines of a testbed have one set of ports, and of links.
+        # A testbed has only one set of ports and links.
         at_once = 1 if self._settings.testbed else matrix.SITES_AT_ONCE
         order = matrix.ordered(chosen, seed, at_once)
         last = {cell.deployment: cell for cell in order}
@@ -64,19 +66,19 @@ class Runner:
 
     def _run(self, cell: Cell) -> bool:
         try:
-            found = _measure(self._cloud(cell.deployment), cell)
-            line = f'{found["seconds"]:.0f} s, CPU {found["cpu"]:.0%}'
+            result = _measure(self._cloud(cell.deployment), cell)
+            line = f'{result["seconds"]:.0f} s, CPU {result["cpu"]:.0%}'
         except Exception as error:
-            found = {'error': f'{type(error).__name__}: {error}'}
+            result = {'error': f'{type(error).__name__}: {error}'}
             line = f'failed: {error}'
             if cloud := self._clouds.get(cell.deployment):
                 logs = self._results.folder / 'logs' / str(cell)
                 scratch.keep_logs(cloud.folder, logs)
                 line += f'; logs are in {logs}'
-            self._take_down(cell.deployment)  # Nobody knows its state.
-        self._results.keep(cell, found)
+            self._take_down(cell.deployment)  # Its state is unknown.
+        self._results.keep(cell, result)
         tqdm.write(f'{cell}: {line}', sys.stderr)
-        return 'figures' in found
+        return 'figures' in result
 
     def _cloud(self, deployment: Deployment) -> Cloud:
         if deployment in self._unable:

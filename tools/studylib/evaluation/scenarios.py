@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is done in a cell. Scenarios use Glance's public API alone, so that a
-stock Glance runs the very same.
+"""The workloads of the evaluation.
 
-Each gets a cloud whose links are a LAN, prepares, measures inside ``with
-wan():``, removes what it made, and returns its figures as JSON has them.
+Scenarios use only Glance's public API, so stock Glance runs them unchanged.
+Each receives a cloud with LAN links, prepares it, measures inside ``with
+wan():``, deletes its images, and returns its figures as a JSON document.
 """
 
 import collections
@@ -22,19 +22,19 @@ from geolab.processes import LabError
 from studylib.evaluation.clouds import CORE, EDGE, IMAGES, together
 
 _SECONDS = 5.0
-# Other sites work on each write, and would have processors of their own.
+# Other sites process each write, and in reality would have their own CPUs.
 _PAUSE = 0.01
 THINKING = 0.25
 """Seconds between the requests of one user in a burst."""
 READ_LIMIT = 20.0
-"""Seconds after which a download is given up."""
-CUT_PATIENCE = 5.0
-"""Seconds that a user waits for an answer at a site without links."""
+"""Timeout of a download, in seconds."""
+PARTITION_TIMEOUT = 5.0
+"""Request timeout at a disconnected site, in seconds."""
 _IMAGE_MIB = 8
 
 
 def one_round(cloud, number):
-    """Yield (kind, ms) of each kind of request, asked once at the edge."""
+    """Send each kind of request once at the edge; yield (kind, ms)."""
     client = apirequests.Client(cloud.sites[EDGE]['endpoint'])
     for kind, took in apirequests.requests(client, number, IMAGES, 0):
         yield kind, round(took / 1e6, 2)
@@ -42,7 +42,7 @@ def one_round(cloud, number):
 
 
 def requests(cloud, cell, wan):
-    """One user asks every kind of request, in rounds."""
+    """Time every kind of request from one user, in rounds."""
     number = zlib.crc32(str(cell.point).encode())
     list(one_round(cloud, number))  # The first ones load modules.
     times: dict[str, list[float]] = collections.defaultdict(list)
@@ -60,7 +60,7 @@ def requests(cloud, cell, wan):
 
 
 def _life(user):
-    """Return what a user does with one image, by kind of request."""
+    """Return the requests of one image's life cycle, by kind."""
     image = str(uuid.uuid4())
     return {
         'create': lambda: user.create(id=image),
@@ -72,8 +72,10 @@ def _life(user):
 
 
 def burst(cloud, cell, wan):
-    """A user at every site works at once: the burst of juice. Before that,
-    it is timed how soon a new image is shown everywhere."""
+    """Run a user at every site at once, like the burst scenario of juice.
+
+    First measures how long a new image takes to appear at all sites.
+    """
     times: dict[str, list[float]] = collections.defaultdict(list)
     failures: list[str] = []
 
@@ -136,22 +138,21 @@ def _reads(cloud, image, data, site):
 
 
 def distribution(cloud, cell, wan):
-    """All other sites read a new image of the core at once; then its next
-    version."""
-    figures, made = {}, []
+    """Read a new image of the core, then its update, at all other sites."""
+    figures, images = {}, []
     for version in ('first', 'updated'):
         path = _images(cloud.folder.parent / 'images').path(version)
         disguised = wanimages.Disguised(path, str(cell.point))
         with contextlib.closing(disguised):
             data = disguised.read()
-        made.append(cloud.user(CORE).create(data))
-        cloud.wait_until_shown(made[-1], 'active')
-        read = functools.partial(_reads, cloud, made[-1], data)
+        images.append(cloud.user(CORE).create(data))
+        cloud.wait_until_shown(images[-1], 'active')
+        read = functools.partial(_reads, cloud, images[-1], data)
         with wan():
             before, began = cloud.sent(), time.monotonic()
-            is_whole = all(together(read, cloud.names[:-1]))
+            is_complete = all(together(read, cloud.names[:-1]))
             seconds, after = _since(began), cloud.sent()
-        if not is_whole:
+        if not is_complete:
             break
         figures[version] = {
             'seconds': seconds,
@@ -160,7 +161,7 @@ def distribution(cloud, cell, wan):
             'bytes': sum(after.values()) - sum(before.values()),
             'origin_bytes': after[CORE] - before[CORE],
         }
-    _remove(cloud, CORE, made)
+    _remove(cloud, CORE, images)
     return figures
 
 
@@ -173,8 +174,8 @@ def _works(ask):
 
 
 def partition(cloud, cell, wan):
-    """The edge loses its links while both sides work; then it is healed."""
-    mark, edge = uuid.uuid4().hex, cloud.user(EDGE, CUT_PATIENCE)
+    """Disconnect the edge while both sides work, then reconnect it."""
+    mark, edge = uuid.uuid4().hex, cloud.user(EDGE, PARTITION_TIMEOUT)
     kept, doomed = (cloud.user(EDGE).create(b'bits', name=mark) for _ in 'ab')
     cloud.wait_until_shown(doomed, 'active')
     tried = {
@@ -204,14 +205,14 @@ def partition(cloud, cell, wan):
         works = together(_works, tried.values())
         cloud.user(CORE).set(kept, 'note', CORE)
         cloud.user(CORE).create(name=mark)
-        # The cut lasts as long for those that answer at once.
-        time.sleep(max(0.0, CUT_PATIENCE - _since(began)))
+        # The partition lasts equally long for backends that respond at once.
+        time.sleep(max(0.0, PARTITION_TIMEOUT - _since(began)))
         cloud.heal()
         began = time.monotonic()
         processes.wait_for(agree, 'the sites agree after the heal', 300)
         seconds = _since(began)
     for image in view(EDGE):
-        # A request that hung in the cut may have got there first.
+        # A request that hung during the partition may have deleted the image.
         _works(functools.partial(edge.delete, image))
     cloud.wait_until_shown(kept, None)
     return {

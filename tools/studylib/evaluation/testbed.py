@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A cloud on machines that EnOSlib provides. ``tools/enos/experiment.py``
-does the work, in the evaluation's own environment; this asks it to."""
+"""A cloud on machines that EnOSlib provides.
+
+This module sends commands to ``tools/enos/experiment.py``, which runs in the
+evaluation's own virtual environment.
+"""
 
 import json
 import os
@@ -51,7 +54,7 @@ class Testbed(Cloud):
                 stderr=log,
                 text=True,
                 env={**os.environ, 'PATH': f'{programs}:{os.environ["PATH"]}'},
-                start_new_session=True,  # It tidies up after a Ctrl-C.
+                start_new_session=True,  # It must survive Ctrl-C to clean up.
             )
         addresses = self._ask(
             'up', self.names, self._options, self.settings.cc
@@ -63,7 +66,8 @@ class Testbed(Cloud):
 
     def down(self):
         if self._process:
-            self._process.communicate()  # The end of its input tells it to.
+            # It shuts down at the end of its input.
+            self._process.communicate()
             self._process = None
 
     def shape(self, rtt=0.0, loss=0.0):

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What clients of real sites were told, and whether it can all be true.
+"""Record the responses to clients of real sites, and check their consistency.
 
-``events`` is the record, which ``clients`` write while one of ``nemeses``
-strikes (``runs``). ``checker`` and ``register`` judge it; they know nothing
-of glance_geo's code.
+In one of the ``runs``, ``clients`` record ``events`` while one of the
+``nemeses`` injects faults. ``checker`` and ``register`` check the history
+without using any code of glance_geo.
 """

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The causal rules of ``doc/source/merging.rst``, held against a history.
+"""Check a history against the causal rules of ``doc/source/merging.rst``.
 
-Pure. A client can't see what a site had heard of, so each rule gives the
-sites the benefit of the doubt: what is reported is wrong in any case.
+A client cannot see which writes a site has received, so each rule reports only
+results that are wrong under every possible replication order.
 """
 
 import collections
@@ -26,14 +26,14 @@ class _Image:
         self.reads = self.done('show') + self.done('final')
 
     def done(self, kind: str) -> list[Event]:
-        return [its for its in self.tried(kind) if its.outcome == OK]
+        return [event for event in self.tried(kind) if event.outcome == OK]
 
     def tried(self, kind: str) -> list[Event]:
-        """Return those that had an effect, or may have had."""
+        """Return the events of a kind that had, or may have had, an effect."""
         return [
-            its
-            for its in self._events
-            if its.kind == kind and its.outcome != REFUSED
+            event
+            for event in self._events
+            if event.kind == kind and event.outcome != REFUSED
         ]
 
     def may_see(self, later: Event, write: Event) -> bool:
@@ -47,19 +47,26 @@ class _Image:
         )
 
     def must_see(self, later: Event, write: Event) -> bool:
-        """Return whether a site had acknowledged a write before, or shown
-        it; in the end, whether any had."""
-        told = [its for its in self.reads if write.value in _values(its)]
+        """Return whether the site of ``later`` had acknowledged or shown a
+        write.
+
+        For a final read, any site counts.
+        """
+        evidence = [
+            event for event in self.reads if write.value in _values(event)
+        ]
         if write.outcome == OK:
-            told.append(write)
+            evidence.append(write)
         return any(
-            its.ended < later.began
-            and (its.site == later.site or later.kind == 'final')
-            for its in told
+            event.ended < later.began
+            and (event.site == later.site or later.kind == 'final')
+            for event in evidence
         )
 
     def known_to(self, read: Event, kind: str) -> list[Event]:
-        return [its for its in self.tried(kind) if self.must_see(read, its)]
+        return [
+            event for event in self.tried(kind) if self.must_see(read, event)
+        ]
 
 
 def _values(read: Event) -> set[str]:
@@ -78,14 +85,14 @@ def _lost(image: _Image) -> Iterator[str]:
                     yield f'{read} finds no image after {write}'
             continue
         rivals = [
-            its for its in image.tried('set') if image.may_see(read, its)
+            event for event in image.tried('set') if image.may_see(read, event)
         ]
         for kind in ('set', 'tag', 'upload'):
             for write in image.known_to(read, kind):
                 is_replaced = (
                     kind == 'set'
                     and read.shown['notes']
-                    and any(image.may_see(its, write) for its in rivals)
+                    and any(image.may_see(event, write) for event in rivals)
                 )
                 if write.value not in _values(read) and not is_replaced:
                     yield f'{read} lacks {write}'
@@ -106,26 +113,32 @@ def _resurrected(image: _Image) -> Iterator[str]:
 
 def _diverged(image: _Image) -> Iterator[str]:
     finals = image.tried('final')
-    for its in finals:
-        if its.outcome != OK:
-            yield f'{its.site} does not answer in the end'
-        elif its.shown != finals[0].shown:
-            yield f'{its.site}: {its.shown}, but {finals[0].shown} elsewhere'
+    for event in finals:
+        if event.outcome != OK:
+            yield f'{event.site} does not answer the final read'
+        elif event.shown != finals[0].shown:
+            yield f'{event.site}: {event.shown}, but {finals[0].shown} elsewhere'
     if not finals:
-        yield 'no site was asked in the end'
+        yield 'the history has no final read'
 
 
 def _bound_twice(image: _Image) -> Iterator[str]:
-    bits = {its.value for its in image.done('upload') + image.done('download')}
-    bits |= {its.shown['checksum'] for its in image.reads if its.shown}
-    if len(bits - {None}) > 1:
-        yield f'it had the bits {sorted(filter(None, bits))}'
+    checksums = {
+        event.value for event in image.done('upload') + image.done('download')
+    }
+    checksums |= {
+        event.shown['checksum'] for event in image.reads if event.shown
+    }
+    if len(checksums - {None}) > 1:
+        yield f'the image had different checksums: {sorted(filter(None, checksums))}'
 
 
 def _made_up(image: _Image) -> Iterator[str]:
     writes = image.tried('set') + image.tried('tag') + image.tried('upload')
     for read in image.reads + image.done('download'):
-        written = {its.value for its in writes if its.began <= read.ended}
+        written = {
+            event.value for event in writes if event.began <= read.ended
+        }
         for value in {*_values(read), read.value} - written - {None}:
             yield f'{read} has {value}, which was refused or never written'
 

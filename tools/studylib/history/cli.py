@@ -15,23 +15,24 @@ from tqdm import tqdm
 from studylib import scratch
 from studylib.history import events, nemeses, register, runs
 
-_PARTITIONS = """\
-Six clients at three real sites work on the same images while a nemesis
-strikes; all that they were told is checked. Needs root, and Go.
-
-example, to run again what failed:
-  tools/study partitions --nemesis kill --runs 1 --seed 1234
-
-Ends with 1 if a rule was broken.
-"""
+_PARTITIONS = (
+    'Run six clients at three real sites on the same images while a nemesis '
+    'injects faults, and check all responses for consistency. Needs root '
+    'and Go.\n'
+    '\n'
+    'example, to repeat a failed run:\n'
+    '  tools/study partitions --nemesis kill --runs 1 --seed 1234\n'
+    '\n'
+    'Exits with status 1 if a rule was violated.\n'
+)
 
 
 def add(which):
-    """Add the commands; return their parsers."""
+    """Add the subcommands to argparse subparsers; return their parsers."""
     partitions = which.add_parser(
         'partitions',
-        help='cuts, kills, full disks and more: is all true that clients were '
-        'told?',
+        help='check consistency under partitions, kills, full disks and '
+        'other faults',
         description=_PARTITIONS,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -39,13 +40,18 @@ def add(which):
         '--nemesis',
         action='append',
         choices=nemeses.ALL,
-        help='may be given several times (default: all)',
+        help='fault to inject; can be given more than once (default: all)',
     )
     partitions.add_argument(
-        '--runs', type=int, default=10, help='of each (default: %(default)s)'
+        '--runs',
+        type=int,
+        default=10,
+        help='number of runs per nemesis (default: %(default)s)',
     )
     partitions.add_argument(
-        '--seed', type=int, help='of the first run (default: a new one)'
+        '--seed',
+        type=int,
+        help='random seed of the first run (default: a random one)',
     )
     partitions.add_argument(
         '--engine', choices=('sqlite', 'redis'), default='sqlite'
@@ -55,7 +61,7 @@ def add(which):
         type=Path,
         default='.cache/histories',
         metavar='DIR',
-        help='for the histories (default: %(default)s)',
+        help='directory for the histories (default: %(default)s)',
     )
     partitions.set_defaults(run=_partitions)
     check = which.add_parser('check', help='check recorded histories again')
@@ -64,31 +70,33 @@ def add(which):
     return partitions, check
 
 
-def _judged(path):
+def _check_history(path):
     history = events.read(path)
-    found = runs.violations(history)
-    told = collections.Counter(its.outcome for its in history if its.client)
-    counts = ', '.join(f'{told[name]} {name}' for name in sorted(told))
-    lines = [f'{path.stem}: {counts}: {"BROKEN" if found else "holds"}']
+    violations = runs.violations(history)
+    outcomes = collections.Counter(
+        event.outcome for event in history if event.client
+    )
+    counts = ', '.join(f'{outcomes[name]} {name}' for name in sorted(outcomes))
+    lines = [f'{path.stem}: {counts}: {"BROKEN" if violations else "holds"}']
     lines += [
-        f'  {rule}, image {image}: {text}' for rule, image, text in found
+        f'  {rule}, image {image}: {text}' for rule, image, text in violations
     ]
     tqdm.write('\n'.join(lines), sys.stderr)
     return {
         'history': str(path),
-        'requests': told,
-        'violations': [each._asdict() for each in found],
+        'requests': outcomes,
+        'violations': [each._asdict() for each in violations],
     }
 
 
-def _tell(found, options):
+def _print_summary(results, options):
     summary = {
-        'runs': len(found),
-        'requests': sum(its['requests'].total() for its in found),
-        'broken': sum(bool(its['violations']) for its in found),
+        'runs': len(results),
+        'requests': sum(result['requests'].total() for result in results),
+        'broken': sum(bool(result['violations']) for result in results),
     }
     if options.format == 'json':
-        print(json.dumps({'summary': summary, 'runs': found}))
+        print(json.dumps({'summary': summary, 'runs': results}))
     else:
         print(
             '{runs} runs, {requests} requests: {broken} broken'.format_map(
@@ -99,17 +107,21 @@ def _tell(found, options):
 
 
 def _check(options):
-    return _tell([_judged(path) for path in options.files], options)
+    return _print_summary(
+        [_check_history(path) for path in options.files], options
+    )
 
 
 def _partitions(options):
     if os.geteuid():
-        raise LabError('links and disks that fail need root: run it with sudo')
+        raise LabError(
+            'injecting link and disk faults needs root: run it with sudo'
+        )
     if options.runs < 1:
-        raise ValueError('1 --runs or more')
+        raise ValueError('--runs must be at least 1')
     register.program()
     first = random.randrange(10**6) if options.seed is None else options.seed
-    seeds, found = range(first, first + options.runs), []
+    seeds, results = range(first, first + options.runs), []
     print(
         f'seeds {seeds[0]} to {seeds[-1]}, in {options.out}', file=sys.stderr
     )
@@ -123,7 +135,7 @@ def _partitions(options):
                     events.write(
                         path, runs.record(lab, nemeses.ALL[name], seed)
                     )
-                    found.append(_judged(path))
+                    results.append(_check_history(path))
             finally:
                 scratch.keep_logs(folder / 'lab', options.out / f'{name}-logs')
-    return _tell(found, options)
+    return _print_summary(results, options)

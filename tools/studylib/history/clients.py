@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients at all sites that work on the same few images, and note all."""
+"""Clients at all sites that use the same few images and record each request."""
 
 import contextlib
 import json
@@ -27,14 +27,14 @@ _WEIGHTS = {
 _PER_SITE = 2
 _RECENT = 8
 _PAUSE = 0.3
-_PATIENCE = 10.0
+_TIMEOUT_SECONDS = 10.0
 
 
 def _shown(image: dict | None) -> dict | None:
     if image is None:
         return None
     conflicts = json.loads(image.get('geo_conflicts', '{}'))
-    others = {its['value'] for its in conflicts.get('note', ())}
+    others = {conflict['value'] for conflict in conflicts.get('note', ())}
     notes = [image.get('note'), *sorted(others - {None})]
     return {
         'status': image['status'],
@@ -45,10 +45,10 @@ def _shown(image: dict | None) -> dict | None:
 
 
 class Recorder:
-    """Makes requests, from any number of threads.
+    """Sends and records requests. Thread-safe.
 
-    :ivar history: what was told, in the order of the answers
-    :ivar images: all that anybody tried to create
+    :ivar history: the events, in the order of their responses
+    :ivar images: ids of all images that a client tried to create
     """
 
     def __init__(self):
@@ -62,9 +62,9 @@ class Recorder:
     def ask(
         self, user: User, site, kind, image, value=None, client=''
     ) -> Event:
-        """Make a request; return what came of it, without noting it.
+        """Send a request; return its event without adding it to the history.
 
-        :param value: a text, or the bits of an upload
+        :param value: a string, or the data of an upload
         """
         calls = {
             'create': lambda: user.create(id=image),
@@ -94,12 +94,14 @@ class Recorder:
 
     @property
     def _pause(self) -> float:
-        """Clients slow down in a long fault, or a site that starts on a small
-        machine would never catch up with them."""
+        """The maximum pause between requests, which grows during a long fault.
+
+        Otherwise a site that restarts on a small machine would never catch up.
+        """
         return _PAUSE * min(10, max(1, len(self.history) / 100) ** 3)
 
     def _work(self, site, endpoint, client, rng, over):
-        user, kind = User(endpoint, _PATIENCE), 'create'
+        user, kind = User(endpoint, _TIMEOUT_SECONDS), 'create'
         while not over.wait(rng.uniform(0, self._pause)):
             value: str | bytes | None = None
             if kind == 'create':
@@ -118,7 +120,7 @@ class Recorder:
 
     @contextlib.contextmanager
     def at_work(self, endpoints: dict[str, str], seed: int) -> Iterator[None]:
-        """Have clients work meanwhile."""
+        """Run clients in the background for the duration of the block."""
         over = threading.Event()
         clients = {
             f'{site}{n}': site for site in endpoints for n in range(_PER_SITE)
@@ -143,7 +145,7 @@ class Recorder:
             each.result()
 
     def look_at_last(self, endpoints: dict[str, str], seconds: float) -> None:
-        """Note what all sites show, once they agree or the time is over."""
+        """Record final reads, once all sites agree or ``seconds`` have passed."""
         end = time.monotonic() + seconds
         users = {site: User(its) for site, its in endpoints.items()}
         for image in self.images:
@@ -152,9 +154,9 @@ class Recorder:
                     self.ask(user, site, 'final', image)
                     for site, user in users.items()
                 ]
-                told = [(its.outcome, its.shown) for its in finals]
+                responses = [(its.outcome, its.shown) for its in finals]
                 if (
-                    told.count((OK, finals[0].shown)) == len(told)
+                    responses.count((OK, finals[0].shown)) == len(responses)
                     or time.monotonic() > end
                 ):
                     break

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A history: who asked which site what, when, and what the answer was."""
+"""The format of a history: requests with their site, times and response."""
 
 import dataclasses
 import json
@@ -16,14 +16,14 @@ class Event:
     """One request.
 
     :ivar kind: ``create``, ``set`` (the property ``note``), ``tag``,
-        ``upload``, ``delete``, ``show``, ``download``; ``final``, a ``show``
-        after all has settled; or ``cut``, which is no request: for so long
-        the site had no link at all
-    :ivar began: seconds, by one monotonic clock for all clients
-    :ivar value: what was written, which no other event writes; of bits, and
-        of those that were downloaded, their checksum
-    :ivar shown: ``status``, ``checksum``, ``tags``, and ``notes``: the value
-        that is shown, then those in conflict with it; None: no such image
+        ``upload``, ``delete``, ``show`` or ``download``; ``final``, a ``show``
+        after convergence; or ``cut``, which is not a request but a period in
+        which the site was disconnected
+    :ivar began: seconds on a monotonic clock that all clients share
+    :ivar value: the written value, unique to this event; for uploads and
+        downloads, the checksum of the data
+    :ivar shown: ``status``, ``checksum``, ``tags`` and ``notes`` (the resolved
+        value, then conflicting values); None if the image was not found
     """
 
     kind: str
@@ -38,7 +38,7 @@ class Event:
 
     @property
     def settled(self) -> float:
-        """When it can have its effect at the latest."""
+        """The latest time at which the request can take effect."""
         return math.inf if self.outcome == UNKNOWN else self.ended
 
     def __str__(self) -> str:
@@ -53,10 +53,13 @@ def write(path: Path, history: list[Event]) -> None:
 
 
 def read(path: Path) -> list[Event]:
-    """:raises ValueError: the file is no history"""
+    """Read a history from a file of JSON lines.
+
+    :raises ValueError: the file is unreadable or is not a history
+    """
     try:
         return [
-            Event(**json.loads(its)) for its in path.read_text().splitlines()
+            Event(**json.loads(line)) for line in path.read_text().splitlines()
         ]
     except (OSError, TypeError, ValueError) as error:
         raise ValueError(f'{path} is no history: {error}') from None

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What strikes while clients work. Each nemesis begins its fault, yields
-while that lasts, and ends it; some do so several times."""
+"""Faults that are injected while clients work.
+
+Each nemesis is a generator that starts its fault, yields while the fault
+lasts, and ends it. Some yield several times.
+"""
 
 import contextlib
 import itertools
@@ -27,7 +30,7 @@ def partition(lab, rng, recorder):
 
 
 def independent(lab, rng, recorder):
-    """Each link is cut or healed by itself, again and again."""
+    """Cut or restore each link independently, twice."""
     for _ in range(2):
         for pair in itertools.combinations(SITES, 2):
             rng.choice((lab.cut, lab.cut, lab.heal))(*pair)
@@ -36,7 +39,7 @@ def independent(lab, rng, recorder):
 
 
 def one_way(lab, rng, recorder):
-    """Some links lose what goes in one direction."""
+    """Drop the packets of some links in one direction."""
     for pair in rng.sample(list(itertools.permutations(SITES, 2)), 2):
         lab.cut(*pair, one_way=True)
     yield
@@ -44,8 +47,10 @@ def one_way(lab, rng, recorder):
 
 
 def clock(lab, rng, recorder):
-    """All clocks jump by up to a day, and one site is cut off, so that there
-    are conflicts for them to decide."""
+    """Shift all clocks by up to a day, and disconnect one site.
+
+    The partition causes conflicts that the timestamps have to resolve.
+    """
     for site in SITES:
         clocks.set_ahead(lab.folder / site / 'etc', rng.randint(-_DAY, _DAY))
     yield from partition(lab, rng, recorder)
@@ -67,7 +72,7 @@ def kill(lab, rng, recorder):
 
 
 def disk_full(lab, rng, recorder):
-    """Something takes the last byte of a site's disk."""
+    """Fill a site's disk completely."""
     taken = lab.folder / SMALL_DISK / 'ballast'
     with (
         contextlib.suppress(OSError),
@@ -77,15 +82,14 @@ def disk_full(lab, rng, recorder):
         shutil.copyfileobj(zeros, file)
     yield
     taken.unlink()
-    # Redis ends when it can't write what it was to sync; systemd starts it.
+    # Redis exits if it cannot sync its log. In production systemd restarts it.
     if lab.state['metadata'] == 'redis':
         lab.kill(SMALL_DISK, 'redis')
         lab.start(SMALL_DISK, 'redis')
 
 
 def bit_flip(lab, rng, recorder):
-    """A bit changes near the end of each of a site's packs, where the images
-    are that clients work on."""
+    """Flip a bit near the end of each pack, which holds the active images."""
     for site in rng.sample(SITES, 2):
         for pack in sorted((lab.folder / site).glob('chunks/packs/*.pack')):
             with (

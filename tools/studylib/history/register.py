@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one part that must be linearizable: an image's home gives it its bits
-by compare-and-set. Porcupine searches for an order (``tools/linearizable``).
+"""Check that uploads are linearizable.
+
+An image's home site binds the image to its data by compare-and-set. Porcupine
+searches for a valid order (``tools/linearizable``).
 """
 
 import collections
@@ -34,7 +36,8 @@ def program() -> Path:
 
 
 def _operation(event: Event) -> dict | None:
-    # A refusal says nothing: the home may just have been out of reach.
+    # A rejected upload proves nothing: the home site may have been
+    # unreachable.
     if event.kind == 'upload' and event.outcome != REFUSED:
         kind, value = (
             'set' if event.outcome == OK else 'maybe-set',
@@ -59,11 +62,11 @@ def violations(history: list[Event]) -> list[Violation]:
     for event in history:
         if operation := _operation(event):
             images[event.image].append(operation)
-    said = subprocess.check_output(
+    output = subprocess.check_output(
         [program()], input=json.dumps(images).encode()
     )
     text = 'no order of its uploads explains what was shown'
     return [
         Violation('not linearizable', image, text)
-        for image in json.loads(said)
+        for image in json.loads(output)
     ]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One run: clients work, a nemesis strikes, all settles."""
+"""One run: clients work, a nemesis injects faults, and the sites converge."""
 
 import random
 import time
@@ -14,13 +14,11 @@ from studylib.history.events import OK, Event
 
 _SETTLING = 180.0
 _BEFORE, _DURING = 15, 30
-"""Answers that clients get before a fault, and during it, however slow the
-machine is."""
+"""Number of responses to wait for before and during a fault."""
 
 
 def lab_for(nemesis: str, engine: str, folder: Path) -> Lab:
-    """Return a running lab that a nemesis can strike; ``scratch`` unmounts
-    its disk."""
+    """Start a lab that suits a nemesis. ``scratch`` unmounts its disk."""
     if nemesis == 'disk-full':
         disk = folder / nemeses.SMALL_DISK
         disk.mkdir(parents=True)
@@ -37,8 +35,10 @@ def lab_for(nemesis: str, engine: str, folder: Path) -> Lab:
 
 
 def record(lab: Lab, nemesis, seed: int) -> list[Event]:
-    """Return the history of one run. The seed chooses what is done; how it
-    interleaves is the machine's doing."""
+    """Return the history of one run.
+
+    The seed determines the operations, but not how they interleave.
+    """
     rng, recorder = random.Random(seed), Recorder()
 
     def let_work(answers):
@@ -62,8 +62,12 @@ def record(lab: Lab, nemesis, seed: int) -> list[Event]:
 
 
 def violations(history: list[Event]) -> list[checker.Violation]:
-    """Return all that is wrong with a history."""
-    found = checker.violations(history) + register.violations(history)
-    if not any(its.kind == 'create' and its.outcome == OK for its in history):
-        found.append(checker.Violation('no progress', '', 'none was created'))
-    return found
+    """Return all violations in a history."""
+    problems = checker.violations(history) + register.violations(history)
+    if not any(
+        event.kind == 'create' and event.outcome == OK for event in history
+    ):
+        problems.append(
+            checker.Violation('no progress', '', 'none was created')
+        )
+    return problems
