@@ -16,7 +16,7 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, put
 from tests.support.packs import copied, entry_at, flip, upload_as
-from tests.unit.test_store_damage import listing
+from tests.unit.test_store_damage import record_image
 
 store = chunks.store  # a fixture
 
@@ -59,8 +59,8 @@ def test_p8_what_a_site_has_of_its_images_stays(store, tmp_path, monkeypatch):
     other = ChunkStore(tmp_path / 'other')
     copy = put(other, data_of(250_000, 4, False), image=OTHER).manifest
     copied(other, store, copy, OTHER, OTHER)
-    listing(glance, IMAGE, mine, 'red')
-    listing(glance, OTHER, copy, 'blue', 'rennes')
+    record_image(glance, IMAGE, mine, 'red')
+    record_image(glance, OTHER, copy, 'blue', 'rennes')
     again = rebuild(store)
     here, total, _ = again.view([IMAGE], mine).chunk_counts()
     assert here == total - 1

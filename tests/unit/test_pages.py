@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: what is newer comes in pages, in pulls and in what a bootstrap fetches
-first. Nothing is passed over between two, and what was cut off goes on where
-it was."""
+"""P4: pulls and bootstraps fetch records in pages, skip nothing between two
+pages, and resume after an interruption.
+"""
 
 import contextlib
 import dataclasses
@@ -31,8 +31,8 @@ from tests.support.stretches import STRETCH, Counting, Link, sites
 small = stretches.small  # a fixture
 
 
-def buried(store, count):
-    """Leave markers."""
+def create_markers(store, count):
+    """Create ``count`` deletion markers."""
     for number in range(count):
         store.create(
             'image',
@@ -50,51 +50,53 @@ def buried(store, count):
 
 
 @pytest.mark.parametrize('engine', ['memory', 'sqlite'])
-def test_p4_a_fetch_in_pages_brings_all_and_goes_on_where_it_was_cut(
+def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     engine, rng, tmp_path
 ):
-    made = sites(rng, 3, 150)
-    buried(made[0], 3 * STRETCH)
-    every = {found.key for found in made[0].all_states()}
+    stores = sites(rng, 3, 150)
+    create_markers(stores[0], 3 * STRETCH)
+    all_keys = {found.key for found in stores[0].all_states()}
     new = RecordStore(open_backend(engines.url(engine, str(tmp_path))), 'lyon')
-    told, link = [], Flickering(made[0], rng)
-    found = bootstrap.run(new, link, progress=lambda *step: told.append(step))
+    progress_steps, link = [], FlakyLink(stores[0], rng)
+    found = bootstrap.run(
+        new, link, progress=lambda *step: progress_steps.append(step)
+    )
     assert link.cuts > 3
-    # Of what had come, at most a page comes again after each cut, and what
-    # two sites wrote to.
-    assert link.came - link.again <= 2 * len(every)
+    # Each interruption resends at most one page. Records that two sites wrote
+    # may be sent twice.
+    assert link.came - link.again <= 2 * len(all_keys)
     assert link.again <= link.cuts * (STRETCH + 1)
-    assert new.digests() == made[0].digests()
+    assert new.digests() == stores[0].digests()
     assert (found.merged, found.dropped, found.lacking) == (0, 0, [])
-    for what in ('fetch', 'load'):
-        steps = [step[1:] for step in told if step[0] == what]
+    for phase in ('fetch', 'load'):
+        steps = [step[1:] for step in progress_steps if step[0] == phase]
         assert steps == sorted(steps), 'neither goes back'
-        assert len(every) <= steps[-1][0] == steps[-1][1]
-    assert new.vector().items() >= made[0].vector().items()
-    assert link.most < len(every), 'of one request'
+        assert len(all_keys) <= steps[-1][0] == steps[-1][1]
+    assert new.vector().items() >= stores[0].vector().items()
+    assert link.most < len(all_keys), 'of one request'
 
 
-def test_p1_a_fetch_that_stays_cut_off_changes_nothing(rng):
-    """Wherever that is: no page, or any number of them, came."""
-    made = sites(rng, 2)
+def test_p1_failed_fetch_changes_nothing(rng):
+    """This holds however many pages arrived before the failure."""
+    stores = sites(rng, 2)
     new = RecordStore(MemoryBackend(), 'lyon')
     new.create('image', 'mine', lambda present: {'name': 'x'})
     before, begun = (new.digests(), new.vector()), []
-    whole = Marked(made[0])
+    probe = Marked(stores[0])
     with tempfile.TemporaryFile() as file:
-        bootstrap.fetch(whole, file)
-    for left in range(whole.calls):
-        link = Marked(made[0], left)
+        bootstrap.fetch(probe, file)
+    for left in range(probe.calls):
+        link = Marked(stores[0], left)
         with pytest.raises(errors.Unreachable):
             bootstrap.run(new, link, begun.append)
         assert not begun and (new.digests(), new.vector()) == before
         assert link.calls <= left + 1 + len(bootstrap._RETRY_DELAYS)
 
 
-class Flickering(Marked):
-    """A link that is cut within some answers of a fetch, never the first.
+class FlakyLink(Marked):
+    """A link that fails during some responses of a fetch, never the first.
 
-    :ivar again: records that came with answers that were cut
+    :ivar again: number of records in the interrupted responses
     """
 
     def __init__(self, origin, rng):
@@ -115,16 +117,16 @@ class Flickering(Marked):
 
 
 def cut_off():
-    """An iterator whose first step is a link that breaks."""
+    """An iterator that raises a link failure at its first step."""
     raise errors.Unreachable('cut off')
     yield
 
 
 @pytest.mark.parametrize('ends', [False, True])
-def test_p4_markers_of_both_sorts_come_page_by_page(ends, rng):
-    """Those that stay, and those that go at a time."""
+def test_p4_both_kinds_of_marker_are_paged(ends, rng):
+    """The two kinds are permanent markers and expiring markers."""
     (paris,) = sites(rng, 1)
-    buried(paris, 2 * STRETCH + 1)
+    create_markers(paris, 2 * STRETCH + 1)
     if ends:
         for number in range(2 * STRETCH + 1):
             paris.create(
@@ -141,23 +143,24 @@ def test_p4_markers_of_both_sorts_come_page_by_page(ends, rng):
             assert paris.compact_tombstone(record, token)
         assert paris.backend.scan(index_terms.MARKERS_UNTIL)
     expected = sorted(found.key for found in paris.markers())
-    marked, came = b'', []
-    while marked is not None:
-        page = paris.newer_page({}, STRETCH, marked)
-        found = [one.key for one in page.records]
+    cursor, received = b'', []
+    while cursor is not None:
+        page = paris.newer_page({}, STRETCH, cursor)
+        found = [record.key for record in page.records]
         assert len(found) <= STRETCH + 1
-        came += (
+        received += (
             found
             if page.marker_cursor is not None
             else [key for key in found if key in expected]
         )
-        marked = page.marker_cursor
-    assert sorted(came) == expected
+        cursor = page.marker_cursor
+    assert sorted(received) == expected
 
 
-def test_p4_a_gap_that_is_filled_between_two_pages_is_not_passed_over(rng):
-    """What the sender took in behind the page that had been sent comes with
-    a later pull: the vector does not say that it came."""
+def test_p4_gap_filled_between_pages_is_not_skipped(rng):
+    """A record that the sender receives behind the cursor arrives with a later
+    pull, because the vector does not cover it.
+    """
     paris, nantes = (
         RecordStore(Counting(), name) for name in ('paris', 'nantes')
     )
@@ -167,7 +170,7 @@ def test_p4_a_gap_that_is_filled_between_two_pages_is_not_passed_over(rng):
     written = list(nantes.newer({}))
     for record in written:
         if record.key != middle:
-            paris.merge(record)  # as an audit does
+            paris.merge(record)  # as anti-entropy does
     for number in range(4 * STRETCH):
         paris.create('task', f't{number}', lambda present: {'name': 'x'})
     here = RecordStore(MemoryBackend(), 'rennes')
@@ -186,31 +189,32 @@ def test_p4_a_gap_that_is_filled_between_two_pages_is_not_passed_over(rng):
     assert here.get('image', middle[6:]) is not None
 
 
-def test_p4_each_page_counts_as_seen_and_no_more(rng):
-    """Whatever came before the link broke is never asked for again, and
-    what did not come always is."""
+def test_p4_vector_covers_exactly_the_received_pages(rng):
+    """Records received before a failure are not requested again; all others
+    are.
+    """
     for _ in range(5):
-        made = sites(rng, 3)
+        stores = sites(rng, 3)
         here = RecordStore(MemoryBackend(), 'lyon')
         while True:
             vector = here.vector()
             have = {record.key: record for record in here.everything()}
-            for record in made[0].everything():
+            for record in stores[0].everything():
                 if all(
                     number <= vector.get(name, 0)
                     for name, number in record.seen.items()
                 ):
                     assert have[record.key].seen == record.seen
             try:
-                pull_records(here, Link(made[0], rng.randrange(1, 3)))
+                pull_records(here, Link(stores[0], rng.randrange(1, 3)))
                 break
             except errors.Unreachable:
                 assert includes(here.vector(), vector)
                 assert here.vector() != vector
-        assert here.digests() == made[0].digests()
+        assert here.digests() == stores[0].digests()
 
 
-def test_p4_records_that_can_not_be_read_hold_up_no_page(rng):
+def test_p4_unreadable_records_do_not_block_paging(rng):
     (paris,) = sites(rng, 1)
     keys = sorted(record.key for record in paris.everything())
     for key in rng.sample(keys, 3 * STRETCH):
@@ -219,13 +223,13 @@ def test_p4_records_that_can_not_be_read_hold_up_no_page(rng):
             (b'',), entry.stamp, entry.token
         )
     rennes = RecordStore(MemoryBackend(), 'rennes')
-    words = []
-    pull_records(rennes, Link(paris), unsent=words.append)
-    assert len({word.key for word in words}) == 3 * STRETCH
+    notices = []
+    pull_records(rennes, Link(paris), unsent=notices.append)
+    assert len({notice.key for notice in notices}) == 3 * STRETCH
     assert len(list(rennes.everything())) == len(keys) - 3 * STRETCH
 
 
-def test_p7_a_peer_that_sends_one_page_for_ever_is_refused(rng):
+def test_p7_peer_that_repeats_a_page_is_rejected(rng):
     (paris,) = sites(rng, 1)
     rennes = RecordStore(MemoryBackend(), 'rennes')
 
@@ -239,8 +243,8 @@ def test_p7_a_peer_that_sends_one_page_for_ever_is_refused(rng):
         pull_records(rennes, Again(paris))
 
 
-def test_p7_one_write_in_very_many_records_is_read_to_its_end():
-    """No honest site numbers so; none may read for ever."""
+def test_p7_paging_terminates_for_a_dot_in_many_records():
+    """No honest site reuses a dot, but paging must still terminate."""
     harmful, paris = (
         RecordStore(MemoryBackend(), name) for name in ('harmful', 'paris')
     )
@@ -251,10 +255,9 @@ def test_p7_one_write_in_very_many_records_is_read_to_its_end():
     assert len(list(paris.newer_page({}, 10).records)) == 500
 
 
-def wired(site, new):
-    """Return a site's server as a new one reaches it, and the paths of what
-    came from there."""
-    answers = PeerServer(
+def connect(site, new):
+    """Return a list of the requested paths and a client for a site's server."""
+    server = PeerServer(
         site.site,
         site,
         None,
@@ -262,32 +265,32 @@ def wired(site, new):
         lambda *_: None,
         Admission(site, site.site, [new.site]),
     )
-    taken = []
-    return taken, peers.InProcessPeer(
+    paths = []
+    return paths, peers.InProcessPeer(
         new.site,
         site.site,
-        lambda: answers,
+        lambda: server,
         lambda: True,
-        lambda path, frame: taken.append(path),
+        lambda path, frame: paths.append(path),
         new.passed,
     )
 
 
 def test_p4_pages_over_the_wire(rng):
-    """The server says who is new, and where to go on."""
+    """The server identifies the new site and returns the cursor."""
     paris, rennes = sites(rng, 2)
-    buried(paris, 2 * STRETCH + 1)
+    create_markers(paris, 2 * STRETCH + 1)
     new = RecordStore(MemoryBackend(), 'lyon')
-    taken, link = wired(paris, new)
+    paths, link = connect(paris, new)
     bootstrap.run(new, link)
     assert new.digests() == paris.digests()
-    assert taken.count('/v1/records') > 60
+    assert paths.count('/v1/records') > 60
 
 
-def test_p4_a_site_that_wrote_nothing_yet_pulls_page_after_page(rng):
-    """Its vector has a number for itself, and it is 0."""
+def test_p4_site_without_writes_pulls_all_pages(rng):
+    """Its vector has an entry of 0 for itself."""
     paris, rennes = sites(rng, 2)
     new = RecordStore(MemoryBackend(), 'lyon')
     assert 0 in new.vector().values()
-    pull_records(new, wired(paris, new)[1])
+    pull_records(new, connect(paris, new)[1])
     assert new.digests() == paris.digests()

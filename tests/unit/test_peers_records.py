@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What peers send is checked by meaning before it is stored; what fails is
-set aside with peer, key and reason, and holds up nothing (P4, P7)."""
+"""Records from peers are validated before they are stored. Invalid records are
+quarantined with the peer, key and reason, and block nothing (P4, P7).
+"""
 
 import contextlib
 
@@ -117,50 +118,50 @@ FRAMES = {
 
 @pytest.fixture
 def origin():
-    made = RecordStore(MemoryBackend(), 'paris')
+    store = RecordStore(MemoryBackend(), 'paris')
     for name in ('first', 'last'):
-        made.create('image', name, lambda present: {'name': 'x'})
-    return made
+        store.create('image', name, lambda present: {'name': 'x'})
+    return store
 
 
 @pytest.mark.parametrize('name', FRAMES)
-def test_p4_a_bad_record_is_set_aside_and_holds_up_no_other(name, origin):
-    here = RecordStore(MemoryBackend(), 'rennes')
+def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
+    local = RecordStore(MemoryBackend(), 'rennes')
     frame = FRAMES[name]
-    theirs = {**origin.vector(), 'lyon.1': 9}
-    origin.advance(theirs)
+    peer_vector = {**origin.vector(), 'lyon.1': 9}
+    origin.advance(peer_vector)
     bad = Peer(origin, lambda found: [*found[:1], frame, *found[1:]])
-    for _ in range(3):  # again and again, and kept once
-        pull(here, bad)
-        assert {record.id for record in here.list('image')} == {
+    for _ in range(3):  # repeated, but quarantined only once
+        pull(local, bad)
+        assert {record.id for record in local.list('image')} == {
             'first',
             'last',
         }
-        assert [record.key for record in here.everything()] == [
+        assert [record.key for record in local.everything()] == [
             'image/first',
             'image/last',
         ]
-        (aside,) = here.list_quarantine()
-        assert (aside.kind, aside.peer, aside.value) == (
+        (quarantined,) = local.list_quarantine()
+        assert (quarantined.kind, quarantined.peer, quarantined.value) == (
             'refused',
             'paris',
             frame,
         )
-        assert aside.reason and aside.key
+        assert quarantined.reason and quarantined.key
         if name in BAD:
-            assert aside.key == BAD[name].key[:1024]
-        # Nobody may think that it is here.
-        assert here.vector().get('lyon.1', 0) < 3
-    anti_entropy.audit(here, bad)
-    # Once somebody said so, it is passed over.
-    quarantine.discard(here, aside.id)
-    pull(here, bad)
-    assert not list(here.list_quarantine())
-    assert here.vector()['lyon.1'] == 9
+            assert quarantined.key == BAD[name].key[:1024]
+        # The vector must not cover the rejected write.
+        assert local.vector().get('lyon.1', 0) < 3
+    anti_entropy.audit(local, bad)
+    # After an operator discards the record, it is skipped.
+    quarantine.discard(local, quarantined.id)
+    pull(local, bad)
+    assert not list(local.list_quarantine())
+    assert local.vector()['lyon.1'] == 9
 
 
-def test_p4_a_record_that_comes_from_elsewhere_counts_as_here(origin):
-    here, third = (
+def test_p4_valid_record_from_another_peer_clears_the_quarantine(origin):
+    local, third = (
         RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
     )
     good = image(name='x', visibility='public')
@@ -168,22 +169,22 @@ def test_p4_a_record_that_comes_from_elsewhere_counts_as_here(origin):
     third.advance({'lyon.1': 3})
     origin.advance({'lyon.1': 3})
     bad = Peer(origin, lambda found: [*found, FRAMES['a visibility']])
-    pull(here, bad)
-    assert here.vector().get('lyon.1', 0) < 3
-    pull(here, Peer(third))
-    pull(here, bad)
-    assert here.vector()['lyon.1'] == 3
-    assert here.get('image', 'bad') == good
-    assert not list(here.list_quarantine())  # settled by itself
+    pull(local, bad)
+    assert local.vector().get('lyon.1', 0) < 3
+    pull(local, Peer(third))
+    pull(local, bad)
+    assert local.vector()['lyon.1'] == 3
+    assert local.get('image', 'bad') == good
+    assert not list(local.list_quarantine())  # released automatically
 
 
 def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
     from glance_geo.db.records import quarantine
 
     monkeypatch.setattr(quarantine, '_MAXIMUM', 5)
-    here = RecordStore(MemoryBackend(), 'rennes')
+    local = RecordStore(MemoryBackend(), 'rennes')
     pull(
-        here,
+        local,
         Peer(
             origin,
             lambda found: [
@@ -192,21 +193,23 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
             ],
         ),
     )
-    assert here.get('image', 'last') and len(list(here.list_quarantine())) == 5
-    assert origin.incarnation not in here.vector()
+    assert (
+        local.get('image', 'last') and len(list(local.list_quarantine())) == 5
+    )
+    assert origin.incarnation not in local.vector()
 
 
 @given(histories())
-def test_p4_whatever_sites_write_is_taken_in(states):
+def test_p4_every_replicated_state_passes_validation(states):
     for state in states:
         if state.context:
             validation.check_record(codec.decode(codec.encode(state)))
 
 
-def test_p4_whatever_the_data_api_writes_is_taken_in(tmp_path):
-    """Every record that its calls make passes the checks."""
-    made = api.load(f'sqlite:///{tmp_path}/a.db', site='paris')
-    image = made.image_create(
+def test_p4_every_data_api_write_passes_validation(tmp_path):
+    """Every record that the data API writes passes validation."""
+    data_api = api.load(f'sqlite:///{tmp_path}/a.db', site='paris')
+    image = data_api.image_create(
         ADMIN,
         {
             'id': '00000000-0000-4000-8000-000000000000',
@@ -222,93 +225,103 @@ def test_p4_whatever_the_data_api_writes_is_taken_in(tmp_path):
             ],
         },
     )
-    made.image_member_create(
+    data_api.image_member_create(
         ADMIN, {'image_id': image['id'], 'member': 'two', 'can_share': False}
     )
-    made.image_tag_set_all(ADMIN, image['id'], ['red'])
-    made.task_create(
+    data_api.image_tag_set_all(ADMIN, image['id'], ['red'])
+    data_api.task_create(
         ADMIN,
         {'type': 'import', 'status': 'pending', 'owner': 'one', 'input': {}},
     )
-    made.metadef_namespace_create(ADMIN, {'namespace': 'N', 'owner': 'one'})
-    made.metadef_object_create(ADMIN, 'N', {'name': 'o', 'json_schema': {}})
-    made.metadef_resource_type_create(ADMIN, {'name': 't', 'protected': False})
-    made.image_destroy(ADMIN, image['id'])
-    found = list(made.records.everything())
+    data_api.metadef_namespace_create(
+        ADMIN, {'namespace': 'N', 'owner': 'one'}
+    )
+    data_api.metadef_object_create(
+        ADMIN, 'N', {'name': 'o', 'json_schema': {}}
+    )
+    data_api.metadef_resource_type_create(
+        ADMIN, {'name': 't', 'protected': False}
+    )
+    data_api.image_destroy(ADMIN, image['id'])
+    found = list(data_api.records.everything())
     assert len(found) >= 4
     for record in found:
         validation.check_record(record)
         list(index_terms.of(record))
-    made.close()
+    data_api.close()
 
 
-# -- whose numbers -----------------------------------------------------------
-def test_p4_a_peer_can_not_push_the_numbers_of_this_site(origin):
-    """Third sites would take what was not written yet for seen."""
-    here, third = (
+# -- claims about the writes of this site -----------------------------------
+def test_p4_peer_cannot_advance_the_counters_of_this_site(origin):
+    """Otherwise third sites would treat future writes as already received."""
+    local, third = (
         RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
     )
-    here.create('image', 'mine', lambda present: {'name': 'x'})
-    first = here.incarnation
-    # Of this generation and of an earlier one.
-    here.renew_incarnation()
-    here.create('image', 'later', lambda present: {'name': 'x'})
-    given = here.vector()
+    local.create('image', 'mine', lambda present: {'name': 'x'})
+    first = local.incarnation
+    # Check both the current incarnation and an earlier one.
+    local.renew_incarnation()
+    local.create('image', 'later', lambda present: {'name': 'x'})
+    before = local.vector()
     origin.advance({first: 1 << 30, 'lyon.1': 4})
-    pull(here, Peer(origin))
-    assert here.vector()[first] == given[first]
-    assert here.vector()['lyon.1'] == 4
-    origin.advance({here.incarnation: 1000})
-    pull(here, Peer(origin))
-    assert here.vector()[here.incarnation] <= 2
-    pull(here, Peer(origin))  # it may be an older copy: it syncs in first
-    here.create('image', 'last', lambda present: {'name': 'x'})
-    pull(third, Peer(here))
+    pull(local, Peer(origin))
+    assert local.vector()[first] == before[first]
+    assert local.vector()['lyon.1'] == 4
+    origin.advance({local.incarnation: 1000})
+    pull(local, Peer(origin))
+    assert local.vector()[local.incarnation] <= 2
+    pull(local, Peer(origin))  # after a possible rollback, it syncs first
+    local.create('image', 'last', lambda present: {'name': 'x'})
+    pull(third, Peer(local))
     assert third.get('image', 'last') and third.get('image', 'mine')
 
 
-def test_p4_what_nobody_sends_any_more_is_looked_for_once(origin):
-    """A peer knows a write of a former generation that is in no record now:
-    the site began anew with each exchange."""
-    here = RecordStore(MemoryBackend(), 'rennes')
-    origin.advance({here.incarnation: 5})
-    here.renew_incarnation()
-    pull(here, Peer(origin))
-    name = here.incarnation
+def test_p4_lost_write_causes_no_repeated_renewal(origin):
+    """Regression test: a peer knew an old write that no record contains any
+    more, and the site started a new incarnation at every pull.
+    """
+    local = RecordStore(MemoryBackend(), 'rennes')
+    origin.advance({local.incarnation: 5})
+    local.renew_incarnation()
+    pull(local, Peer(origin))
+    name = local.incarnation
     for _ in range(3):
-        pull(here, Peer(origin))
-        assert here.incarnation == name and not here.stale_reason
+        pull(local, Peer(origin))
+        assert local.incarnation == name and not local.stale_reason
 
 
 def test_p4_an_absurd_claim_is_refused_and_renews_nothing(origin):
-    here = RecordStore(MemoryBackend(), 'rennes')
-    name = here.incarnation
+    local = RecordStore(MemoryBackend(), 'rennes')
+    name = local.incarnation
     origin.advance({name: (1 << 61)})
     with pytest.raises(errors.PeerMisbehaved, match='claims'):
-        pull(here, Peer(origin))
-    assert here.incarnation == name
-    assert here.vector()[name] == 0
+        pull(local, Peer(origin))
+    assert local.incarnation == name
+    assert local.vector()[name] == 0
 
 
-def test_p4_what_was_written_while_a_pull_ran_is_no_older_copy(origin):
-    """A write that a peer had heard of before its answer came made the site
-    take another name."""
-    here = RecordStore(MemoryBackend(), 'rennes')
-    name = here.incarnation
+def test_p4_write_during_a_pull_is_not_a_rollback(origin):
+    """Regression test: a write that the peer learned of before it responded
+    made the site start a new incarnation.
+    """
+    local = RecordStore(MemoryBackend(), 'rennes')
+    name = local.incarnation
 
     def meanwhile(found):
-        here.create('image', 'new', lambda present: {'name': 'x'})
+        local.create('image', 'new', lambda present: {'name': 'x'})
         return found
 
     peer = Peer(origin, meanwhile)
     vector = origin.vector()
     origin.vector = lambda: {**vector, name: 1}
-    pull(here, peer)
-    assert here.incarnation == name
+    pull(local, peer)
+    assert local.incarnation == name
 
 
-def test_p4_nobody_has_more_of_this_site_than_there_is(origin):
-    """What was believed of a third site let tombstones be forgotten."""
+def test_p4_round_cannot_claim_unwritten_local_writes(origin):
+    """Regression test: a false claim by a third site let tombstones be
+    collected.
+    """
     lie = Round(
         9,
         'nantes',
@@ -336,11 +349,11 @@ VECTORS = (
 
 
 @pytest.mark.parametrize('found', VECTORS, ids=range(len(VECTORS)))
-def test_p7_vectors_are_checked_by_meaning(found, origin):
+def test_p7_vectors_are_validated(found, origin):
     with pytest.raises(errors.PeerMisbehaved):
         validation.parse_vector(found)
-    here = RecordStore(MemoryBackend(), 'rennes')
-    before = here.vector()
+    local = RecordStore(MemoryBackend(), 'rennes')
+    before = local.vector()
 
     class Wrong(Peer):
         @contextlib.contextmanager
@@ -350,18 +363,18 @@ def test_p7_vectors_are_checked_by_meaning(found, origin):
                 yield frames
 
     with pytest.raises(errors.PeerMisbehaved):
-        pull(here, Wrong(origin))
-    assert here.vector() == before
+        pull(local, Wrong(origin))
+    assert local.vector() == before
 
 
-def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
+def test_p7_digests_buckets_and_keys_are_validated(origin):
     peer = Peer(origin)
     validation.parse_indexes(peer.digest({})['indexes'])
-    for wrong in (None, 'kind/image', [7], ['é'], ['x' * 65], ['x'] * 300):
+    for invalid in (None, 'kind/image', [7], ['é'], ['x' * 65], ['x'] * 300):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_indexes(wrong)
-    asked = {'index': 'kind/image', 'after': b'', 'until': None}
-    found = peer.digest(asked)
+            validation.parse_indexes(invalid)
+    request = {'index': 'kind/image', 'after': b'', 'until': None}
+    found = peer.digest(request)
     validation.parse_range_digest(found)
     for change in (
         {'digest': None},
@@ -382,12 +395,12 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         {'until': b'x' * 1025},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            peer.digest({**asked, **change})
-    for wrong in (b'a', b'b', b'd', b'x' * 1025, 'c', 7):
+            peer.digest({**request, **change})
+    for invalid in (b'a', b'b', b'd', b'x' * 1025, 'c', 7):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_range_end({'through': wrong}, b'b', b'c')
+            validation.parse_range_end({'through': invalid}, b'b', b'c')
     assert validation.parse_range_end({'through': b'bb'}, b'b', b'c') == b'bb'
-    for wrong in (
+    for invalid in (
         [],
         [{}, {}],
         [{}, None, None],
@@ -396,14 +409,14 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         [{'a': 'x'}, {}, b''],
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_page_trailer(wrong, {})
-    # What a site keeps for itself is nobody's to ask for.
+            validation.parse_page_trailer(invalid, {})
+    # Peers cannot request the local state of a site.
     for index in ('kind/local', 'aside/damaged/', 'seen/paris.1'):
         assert not peer.digest({'index': index, 'after': b'', 'each': True})[
             'records'
         ]
     good = bytes(digests.BYTES)
-    for wrong in (
+    for invalid in (
         [],
         {'local/paris/vector': good},
         {'image/': good},
@@ -413,8 +426,8 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         {'image/' + 'x' * 5000: good},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_bucket(wrong)
-    for wrong in (
+            validation.parse_bucket(invalid)
+    for invalid in (
         {},
         ['local/paris/vector'],
         ['image/'],
@@ -424,18 +437,18 @@ def test_p7_digests_buckets_and_keys_are_checked_by_meaning(origin):
         ['image/a\0b'],
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_keys(wrong, 10)
+            validation.parse_keys(invalid, 10)
     assert validation.parse_bucket({'image/x': good, 'image/y': b''})
     with pytest.raises(errors.PeerMisbehaved):
         validation.parse_keys(['image/x'] * 11, 10)
 
 
-def test_p4_an_audit_takes_in_only_what_it_asked_for(origin):
-    here = RecordStore(MemoryBackend(), 'rennes')
+def test_p4_audit_accepts_only_requested_records(origin):
+    local = RecordStore(MemoryBackend(), 'rennes')
     peer = Peer(origin, lambda found: [codec.encode(image(name='x')), *found])
-    anti_entropy.audit(here, peer)
-    assert here.get('image', 'bad') is None
-    assert resolved_values(here.get('image', 'last')) == {'name': 'x'}
-    assert {aside.reason for aside in here.list_quarantine()} == {
+    anti_entropy.audit(local, peer)
+    assert local.get('image', 'bad') is None
+    assert resolved_values(local.get('image', 'last')) == {'name': 'x'}
+    assert {quarantined.reason for quarantined in local.list_quarantine()} == {
         'the peer sent a record that was not requested'
     }

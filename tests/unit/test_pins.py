@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9, P8: how far a file of IPFS is at a site, and what does not fit there."""
+"""P9, P8: progress and capacity checks for IPFS files pinned at a site."""
 
 import pytest
 from geolab.uploads import KEY
@@ -22,7 +22,7 @@ SIZE = 40 << 20
 
 
 class Pins:
-    """A node that gives what the test says."""
+    """A fake IPFS node whose behaviour the test controls."""
 
     def __init__(self):
         self.kept, self.room, self.gives = [], SIZE, 33 << 20
@@ -85,49 +85,51 @@ def site(monkeypatch):
     worker.stop()
 
 
-def at(records, pinner):
-    """How far the file is at rennes, as it was told."""
-    pinner.flush_reports()  # as the follower does, every now and then
-    (place,) = [
-        each
-        for each in replica_status.list_replicas(
+def reported_progress(records, pinner):
+    """Return the reported progress of the file at rennes."""
+    pinner.flush_reports()  # as the watcher does periodically
+    (status,) = [
+        entry
+        for entry in replica_status.list_replicas(
             records,
             read_image_info(records.get('image', IMAGE)),
             replica_status.members(records, ['paris', 'rennes']),
         )
-        if each.site == 'rennes'
+        if entry.site == 'rennes'
     ]
-    assert place.store == 'swarm'
-    return place.progress
+    assert status.store == 'swarm'
+    return status.progress
 
 
-def look(records, pinner):
+def notify(records, pinner):
     record = records.get('image', IMAGE)
     pinner.image_changed(record, read_image_info(record))
 
 
-def test_p9_a_file_is_told_in_bytes_until_it_is_whole(site):
+def test_p9_progress_is_reported_in_bytes_until_complete(site):
     records, node, pinner = site
-    look(records, pinner)
-    wait(lambda: at(records, pinner).state is State.FAILED)
-    found = at(records, pinner)
-    assert (found.present_bytes, found.percent) == (33 << 20, 82.5)
-    assert 'nothing came' in found.error
-    wait(lambda: at(records, pinner).retry_seconds is not None)
+    notify(records, pinner)
+    wait(lambda: reported_progress(records, pinner).state is State.FAILED)
+    progress = reported_progress(records, pinner)
+    assert (progress.present_bytes, progress.percent) == (33 << 20, 82.5)
+    assert 'nothing came' in progress.error
+    wait(lambda: reported_progress(records, pinner).retry_seconds is not None)
     assert 'next' in pinner.current_reports(IMAGE)[0]['pull']
     node.gives = SIZE
     pinner.hurry()
-    wait(lambda: at(records, pinner).state is State.COMPLETE)
+    wait(lambda: reported_progress(records, pinner).state is State.COMPLETE)
     assert not pinner.attempts.states()
 
 
-def test_p8_a_file_that_does_not_fit_is_not_begun(site):
+def test_p8_file_that_does_not_fit_is_not_fetched(site):
     records, node, pinner = site
     node.room = 0
-    look(records, pinner)
-    wait(lambda: at(records, pinner).state is State.DOES_NOT_FIT)
-    assert at(records, pinner).present_bytes == 0
-    # Nobody wants it any more: then it is not said to be on its way.
+    notify(records, pinner)
+    wait(
+        lambda: reported_progress(records, pinner).state is State.DOES_NOT_FIT
+    )
+    assert reported_progress(records, pinner).present_bytes == 0
+    # Once the image is no longer required, it is not reported as pending.
     records.update(
         'image',
         IMAGE,
@@ -135,14 +137,15 @@ def test_p8_a_file_that_does_not_fit_is_not_begun(site):
             'prop:geo_policy': {'value': 'on-demand', 'removed': False}
         },
     )
-    look(records, pinner)
+    notify(records, pinner)
     wait(lambda: not pinner.attempts.states())
-    assert at(records, pinner).state is State.NONE
+    assert reported_progress(records, pinner).state is State.NONE
 
 
-def test_p8_a_file_goes_whose_image_all_have_forgotten(site):
-    """It was pinned at a node that was off. One of which nothing is known
-    stays: its record may come yet."""
+def test_p8_file_of_a_purged_image_is_unpinned(site):
+    """The node was offline during the deletion. The pin of an unknown image is
+    kept, because its record may still arrive.
+    """
     records, node, pinner = site
     unknown = PinReference(OTHER, CID, '0' * 16)
     node.kept = [PinReference(IMAGE, CID, '0' * 16), unknown]
@@ -162,7 +165,7 @@ def test_p8_a_file_goes_whose_image_all_have_forgotten(site):
 
 
 class Node:
-    """As much of a node of IPFS as is asked for its room."""
+    """A fake IPFS node that only reports and frees space."""
 
     address = '/x'
 
@@ -176,7 +179,7 @@ class Node:
         self.used, self.garbage = self.used - self.garbage, 0
 
 
-def test_copies_leave_room_at_a_node_and_garbage_goes_first():
+def test_capacity_check_collects_garbage_and_reserves_space():
     PinReferences(Node(500, 0), 'swarm').check_space(400)
     PinReferences(Node(900, 500), 'swarm').check_space(400)
     with pytest.raises(errors.StoreFull, match='reserved for uploads'):

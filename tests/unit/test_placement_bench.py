@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``tools/bench placement`` reckons with."""
+"""The calculations of ``tools/bench placement``."""
 
 import pytest
 from benchlib import placement, topologies
@@ -12,7 +12,7 @@ def test_a_graph_gives_round_trips_by_its_shortest_ways():
             {'source': 'a', 'target': 'b', 'dist': 100},
             {'source': 'b', 'target': 'c', 'dist': 100},
             {'source': 'c', 'target': 'a', 'dist': 900},
-            {'source': 1, 'target': 2, 'dist': 1},  # a part of its own
+            {'source': 1, 'target': 2, 'dist': 1},  # a disconnected component
         ],
     }
     assert topologies._round_trips(graph) == [

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Horizon and the client are told of placement is what is accepted."""
+"""The placement metadata definitions match the values that the API accepts."""
 
 import re
 from pathlib import Path
@@ -17,45 +17,50 @@ SITES = {'paris': 'eu-west', 'rennes': 'eu-west'}
 
 @pytest.fixture(scope='module')
 def document():
-    (found,) = metadef_files.read(ROOT / 'etc' / 'metadefs')
-    return found
+    (definition,) = metadef_files.read(ROOT / 'etc' / 'metadefs')
+    return definition
 
 
 def accepts(**properties):
     return policy.validate_properties(properties, SITES) is None
 
 
-def test_the_definitions_say_what_is_accepted(document):
-    its = document['properties']
-    assert tuple(its) == policy.PROPERTIES
-    assert tuple(its['geo_policy']['enum']) == policy.POLICIES
-    assert tuple(its['geo_fill']['enum']) == policy.FILLS
-    copies = its['geo_replicas']
+def test_definitions_match_the_validation(document):
+    properties = document['properties']
+    assert tuple(properties) == policy.PROPERTIES
+    assert tuple(properties['geo_policy']['enum']) == policy.POLICIES
+    assert tuple(properties['geo_fill']['enum']) == policy.FILLS
+    replicas = properties['geo_replicas']
     assert [
         accepts(geo_replicas=str(number))
         for number in (
-            copies['minimum'] - 1,
-            copies['minimum'],
-            copies['maximum'],
-            copies['maximum'] + 1,
+            replicas['minimum'] - 1,
+            replicas['minimum'],
+            replicas['maximum'],
+            replicas['maximum'] + 1,
         )
     ] == [False, True, True, False]
-    assert its['geo_zones']['maxLength'] == policy.MAX_ZONES_LENGTH
+    assert properties['geo_zones']['maxLength'] == policy.MAX_ZONES_LENGTH
     for name in policy.POLICIES:
-        assert f'{name}: ' in its['geo_policy']['description']
+        assert f'{name}: ' in properties['geo_policy']['description']
     assert (
-        f'The default is {policy.DEFAULT_REPLICAS}.' in copies['description']
+        f'The default is {policy.DEFAULT_REPLICAS}.' in replicas['description']
     )
 
 
-def test_they_load_and_are_those_of_images(document):
+def test_definitions_load_and_apply_to_images(document):
     data_api = api.load('memory://')
     assert metadef_files.load(data_api, [document]) == 1
-    (found,) = data_api.metadef_resource_type_association_get_all_by_namespace(
-        ADMIN, document['namespace']
+    (definition,) = (
+        data_api.metadef_resource_type_association_get_all_by_namespace(
+            ADMIN, document['namespace']
+        )
     )
-    # No prefix: the properties have their whole names.
-    assert (found['name'], found['prefix']) == ('OS::Glance::Image', None)
+    # There is no prefix, because the properties have their full names.
+    assert (definition['name'], definition['prefix']) == (
+        'OS::Glance::Image',
+        None,
+    )
     assert data_api.metadef_property_count(
         ADMIN, document['namespace']
     ) == len(policy.PROPERTIES)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: a plan says why an image is where it is, and why it is not elsewhere."""
+"""P9: a placement plan explains which sites it selects and which it omits."""
 
 import pytest
 
@@ -11,12 +11,12 @@ from glance_geo.core.placement.planner import (
 from glance_geo.core.placement.rules import parse_rule
 
 GIB = 1 << 30
-# Milliseconds on a line: a town, a village, another town.
+# Positions on a line, in milliseconds.
 PLACES = {'lyon': 0, 'paris': 6, 'brest': 9, 'nice': 30}
 
 
 def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
-    """Return the plan for an image of a gibibyte that is at its home."""
+    """Return the plan for a 1 GiB image that is stored at its home."""
     sites = [
         PlannerSite(
             name,
@@ -26,7 +26,9 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
         )
         for name in PLACES
     ]
-    rule = parse_rule({f'geo_{name}': its for name, its in properties.items()})
+    rule = parse_rule(
+        {f'geo_{name}': value for name, value in properties.items()}
+    )
     return Planner(
         sites, lambda one, other: abs(PLACES[one] - PLACES[other]) / 1000
     ).plan(
@@ -38,46 +40,46 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
     )
 
 
-def test_p9_copies_are_near_to_all():
-    found = plan(policy='replicas', replicas='2')
-    assert found.sites == ('nice', 'paris')
+def test_p9_replicas_are_close_to_all_sites():
+    result = plan(policy='replicas', replicas='2')
+    assert result.sites == ('nice', 'paris')
     assert (
-        'geo_replicas=2' in found.reason
-        and ' ms from a replica' in found.reason
+        'geo_replicas=2' in result.reason
+        and ' ms from a replica' in result.reason
     )
 
 
-def test_p9_what_fits_nowhere_is_refused_with_the_reason():
+def test_p9_image_that_fits_nowhere_gets_a_reason():
     rule = parse_rule({'geo_policy': 'replicas'})
-    found = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
-    assert (found.sites, found.shortfall) == ((), 2)
-    assert 'not placed' in found.reason and '3.0 GiB' in found.reason
+    result = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
+    assert (result.sites, result.shortfall) == ((), 2)
+    assert 'not placed' in result.reason and '3.0 GiB' in result.reason
 
 
-def test_p9_copies_that_lack_are_told():
-    found = plan(policy='replicas', replicas='4', full=['lyon', 'brest'])
-    assert (found.sites, found.shortfall) == (('nice', 'paris'), 2)
-    assert '2 more' in found.reason and '1.0 GiB' in found.reason
+def test_p9_replica_shortfall_is_explained():
+    result = plan(policy='replicas', replicas='4', full=['lyon', 'brest'])
+    assert (result.sites, result.shortfall) == (('nice', 'paris'), 2)
+    assert '2 more' in result.reason and '1.0 GiB' in result.reason
 
 
-def test_p9_everywhere_names_the_sites_without_room():
-    found = plan(policy='everywhere', full=['lyon'])
-    assert (found.sites, found.shortfall) == (('brest', 'nice', 'paris'), 1)
-    assert 'no space for 1.0 GiB at lyon' in found.reason
+def test_p9_everywhere_policy_names_the_full_sites():
+    result = plan(policy='everywhere', full=['lyon'])
+    assert (result.sites, result.shortfall) == (('brest', 'nice', 'paris'), 1)
+    assert 'no space for 1.0 GiB at lyon' in result.reason
 
 
-def test_p9_named_sites_have_it_if_their_zone_may():
+def test_p9_named_sites_are_selected_if_their_zone_is_allowed():
     zones = {'lyon': 'eu-south', 'nice': 'us', 'paris': 'eu-north'}
-    found = plan(policy='sites', sites='lyon,nice,rome', in_zones=zones)
-    assert found.sites == ('lyon', 'nice', 'paris')
-    assert 'rome' in found.reason.partition('; ')[2]
-    found = plan(
+    result = plan(policy='sites', sites='lyon,nice,rome', in_zones=zones)
+    assert result.sites == ('lyon', 'nice', 'paris')
+    assert 'rome' in result.reason.partition('; ')[2]
+    result = plan(
         policy='sites', sites='lyon,nice', zones='eu-*', in_zones=zones
     )
-    assert found.sites == ('lyon', 'paris')
-    assert 'not at nice' in found.reason
-    found = plan(policy='everywhere', zones='us,eu-s*', in_zones=zones)
-    assert found.sites == ('lyon', 'nice')
+    assert result.sites == ('lyon', 'paris')
+    assert 'not at nice' in result.reason
+    result = plan(policy='everywhere', zones='us,eu-s*', in_zones=zones)
+    assert result.sites == ('lyon', 'nice')
 
 
 @pytest.mark.parametrize(
@@ -91,34 +93,36 @@ def test_p9_named_sites_have_it_if_their_zone_may():
         {'policy': 'replicas', 'replicas': '²'},
     ],
 )
-def test_p9_otherwise_it_stays_at_home(properties):
+def test_p9_other_policies_keep_the_image_at_its_home(properties):
     assert plan(**properties).sites == ('paris',)
 
 
-def test_p8_when_its_home_leaves_another_site_has_it():
+def test_p8_another_site_is_selected_when_the_home_drains():
     assert len(plan(policy='on-demand', leaving=['paris']).sites) == 1
-    found = plan(policy='local', leaving=['paris'])
-    assert found.sites == () and 'stays at paris' in found.reason
+    result = plan(policy='local', leaving=['paris'])
+    assert result.sites == () and 'stays at paris' in result.reason
 
 
-def test_p9_a_spread_image_is_whole_nowhere():
-    found = plan(policy='spread', sites='nice,lyon')
-    assert (found.sites, found.primary) == (('lyon', 'nice'), 'nice')
-    assert found.bytes_per_site == GIB // 2
-    found = plan(policy='spread')
-    assert len(found.sites) == 4 and found.primary == 'paris'
-    assert found.bytes_per_site == GIB // 2
+def test_p9_spread_image_is_split_across_sites():
+    result = plan(policy='spread', sites='nice,lyon')
+    assert (result.sites, result.primary) == (('lyon', 'nice'), 'nice')
+    assert result.bytes_per_site == GIB // 2
+    result = plan(policy='spread')
+    assert len(result.sites) == 4 and result.primary == 'paris'
+    assert result.bytes_per_site == GIB // 2
 
 
-def test_p9_sites_behind_satellites_do_not_decide_for_all():
-    """However near a copy is to the others, those are the farthest."""
+def test_p9_high_latency_sites_do_not_dominate_placement():
+    """Those sites are the farthest wherever the replicas are placed."""
     places = {f's{n:02}': n for n in range(30)}
     up = {name: 0.3 if name < 's03' else 0.0 for name in places}
-    found = Planner(
+    result = Planner(
         [PlannerSite(name, free=1) for name in places],
         lambda one, other: (
             abs(places[one] - places[other]) / 1000 + up[one] + up[other]
         ),
     ).plan(PlannerImage('i', 1, None, parse_rule({'geo_policy': 'replicas'})))
-    near = [places[name] for name in found.sites if not up[name]]
-    assert all(min(abs(n - its) for its in near) <= 9 for n in range(3, 30))
+    near = [places[name] for name in result.sites if not up[name]]
+    assert all(
+        min(abs(n - value) for value in near) <= 9 for n in range(3, 30)
+    )

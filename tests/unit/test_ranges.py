@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: audits by ranges. Equal sites read nothing for them; one difference
-takes a few small messages, however many records there are; what a peer says
-can neither mislead nor hold up anybody."""
+"""P4: anti-entropy with Merkle ranges.
+
+Equal sites read no records. One difference costs a few small messages for any
+number of records. A faulty peer can neither corrupt nor block a site.
+"""
 
 import itertools
 import time
@@ -22,14 +24,14 @@ from tests.property.sync import pull
 from tests.support import audits, stretches
 from tests.support.stretches import Counting, Link, sites, together
 
-small = stretches.small  # a fixture, of every test
+small = stretches.small  # an autouse fixture
 
 
 class Ranged(Link):
-    """A peer with digests at hand, and the bytes of what it is asked.
+    """A peer with a digest cache that counts its traffic.
 
-    :ivar questions: about ranges
-    :ivar bytes: of all these, and their answers
+    :ivar questions: number of range requests
+    :ivar bytes: total size of these requests and their responses
     """
 
     def __init__(self, origin, own=None):
@@ -39,18 +41,21 @@ class Ranged(Link):
 
     def ranges(self, sums):
         with self._call():
-            said = {'ranges': audits.told(self.own, sums)}
-        question, answer = framing.pack({'ranges': sums}), framing.pack(said)
+            response = {'ranges': audits.told(self.own, sums)}
+        question, answer = (
+            framing.pack({'ranges': sums}),
+            framing.pack(response),
+        )
         self.questions += 1
         self.bytes += len(question) + len(answer)
         return framing.unpack(answer)['ranges']
 
 
-def run(log, peer, own, since=0.0):
-    whole = merkle_ranges.RangeAudit(log, peer, own, since=since)
-    while whole.step():
+def run(records, peer, own, since=0.0):
+    audit = merkle_ranges.RangeAudit(records, peer, own, since=since)
+    while audit.step():
         pass
-    return whole.done
+    return audit.done
 
 
 def test_p4_an_audit_of_equal_sites_reads_no_record(rng, monkeypatch):
@@ -60,30 +65,31 @@ def test_p4_an_audit_of_equal_sites_reads_no_record(rng, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(entries.incarnations, 'decode', pytest.fail)
         done = run(rennes, link, own)
-    # The sites' own notes tell whether something was written since.
+    # Only the local state is read, to check for new writes.
     assert link.calls == 1 and link.bytes < 200
     assert link.most < 5 and rennes.backend.given - before < 5
     assert done.compared == len(own) == sum(1 for _ in rennes.all_states())
     assert (done.merged, done.dropped) == (0, 0)
 
 
-def test_p4_what_differs_among_100_000_records_is_found_for_little(
+def test_p4_differences_among_100_000_records_are_found_cheaply(
     rng, monkeypatch
 ):
-    """Questions and answers together; the records that came are besides."""
-    monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', 1000)  # as it is
+    """The limits cover requests and responses, but not the repaired records."""
+    # the production value
+    monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', 1000)
     paris, rennes = (RecordStore(Counting(), name) for name in ('paris', 'b'))
     for number in range(12):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})
     pull(rennes, paris)
-    every = as_read(rennes)
-    own, theirs = audits.digests_of(rennes), audits.digests_of(paris)
-    # To make as many records would take minutes.
+    expected = as_read(rennes)
+    own, peer_cache = audits.digests_of(rennes), audits.digests_of(paris)
+    # Creating this many real records would take minutes.
     for _ in range(100_000):
         key = f'image/{uuid.UUID(int=rng.getrandbits(128))}'
         digest = rng.randbytes(digests.BYTES)
         own._tree.set(key, digest)
-        theirs._tree.set(key, digest)
+        peer_cache._tree.set(key, digest)
     for lost, bytes_most, questions_most in (
         (0, 200, 1),
         (1, 900, 3),
@@ -92,46 +98,48 @@ def test_p4_what_differs_among_100_000_records_is_found_for_little(
         for number in range(lost):
             rennes.backend.delete(f'image/{number}')
             own.read_again(f'image/{number}')
-        link = Ranged(paris, theirs)
+        link = Ranged(paris, peer_cache)
         done = run(rennes, link, own)
-        assert done.merged == lost and as_read(rennes) == every
+        assert done.merged == lost and as_read(rennes) == expected
         assert link.bytes <= bytes_most, (lost, link.bytes)
         assert link.questions <= questions_most, (lost, link.questions)
         assert link.calls == link.questions + bool(lost), 'one for the records'
 
 
-def test_p4_an_audit_by_ranges_that_is_cut_off_goes_on_where_it_was(rng):
+def test_p4_interrupted_range_audit_resumes(rng):
     paris, rennes = sites(rng, 2)
-    every = {record.key for record in rennes.everything()}
+    expected = {record.key for record in rennes.everything()}
     own, link = DigestCache(rennes), Ranged(paris)
-    for key in rng.sample(sorted(every), 30):
+    for key in rng.sample(sorted(expected), 30):
         rennes.backend.delete(key)
-    upkeep = PeerMaintenance(rennes, link, 60.0, 3600.0, digests=own)
-    audits.in_spite_of_cuts(upkeep, link, rng, 3)
-    assert {record.key for record in rennes.everything()} == every
-    assert upkeep.last.merged == upkeep.repaired == 30
+    maintenance = PeerMaintenance(rennes, link, 60.0, 3600.0, digests=own)
+    audits.in_spite_of_cuts(maintenance, link, rng, 3)
+    assert {record.key for record in rennes.everything()} == expected
+    assert maintenance.last.merged == maintenance.repaired == 30
     link.left = None
-    assert not upkeep.audit() and upkeep.last.compared == len(every)
+    assert not maintenance.audit() and maintenance.last.compared == len(
+        expected
+    )
 
 
-def test_p4_pulls_come_between_the_steps(rng, monkeypatch):
+def test_p4_pulls_run_between_audit_steps(rng, monkeypatch):
     monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 1)
     paris, rennes = sites(rng, 2)
     paris.create('image', 'new', lambda present: {'name': 'new'})
-    upkeep = PeerMaintenance(
+    maintenance = PeerMaintenance(
         rennes, Ranged(paris), 60, 3600, digests=DigestCache(rennes)
     )
-    assert not upkeep.once()
-    upkeep.audit_soon()
+    assert not maintenance.once()
+    maintenance.audit_soon()
     steps = 0
-    while not upkeep.audits:
-        upkeep.once()
+    while not maintenance.audits:
+        maintenance.once()
         steps += 1
-        assert upkeep.unfinished or upkeep.audits
+        assert maintenance.unfinished or maintenance.audits
     assert steps > 1 and rennes.get('image', 'new')
 
 
-def test_a_peer_that_has_no_sums_is_audited_by_record(rng):
+def test_peer_without_digests_is_audited_by_record(rng):
     """A peer that has just started has not computed its digests yet."""
     paris, rennes = sites(rng, 2)
     paris.create('image', 'new', lambda present: {'name': 'new'})
@@ -142,39 +150,42 @@ def test_a_peer_that_has_no_sums_is_audited_by_record(rng):
                 DigestCache(self.origin), {'ranges': sums}
             )['ranges']
 
-    upkeep = PeerMaintenance(
+    maintenance = PeerMaintenance(
         rennes, Starting(paris), 60, 3600, digests=DigestCache(rennes)
     )
-    assert upkeep.audit() and upkeep.last.merged == upkeep.repaired == 1
+    assert (
+        maintenance.audit()
+        and maintenance.last.merged == maintenance.repaired == 1
+    )
     assert rennes.get('image', 'new')
 
 
-def test_a_site_that_lacks_nearly_all_is_read_in_pieces(rng):
-    """In both directions: of one request, and of a step here."""
+def test_nearly_empty_site_is_repaired_in_batches(rng):
+    """Reads are bounded per request at the peer and per step at this site."""
     paris, rennes = sites(rng, 2, records=200)
-    every = {record.key for record in paris.everything()}
-    for key in every:
+    expected = {record.key for record in paris.everything()}
+    for key in expected:
         rennes.backend.delete(key)
     link = Ranged(paris)
     run(rennes, link, DigestCache(rennes))
-    assert {record.key for record in rennes.everything()} == every
+    assert {record.key for record in rennes.everything()} == expected
     assert link.most <= 2 * stretches.STRETCH + 16 * 64
-    for key in every:
+    for key in expected:
         paris.backend.delete(key)
     own, most = DigestCache(rennes), 0
-    whole = merkle_ranges.RangeAudit(rennes, Ranged(paris), own)
+    audit = merkle_ranges.RangeAudit(rennes, Ranged(paris), own)
     own.prepare()
     while True:
         before = rennes.backend.given
-        more = whole.step()
+        more = audit.step()
         most = max(most, rennes.backend.given - before)
         if not more:
             break
     assert most <= 4 * stretches.STRETCH
-    assert {record.key for record in rennes.everything()} == every
+    assert {record.key for record in rennes.everything()} == expected
 
 
-# -- what a peer may say ------------------------------------------------------
+# -- invalid responses ------------------------------------------------------
 SUMS = bytes(128)
 WRONG = {
     'no map': 7,
@@ -200,22 +211,22 @@ WRONG = {
 
 
 @pytest.mark.parametrize('what', WRONG)
-def test_p7_garbage_about_ranges_is_refused(what, rng):
+def test_p7_invalid_range_response_is_rejected(what, rng):
     paris, rennes = sites(rng, 2)
     before = rennes.digests()
     link = Ranged(paris)
     link.ranges = lambda sums: WRONG[what]
-    upkeep = PeerMaintenance(
+    maintenance = PeerMaintenance(
         rennes, link, 60, 3600, digests=DigestCache(rennes)
     )
     with pytest.raises(errors.PeerMisbehaved):
-        upkeep.audit()
-    assert rennes.digests() == before and not upkeep.unfinished
+        maintenance.audit()
+    assert rennes.digests() == before and not maintenance.unfinished
 
 
 @pytest.mark.parametrize('how', ['all', 'one at a time', 'records'])
-def test_p7_ranges_without_end_end(how, rng, monkeypatch):
-    """Sums that never agree, or records that nobody has."""
+def test_p7_endless_range_responses_are_rejected(how, rng, monkeypatch):
+    """The peer sends digests that never match, or records that do not exist."""
     monkeypatch.setattr(merkle_ranges, '_BASE_REQUEST_LIMIT', 20)
     paris, rennes = sites(rng, 2)
     link, asked = Ranged(paris), 0
@@ -235,18 +246,18 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
     def answer(sums):
         nonlocal asked
         asked += 1
-        some = list(sums)[: 1 if how != 'all' else None]
+        prefixes = list(sums)[: 1 if how != 'all' else None]
         return {
             name: {digit: lie(name + digit) for digit in digest_tree.DIGITS}
-            for name in some
+            for name in prefixes
         }
 
     link.ranges = answer
     own = DigestCache(rennes)
-    whole = merkle_ranges.RangeAudit(rennes, link, own)
+    audit = merkle_ranges.RangeAudit(rennes, link, own)
     with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
-        while whole.step():
-            assert len(whole._differing) < 120_000, 'it takes memory'
+        while audit.step():
+            assert len(audit._differing) < 120_000, 'it takes memory'
     assert asked <= 21 + len(own)
 
 
@@ -267,19 +278,19 @@ def test_p7_ranges_without_end_end(how, rng, monkeypatch):
         {f'{n:02x}': SUMS for n in range(65)},
     ],
 )
-def test_p7_a_question_that_no_site_asks_is_refused(asked, rng):
+def test_p7_invalid_range_request_is_rejected(asked, rng):
     paris, _ = sites(rng, 2)
     with pytest.raises(errors.PeerMisbehaved):
         merkle_ranges.answer(audits.digests_of(paris), {'ranges': asked})
 
 
-# -- the digests at hand ------------------------------------------------------
+# -- the digest cache -------------------------------------------------------
 def as_read(store):
-    return {found.key: digests.digest(found) for found in store.all_states()}
+    return {state.key: digests.digest(state) for state in store.all_states()}
 
 
 def test_digests_follow_every_change(rng):
-    """Written, taken in, buried and forgotten; by this process or another."""
+    """This covers writes, merges, deletions and tombstone GC by any process."""
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
     glance = RecordStore(rennes.backend, 'rennes')
@@ -309,53 +320,57 @@ def test_digests_follow_every_change(rng):
         assert own._tree.records('') == as_read(rennes)
 
 
-def test_digests_are_read_again_and_tell_what_changed_on_disk(rng):
+def test_rescan_reports_changes_on_disk(rng):
     paris, rennes = sites(rng, 2)
-    told = []
-    own = DigestCache(rennes, 3600.0, lambda: told.append(1))
+    notifications = []
+    own = DigestCache(rennes, 3600.0, lambda: notifications.append(1))
     own.prepare()
     key = rng.choice(sorted(as_read(rennes)))
     rennes.backend.delete(key)
     own.prepare()
-    assert key in own._tree.records('') and not told
+    assert key in own._tree.records('') and not notifications
     own.prepare(time.monotonic())
-    assert own._tree.records('') == as_read(rennes) and told == [1]
+    assert own._tree.records('') == as_read(rennes) and notifications == [1]
     own.prepare(time.monotonic())
-    assert told == [1]
+    assert notifications == [1]
 
 
 @pytest.mark.parametrize('whose', ['here', 'there', 'both'])
 def test_digests_that_are_wrong_harm_nothing_and_heal(whose, rng):
-    """Stale, lost or made up, at either site: records are what counts."""
+    """Stale, missing or false digests at either site never change a record."""
     paris, rennes = sites(rng, 2)
-    every = as_read(paris)
-    theirs, own = made = [audits.digests_of(each) for each in (paris, rennes)]
+    expected = as_read(paris)
+    peer_cache, own = caches = [
+        audits.digests_of(entry) for entry in (paris, rennes)
+    ]
     # No comparison can find a digest that is equally wrong at both sites, so
     # each site gets other keys. The periodic full read repairs that case.
-    keys = iter(rng.sample(sorted(every), 20))
-    for wrong in {'here': [own], 'there': [theirs], 'both': made}[whose]:
+    keys = iter(rng.sample(sorted(expected), 20))
+    for wrong in {'here': [own], 'there': [peer_cache], 'both': caches}[whose]:
         for key in itertools.islice(keys, 10):
             rng.choice(
                 (
                     wrong._tree.remove,
-                    lambda key, its=wrong: its._tree.set(key, bytes(16)),
-                    lambda key, its=wrong: its._tree.set(f'{key}x', bytes(16)),
+                    lambda key, cache=wrong: cache._tree.set(key, bytes(16)),
+                    lambda key, cache=wrong: cache._tree.set(
+                        f'{key}x', bytes(16)
+                    ),
                 )
             )(key)
     for _ in range(2):
-        for store, peer, its in (
-            (rennes, Ranged(paris, theirs), own),
-            (paris, Ranged(rennes, own), theirs),
+        for store, peer, cache in (
+            (rennes, Ranged(paris, peer_cache), own),
+            (paris, Ranged(rennes, own), peer_cache),
         ):
-            done = run(store, peer, its)
+            done = run(store, peer, cache)
             assert (done.merged, done.dropped) == (0, 0)
-    assert as_read(paris) == as_read(rennes) == every
-    for each in made:
-        each.follow()
-        assert each._tree.records('') == every
+    assert as_read(paris) == as_read(rennes) == expected
+    for entry in caches:
+        entry.follow()
+        assert entry._tree.records('') == expected
 
 
-def test_digests_are_read_again_when_the_data_was_put_back(rng):
+def test_digests_are_rebuilt_after_a_rollback(rng):
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
     rennes.backend.delete(sorted(as_read(rennes))[0])
@@ -364,7 +379,7 @@ def test_digests_are_read_again_when_the_data_was_put_back(rng):
     assert own._tree.records('') == as_read(rennes)
 
 
-def test_what_is_written_while_all_is_read_is_known(rng):
+def test_writes_during_a_scan_are_included(rng):
     _, rennes = sites(rng, 2)
     own = DigestCache(rennes)
     while own._scan_batch():
@@ -380,8 +395,8 @@ def test_what_is_written_while_all_is_read_is_known(rng):
     assert own._tree.records('') == as_read(rennes)
 
 
-def test_audits_do_not_wait_for_a_full_look(rng):
-    """What the disk lost is found by the reading, not by each audit."""
+def test_audits_do_not_trigger_a_full_scan(rng):
+    """The periodic full scan detects records lost on disk; audits do not."""
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
     before = rennes.backend.given

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Byte rates as operators write them."""
+"""Parsing of bandwidth limits."""
 
 import pytest
 
 from glance_geo.core.transfer import rates
 
 
-def test_windows_may_pass_midnight_and_the_first_counts():
-    found = rates.parse(
+def test_windows_may_span_midnight_and_the_first_match_wins():
+    schedule = rates.parse(
         [
             '20M',
             '22:00-06:00 100M',
@@ -15,24 +15,24 @@ def test_windows_may_pass_midnight_and_the_first_counts():
             '12:00-24:00 unlimited',
         ]
     )
-    assert found.at(0) == found.at(22 * 60) == found.at(359) == 100e6
-    assert found.at(360) == found.at(449) == 1500
-    assert found.at(450) == found.at(719) == 20e6
-    assert found.at(720) is found.at(21 * 60 + 59) is None
+    assert schedule.at(0) == schedule.at(22 * 60) == schedule.at(359) == 100e6
+    assert schedule.at(360) == schedule.at(449) == 1500
+    assert schedule.at(450) == schedule.at(719) == 20e6
+    assert schedule.at(720) is schedule.at(21 * 60 + 59) is None
 
 
-def test_nothing_is_no_limit():
+def test_no_entry_means_no_limit():
     assert rates.parse([]).at(0) is None
     assert rates.parse(['1:00-2:00 1K']).at(180) is None
 
 
-def test_each_site_has_its_own():
-    found = rates.parse_by_site(
+def test_each_site_has_its_own_limit():
+    schedule = rates.parse_by_site(
         ['paris 2M', 'rennes 1M', 'paris 1:00-2:00 9M']
     )
-    assert found['paris'].at(60) == 9e6
-    assert found['paris'].at(0) == 2e6
-    assert found['rennes'].at(60) == 1e6
+    assert schedule['paris'].at(60) == 9e6
+    assert schedule['paris'].at(0) == 2e6
+    assert schedule['rennes'].at(60) == 1e6
 
 
 @pytest.mark.parametrize(
@@ -49,8 +49,8 @@ def test_each_site_has_its_own():
         (['06:00-24:30 10M'], 'is empty or ends after 24:00'),
     ],
 )
-def test_what_is_no_rate_is_refused(entries, said):
+def test_invalid_limit_is_rejected(entries, said):
     with pytest.raises(ValueError, match=said):
         rates.parse(entries)
     with pytest.raises(ValueError, match='paris: .*' + said):
-        rates.parse_by_site([f'paris {each}' for each in entries])
+        rates.parse_by_site([f'paris {entry}' for entry in entries])

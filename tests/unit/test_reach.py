@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What other sites need can't be removed by what one site sees."""
+"""A site cannot remove a location that other sites need."""
 
 import pytest
 import webob.exc
@@ -23,9 +23,11 @@ from tests.support.locations import (
 
 @pytest.fixture
 def sites():
-    made = [api.load('memory://', site=name) for name in ('paris', 'rennes')]
-    yield made
-    for data_api in made:
+    data_apis = [
+        api.load('memory://', site=name) for name in ('paris', 'rennes')
+    ]
+    yield data_apis
+    for data_api in data_apis:
         data_api.close()
 
 
@@ -62,7 +64,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize('way', WAYS.values(), ids=WAYS)
-def test_p4_the_last_location_that_others_can_read_stays(sites, way):
+def test_p4_last_shared_location_cannot_be_removed(sites, way):
     paris, rennes = sites
     create(paris, GEO, FILE)
     meet(*sites)
@@ -71,19 +73,20 @@ def test_p4_the_last_location_that_others_can_read_stays(sites, way):
     meet(*sites)
     assert urls(paris) == {GEO, FILE}
     assert urls(rennes) == {GEO}
-    # What is the site's own goes, by all ways.
+    # A site-local location can be removed in every way.
     way(paris, FILE)
     assert urls(paris) == {GEO}
 
 
-def test_a_deletion_alone_leaves_it_until_the_image_goes(sites):
-    """Glance removes each location, then the image: if it fails in between,
-    the image is whole."""
+def test_shared_location_stays_until_the_image_is_deleted(sites):
+    """Glance removes each location and then the image. If it fails in between,
+    the image must stay readable.
+    """
     paris, rennes = sites
     create(paris, GEO, FILE)
     meet(*sites)
-    for each in seen(paris):
-        paris.image_location_delete(ADMIN, ID, each['id'], 'deleted')
+    for row in seen(paris):
+        paris.image_location_delete(ADMIN, ID, row['id'], 'deleted')
     assert urls(paris) == {GEO}
     paris.image_update(ADMIN, ID, {'status': 'deleted'}, purge_props=True)
     paris.image_destroy(ADMIN, ID)
@@ -93,7 +96,7 @@ def test_a_deletion_alone_leaves_it_until_the_image_goes(sites):
     ]
 
 
-def test_sites_that_are_named_and_not_known_yet_need_it(sites):
+def test_named_but_unknown_sites_protect_a_location(sites):
     paris, _ = sites
     create(
         paris,
@@ -106,7 +109,7 @@ def test_sites_that_are_named_and_not_known_yet_need_it(sites):
 
 
 @pytest.mark.parametrize('lone', ['geo_policy', 'site'])
-def test_what_no_other_site_may_read_is_the_sites_own(sites, lone):
+def test_location_that_no_other_site_may_read_can_be_removed(sites, lone):
     paris, _ = sites
     create(
         paris,
@@ -119,7 +122,7 @@ def test_what_no_other_site_may_read_is_the_sites_own(sites, lone):
     assert urls(paris) == {FILE}
 
 
-def test_an_import_takes_back_what_it_added(sites):
+def test_import_can_remove_the_location_it_added(sites):
     paris, rennes = sites
     create(paris, FILE)
     paris.image_set_property_atomic(ID, 'os_glance_import_task', 't')
@@ -127,14 +130,14 @@ def test_an_import_takes_back_what_it_added(sites):
     meet(*sites)
     remove(paris, GEO)
     assert urls(paris) == {FILE}
-    # Once the import is over, others may use it.
+    # After the import ends, other sites may depend on the location.
     paris.image_location_add(ADMIN, ID, location(GEO))
     paris.image_delete_property_atomic(ID, 'os_glance_import_task', 't')
     with pytest.raises(webob.exc.HTTPConflict):
         remove(paris, GEO)
 
 
-def test_an_import_takes_nothing_back_that_was_there_before(sites):
+def test_import_cannot_remove_an_earlier_location(sites):
     paris, _ = sites
     create(paris, GEO)
     paris.image_set_property_atomic(ID, 'os_glance_import_task', 't')
@@ -143,18 +146,18 @@ def test_an_import_takes_nothing_back_that_was_there_before(sites):
         remove(paris, GEO)
 
 
-def test_a_row_of_an_import_becomes_a_location_of_all_sites(sites):
-    """A parallel import adds a row with a stand-in, and fills it in."""
+def test_placeholder_of_an_import_becomes_a_shared_location(sites):
+    """A parallel import adds a placeholder row and fills it in later."""
     paris, rennes = sites
     create(paris, FILE)
     paris.image_location_add(ADMIN, ID, location('pending://geo', 'pending'))
-    (row,) = [each for each in seen(paris) if each['status'] == 'pending']
+    (row,) = [row for row in seen(paris) if row['status'] == 'pending']
     paris.image_location_update(ADMIN, ID, {**row, **location(GEO)})
     meet(*sites)
     assert GEO in urls(rennes)
 
 
-def test_p4_two_sites_do_not_each_remove_what_the_other_leaves(sites):
+def test_p4_two_sites_cannot_remove_all_locations_between_them(sites):
     paris, rennes = sites
     create(paris, GEO, SWARM)
     announce(*sites)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P7: a manifest of some kilobytes can list petabytes: one segment, again and
-again. What it holds is found out by one look at each segment."""
+"""P7: a manifest of a few kilobytes can describe petabytes by repeating one
+segment, so each distinct segment must be read only once.
+"""
 
 import struct
 
@@ -25,7 +26,7 @@ HERE, AWAY = b'some bytes', b'others'
 
 
 def stored(store):
-    """Store a manifest of which one chunk is here, and one is not."""
+    """Store a manifest with one present chunk and one missing chunk."""
     session = store.session()
     session.put(name_of(HERE), *compression.compress(HERE), len(HERE))
     segment = b'GGS1' + b''.join(
@@ -44,16 +45,18 @@ def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     view = store.view([IMAGE], stored(store))
     reads, read = [], LocalChunkView.read
     monkeypatch.setattr(
-        LocalChunkView, 'read', lambda *its: reads.append(its) or read(*its)
+        LocalChunkView,
+        'read',
+        lambda *arguments: reads.append(arguments) or read(*arguments),
     )
     assert view.chunk_counts()[:2] == (3, 4)
-    found = view.coverage()
-    assert found.size == TIMES * (len(HERE) + len(AWAY))
-    assert found.present == TIMES * len(HERE)
-    assert found.missing == len(AWAY)
+    coverage = view.coverage()
+    assert coverage.size == TIMES * (len(HERE) + len(AWAY))
+    assert coverage.present == TIMES * len(HERE)
+    assert coverage.missing == len(AWAY)
     names = [name_of(HERE), name_of(AWAY), name_of(b'of no image')]
-    (stranger,) = ManifestMembers().find_unlisted(view, view._name, names)
-    assert stranger == names[-1]
+    (unlisted,) = ManifestMembers().find_unlisted(view, view._name, names)
+    assert unlisted == names[-1]
     assert list(delta_bases._names(view)) == [names[:2]]
     base = LocalDeltaBase(IMAGE, view._name, view, TableCache())
     _Index().fill(base.tables, [base])

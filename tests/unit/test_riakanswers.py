@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Riak's answers are read as the client's own reader reads them."""
+"""Our parser of Riak responses agrees with the parser of the Riak client."""
 
 import pytest
 
@@ -9,13 +9,13 @@ from glance_geo.db.backends.riak.responses import RiakResponse
 riak = client_import.load()
 
 
-def some(rng, kind):
-    """Return an answer with all that Riak may put into one."""
-    made = kind(vclock=rng.randbytes(rng.choice((0, 9, 300))))
+def random_response(rng, kind):
+    """Return a random response with every field that Riak may set."""
+    message = kind(vclock=rng.randbytes(rng.choice((0, 9, 300))))
     if kind is riak.pb.riak_kv_pb2.RpbGetResp:
-        made.unchanged = rng.random() < 0.5
+        message.unchanged = rng.random() < 0.5
     for _ in range(rng.randrange(4)):
-        content = made.content.add(
+        content = message.content.add(
             value=rng.randbytes(rng.choice((0, 1, 127, 128, 70_000))),
             content_type=b'application/octet-stream',
             vtag=b'v',
@@ -28,20 +28,23 @@ def some(rng, kind):
             content.indexes.add(key=b'up_bin', value=b'x' * rng.randrange(200))
         if rng.random() < 0.5:
             content.deleted = not content.value and rng.random() < 0.5
-    return made
+    return message
 
 
 def read(kind, text, decode):
-    """Return what the client makes of an answer."""
+    """Return the client's interpretation of a response."""
     message = kind()
     message.ParseFromString(text)
     client = riak.RiakClient()
-    found = riak.RiakObject(client, client.bucket('b'), 'k')
-    getattr(riak.codecs.pbuf.PbufCodec(), decode)(found, message)
+    riak_object = riak.RiakObject(client, client.bucket('b'), 'k')
+    getattr(riak.codecs.pbuf.PbufCodec(), decode)(riak_object, message)
     client.close()
     return (
-        found.vclock.encode('binary'),
-        [(each.encoded_data, each.exists) for each in found.siblings],
+        riak_object.vclock.encode('binary'),
+        [
+            (sibling.encoded_data, sibling.exists)
+            for sibling in riak_object.siblings
+        ],
     )
 
 
@@ -49,15 +52,15 @@ def read(kind, text, decode):
     'name, decode',
     (('RpbGetResp', 'decode_get'), ('RpbPutResp', 'decode_put')),
 )
-def test_answers_are_read_as_by_the_clients_own_reader(name, decode, rng):
+def test_responses_are_parsed_like_the_riak_client_does(name, decode, rng):
     kind = getattr(riak.pb.riak_kv_pb2, name)
     for _ in range(50):
-        text = some(rng, kind).SerializeToString()
+        text = random_response(rng, kind).SerializeToString()
         assert read(RiakResponse, text, decode) == read(kind, text, decode)
 
 
-def test_an_answer_that_is_cut_short_is_none(rng):
-    text = some(rng, riak.pb.riak_kv_pb2.RpbGetResp)
+def test_truncated_response_is_rejected(rng):
+    text = random_response(rng, riak.pb.riak_kv_pb2.RpbGetResp)
     text.content.add(value=b'x' * 100)
     text = text.SerializeToString()
     with pytest.raises((ValueError, IndexError)):

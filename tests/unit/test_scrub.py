@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P2: what a disk damages is found before somebody needs it."""
+"""P2: the scrubber finds disk corruption before the data is needed."""
 
 import pytest
 
@@ -18,7 +18,7 @@ ALL = 1 << 40
 
 @pytest.fixture
 def two(store):
-    """A store with two images, in a pack each."""
+    """A store with two images in separate packs."""
     put(store, data_of(900_000, 1, False))
     store.open_packs.close()
     put(store, data_of(900_000, 2, False), OTHER)
@@ -31,11 +31,15 @@ def damaged(store):
 
 
 def first_chunks(store):
-    """Yield (pack file, its first entry that is large)."""
+    """Yield each pack file with its first large entry."""
     for path in store.pack_files():
         yield (
             path,
-            next(each for each in packs.entries(path) if each.stored > 99),
+            next(
+                candidate
+                for candidate in packs.entries(path)
+                if candidate.stored > 99
+            ),
         )
 
 
@@ -43,7 +47,7 @@ def test_p2_damage_is_found_and_set_aside(two):
     assert not two.scrub(ALL).damaged
     for path, entry in first_chunks(two):
         flip(path, entry.offset + 20)
-    # A round was just made: the next one comes in a week.
+    # A pass has just finished, and the next one is due in a week.
     assert two.scrub(ALL).is_over and not damaged(two)
     two._scrub = None
     two.index.set_meta('scrub', None)
@@ -62,7 +66,7 @@ def test_p2_it_goes_on_where_it_was_after_a_restart(two, monkeypatch):
     while not (done := again.scrub(1)).is_over:
         assert done.bytes > first.bytes
     again.close()
-    # Each chunk once, and all of them.
+    # Every chunk was read exactly once.
     assert done.bytes == two.index.totals()[2]
 
 
@@ -94,19 +98,19 @@ def test_p2_damage_is_told_and_the_rate_is_kept(two, monkeypatch):
     monkeypatch.setattr(scrubber, '_STEP_BYTES', 1)
     path, entry = next(first_chunks(two))
     flip(path, entry.offset + 20)
-    told = []
-    found = BackgroundScrubber(
-        two, 4_000_000, lambda: told.append(damaged(two))
+    notifications = []
+    background = BackgroundScrubber(
+        two, 4_000_000, lambda: notifications.append(damaged(two))
     )
-    assert found.status() is None
+    assert background.status() is None
     # A pack has some 900 kB.
-    assert 0.2 < found._run() < 0.3
-    (worker,) = found.workers
+    assert 0.2 < background._run() < 0.3
+    (worker,) = background.workers
     worker.start()
     try:
-        wait(lambda: found.status()['finished'])
+        wait(lambda: background.status()['finished'])
     finally:
         worker.stop()
-    assert told == [1]
-    assert found.status()['damaged_chunks'] == 1
+    assert notifications == [1]
+    assert background.status()['damaged_chunks'] == 1
     assert not BackgroundScrubber(two, 0, lambda: None).workers

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the lab's links do to packets."""
+"""Delay, rate limits and loss on the emulated links of the lab."""
 
 import struct
 
@@ -25,9 +25,9 @@ def pseudo_sum(ip, length):
 
 
 def packet(payload, sequence=2**32 - 3000, flags=FIN_PSH_ACK):
-    """Return a packet as the kernel gives it, to be cut into segments."""
+    """Return a packet as the kernel passes it on, before segmentation."""
     large = len(payload) > SEGMENT
-    # The length of the headers is no more than a hint.
+    # The header length is only a hint.
     virtio = struct.pack('=BBHHHH', 1, large, 900, large * SEGMENT, 20, 16)
     ip = bytearray(
         struct.pack(
@@ -86,7 +86,7 @@ def test_the_rest_of_a_large_packet_is_what_tcp_would_have_sent(rng):
     assert read(last)[3] == payload[-10:]
 
 
-def test_a_shape_is_written_as_for_the_lab():
+def test_shape_is_parsed_from_the_lab_syntax():
     assert Shape.parse('delay=25ms,rate=100mbit,loss=0.1%') == Shape(
         delay=25, rate=12.5e6, loss=0.1
     )
@@ -96,39 +96,40 @@ def test_a_shape_is_written_as_for_the_lab():
             Shape.parse(wrong)
 
 
-def arrivals(way, packets, now=0.0):
-    return [one for each in packets for one in way.send(each, now)]
+def arrivals(direction, packets, now=0.0):
+    return [one for data in packets for one in direction.send(data, now)]
 
 
 def test_packets_arrive_at_the_rate_and_after_the_delay():
-    way = Direction(Shape(delay=50, rate=150_000), 'x')
+    direction = Direction(Shape(delay=50, rate=150_000), 'x')
     full = packet(bytes(SEGMENT))
-    due = [one.due for one in arrivals(way, [full] * 5)]
+    due = [one.due for one in arrivals(direction, [full] * 5)]
     assert due == pytest.approx([0.06, 0.07, 0.08, 0.09, 0.1])
-    # The transmitter was idle meanwhile, and saved nothing up.
-    assert arrivals(way, [full], 1.0)[0].due == pytest.approx(1.06)
+    # Idle time gives the transmitter no credit.
+    assert arrivals(direction, [full], 1.0)[0].due == pytest.approx(1.06)
 
 
-def test_what_finds_the_queue_full_is_dropped():
-    way = Direction(Shape(rate=150_000, queue=100), 'x')
+def test_packets_are_dropped_when_the_queue_is_full():
+    direction = Direction(Shape(rate=150_000, queue=100), 'x')
     full = packet(bytes(SEGMENT))
-    assert len(arrivals(way, [full] * 50)) == 11
-    assert way.counters.dropped == 39
-    assert len(arrivals(way, [full] * 50, 0.05)) == 5
+    assert len(arrivals(direction, [full] * 50)) == 11
+    assert direction.counters.dropped == 39
+    assert len(arrivals(direction, [full] * 50, 0.05)) == 5
 
 
-def test_each_segment_is_lost_by_itself_and_the_same_ones_each_time():
+def test_segment_loss_is_independent_and_reproducible():
     def lost(seed):
-        way = Direction(Shape(loss=1), seed)
-        found = [
-            [(one.size, one.count) for one in way.send(large, 0.0)]
+        direction = Direction(Shape(loss=1), seed)
+        outcomes = [
+            [(one.size, one.count) for one in direction.send(large, 0.0)]
             for _ in range(10_000)
         ]
         assert (
-            sum(n for some in found for _, n in some) + (way.counters.lost)
+            sum(n for outcome in outcomes for _, n in outcome)
+            + (direction.counters.lost)
             == 100_000
         )
-        return way.counters.lost, found
+        return direction.counters.lost, outcomes
 
     large = packet(bytes(SEGMENT * 10))
     assert 900 < lost('a')[0] < 1100
@@ -136,21 +137,21 @@ def test_each_segment_is_lost_by_itself_and_the_same_ones_each_time():
 
 
 def test_packets_are_late_but_in_order():
-    way = Direction(Shape(delay=10, jitter=5), 'x')
-    due = [way.send(packet(b''), n / 1000)[0].due for n in range(500)]
+    direction = Direction(Shape(delay=10, jitter=5), 'x')
+    due = [direction.send(packet(b''), n / 1000)[0].due for n in range(500)]
     assert due == sorted(due)
     late = [at - n / 1000 for n, at in enumerate(due)]
     assert 0.01 <= min(late) < 0.0105 and 0.0145 < max(late) <= 0.015
-    # Nor does what is sent over a link that became faster.
-    way.shape = Shape()
-    assert way.send(packet(b''), 0.5)[0].due == due[-1]
+    # Packets are not reordered when the link becomes faster either.
+    direction.shape = Shape()
+    assert direction.send(packet(b''), 0.5)[0].due == due[-1]
 
 
-def test_a_cut_takes_what_is_on_its_way():
-    way = Direction(Shape(delay=10), 'x')
-    one, two = arrivals(way, [packet(bytes(100))] * 2)
-    assert way.arrives(one)
-    way.cut = True
-    assert not way.arrives(two)
-    assert (way.counters.packets, way.counters.lost) == (1, 1)
-    assert way.counters.bytes == 152
+def test_cut_drops_packets_in_flight():
+    direction = Direction(Shape(delay=10), 'x')
+    one, two = arrivals(direction, [packet(bytes(100))] * 2)
+    assert direction.arrives(one)
+    direction.cut = True
+    assert not direction.arrives(two)
+    assert (direction.counters.packets, direction.counters.lost) == (1, 1)
+    assert direction.counters.bytes == 152

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: what a site keeps of an image that is spread stays, whoever asks."""
+"""P8: a site keeps its shard of a spread image, whoever requests an eviction."""
 
 import contextlib
 
@@ -28,13 +28,13 @@ TWO = orders.BEFORE
 
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch):
-    """Nothing waits for others to go on."""
+    """Disable the interleaving scheduler."""
     monkeypatch.setattr(orders, 'step', lambda: None)
 
 
 def world(*decisions, each=1):
-    """Return sites that have their shares by the first of some decisions."""
-    its = {
+    """Return sites that hold their shards according to the first decision."""
+    chunks_by_site = {
         site: set(
             filter(Shard(site, decisions[0], each).has, orders.CHUNKS)
             if site in decisions[0]
@@ -42,49 +42,51 @@ def world(*decisions, each=1):
         )
         for site in orders.SITES
     }
-    return orders.World(orders.decided(each, *decisions), its, 1)
+    return orders.World(orders.decided(each, *decisions), chunks_by_site, 1)
 
 
-def test_p8_a_share_that_does_not_fit_any_more_is_not_evicted():
-    """The others keep their shares, and have nothing of this one."""
-    found = world(TWO)
+def test_p8_shard_that_no_longer_fits_is_not_evicted():
+    """The other sites hold only their own shards, so these chunks would be
+    lost.
+    """
+    cluster = world(TWO)
     with pytest.raises(errors.ImageDataUnavailable, match='keeps its share'):
-        found.nodes['rennes'].evictor.evict(Reference(IMAGE, MANIFEST, COPY))
-    found.check()
+        cluster.nodes['rennes'].evictor.evict(Reference(IMAGE, MANIFEST, COPY))
+    cluster.check()
 
 
-def test_p8_who_is_about_to_leave_promises_no_share():
-    found = world(TWO)
-    found.nodes['paris'].store.chunks = set(orders.CHUNKS)
-    rennes = found.nodes['rennes'].log
+def test_p8_draining_site_grants_no_shard_lease():
+    cluster = world(TWO)
+    cluster.nodes['paris'].store.chunks = set(orders.CHUNKS)
+    rennes = cluster.nodes['rennes'].log
     own, usual = RecordStore(MemoryBackend(), 'rennes'), rennes.get
     membership.set_leaving(own, 'rennes', True)
     rennes.get = lambda kind, id: own.get(kind, id) or usual(kind, id)
-    found.nodes['paris'].free()
-    assert found.nodes['paris'].store.chunks == orders.CHUNKS
+    cluster.nodes['paris'].free()
+    assert cluster.nodes['paris'].store.chunks == orders.CHUNKS
 
 
-def test_p8_a_site_leaves_only_when_others_promise_all_parts():
-    """What rennes told is of the decision before, and it lacks some."""
-    found = world(TWO, ('rennes', 'nantes'))
-    paris, rennes, nantes = found.nodes.values()
-    for node in found.nodes.values():
-        node.log.detect_rollback = 1
+def test_p8_draining_site_waits_for_leases_on_all_shards():
+    """The report of rennes is for the previous decision, and it lacks chunks."""
+    cluster = world(TWO, ('rennes', 'nantes'))
+    paris, rennes, nantes = cluster.nodes.values()
+    for node in cluster.nodes.values():
+        node.log.heard = 1
     nantes.hear()
-    told = [
+    reports = [
         {'site': site, 'here': 1, 'total': 3, 'kept': True}
         for site in ('rennes', 'nantes')
     ]
-    heirs = ImageHandoff(
+    handoff = ImageHandoff(
         'paris', paris.log, None, {}, None, paris.evictor.shards.acquire_leases
     )
     members = {'rennes', 'nantes'}
     with pytest.raises(errors.ImageDataUnavailable, match='site rennes'):
-        heirs.hand_off(found.bits, told, members)
+        handoff.hand_off(cluster.bits, reports, members)
     rennes.hear()
-    assert heirs.hand_off(found.bits, told, members) == []
+    assert handoff.hand_off(cluster.bits, reports, members) == []
     paris.store.chunks.clear()
-    found.check()
+    cluster.check()
 
 
 @pytest.mark.parametrize(
@@ -96,13 +98,13 @@ def test_p8_a_site_leaves_only_when_others_promise_all_parts():
         ({'geo_sites': 'paris,rennes,nantes'}, False),
     ],
 )
-def test_p8_nothing_goes_while_fewer_keep_each_part_than_asked(
+def test_p8_nothing_is_freed_while_chunks_are_under_replicated(
     asked, is_enough
 ):
-    log = RecordStore(MemoryBackend(), 'paris')
+    records = RecordStore(MemoryBackend(), 'paris')
     its = {'geo_policy': 'spread', **asked}
-    uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-    bits = read_image_info(log.get('image', IMAGE))
+    uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **its)
+    image_info = read_image_info(records.get('image', IMAGE))
     with (
         contextlib.nullcontext()
         if is_enough
@@ -110,21 +112,23 @@ def test_p8_nothing_goes_while_fewer_keep_each_part_than_asked(
             errors.ImageDataUnavailable, match='at 2 .* no room'
         )
     ):
-        shards.check_replica_count(bits, ReplicaSet(TWO, 'no room', 2, 2, 1))
+        shards.check_replica_count(
+            image_info, ReplicaSet(TWO, 'no room', 2, 2, 1)
+        )
     shards.check_replica_count(
-        bits, ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
+        image_info, ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
     )
 
 
 @pytest.mark.parametrize('each', [0, 3])
-def test_no_image_is_spread_over_fewer_sites_than_keep_each_part(each):
-    found = world(TWO)
-    (log, *_) = orders.decided(each, TWO)
-    assert shards.read_shard_set(log, found.bits) is None
+def test_shard_set_with_an_impossible_replica_count_is_ignored(each):
+    cluster = world(TWO)
+    (records, *_) = orders.decided(each, TWO)
+    assert shards.read_shard_set(records, cluster.bits) is None
 
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])
-def test_p7_a_decision_says_in_numbers_how_many_keep_each_part(each):
+def test_p7_chunk_replica_count_must_be_a_valid_number(each):
     value = {
         **replica_set.to_document(ReplicaSet(TWO, 'so it is')),
         'each': each,
@@ -132,46 +136,53 @@ def test_p7_a_decision_says_in_numbers_how_many_keep_each_part(each):
     assert not fields.is_value('placement', replica_set.FIELD, value)
 
 
-def test_p8_a_spread_image_is_lost_with_a_site_only_if_others_lack_parts():
-    (log,) = orders.decided(1, orders.AFTER)
-    bits = read_image_info(log.get('image', IMAGE))
+def test_p8_spread_image_survives_a_site_loss_if_others_have_all_shards():
+    (records,) = orders.decided(1, orders.AFTER)
+    image_info = read_image_info(records.get('image', IMAGE))
 
-    def told(site, kept, here=1):
-        its = {'site': site, 'manifest': MANIFEST.hex(), 'kept': kept}
-        return {**its, 'here': here, 'total': 3}
+    def make_report(site, kept, here=1):
+        report = {'site': site, 'manifest': MANIFEST.hex(), 'kept': kept}
+        return {**report, 'here': here, 'total': 3}
 
     now, before = layout_id(orders.AFTER, 1), layout_id(TWO, 1)
-    paris = told('paris', now)
-    assert replicas.has_enough_shards(log, bits, [paris, told('nantes', now)])
+    paris = make_report('paris', now)
     assert replicas.has_enough_shards(
-        log, bits, [paris, told('nantes', None, 3)]
+        records, image_info, [paris, make_report('nantes', now)]
+    )
+    assert replicas.has_enough_shards(
+        records, image_info, [paris, make_report('nantes', None, 3)]
     )
     assert not replicas.has_enough_shards(
-        log, bits, [paris, told('nantes', before)]
+        records, image_info, [paris, make_report('nantes', before)]
     )
-    assert not replicas.has_enough_shards(log, bits, [paris])
-    # One more site keeps each part than can be away.
-    (log,) = orders.decided(2, orders.SITES)
+    assert not replicas.has_enough_shards(records, image_info, [paris])
+    # With two replicas of each chunk, one site may be unavailable.
+    (records,) = orders.decided(2, orders.SITES)
     now = layout_id(orders.SITES, 2)
-    held = [told('paris', now), told('nantes', now)]
-    assert replicas.has_enough_shards(log, bits, held)
-    assert not replicas.has_enough_shards(log, bits, held[:1])
+    reports = [make_report('paris', now), make_report('nantes', now)]
+    assert replicas.has_enough_shards(records, image_info, reports)
+    assert not replicas.has_enough_shards(records, image_info, reports[:1])
 
 
-def test_who_keeps_a_share_gets_all_of_it_where_that_is_asked_for():
-    log = RecordStore(MemoryBackend(), 'paris')
+def test_prefetch_at_a_shard_site_fetches_the_whole_image():
+    records = RecordStore(MemoryBackend(), 'paris')
     its = {'geo_policy': 'spread'}
-    uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
-    found = replica_set.to_document(
+    uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **its)
+    document = replica_set.to_document(
         ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
     )
-    log.update('placement', IMAGE, lambda _: {replica_set.FIELD: found})
-    bits = read_image_info(log.get('image', IMAGE))
-    assert decisions.decide(log, bits, 'nantes').shard
+    records.update('placement', IMAGE, lambda _: {replica_set.FIELD: document})
+    image_info = read_image_info(records.get('image', IMAGE))
+    assert decisions.decide(records, image_info, 'nantes').shard
     prefetch.request_images(
-        log, [log.get('image', IMAGE)], ['nantes'], PrefetchRequest(1 << 52)
+        records,
+        [records.get('image', IMAGE)],
+        ['nantes'],
+        PrefetchRequest(1 << 52),
     )
-    its = decisions.decide(log, bits, 'nantes')
+    its = decisions.decide(records, image_info, 'nantes')
     assert its.required and its.shard is None
-    assert decisions.decide(log, bits, 'nantes', include_prefetch=False).shard
-    assert decisions.decide(log, bits, 'rennes').shard
+    assert decisions.decide(
+        records, image_info, 'nantes', include_prefetch=False
+    ).shard
+    assert decisions.decide(records, image_info, 'rennes').shard

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: sites that give up what is not in their share of an image leave each
-chunk somewhere, in whatever order they do, also while the decision changes
-which share is whose. As in ``test_evictions_in_every_order``."""
+"""P8: sites that trim an image to their shards never lose a chunk, under any
+interleaving and even while the shard assignment changes.
+
+The method is that of ``test_eviction_interleavings``.
+"""
 
 import contextlib
 import functools
@@ -30,7 +32,7 @@ BEFORE, AFTER = ('paris', 'rennes'), ('paris', 'nantes')
 
 
 def _some_chunks():
-    """Return one chunk for each way in which the sites can keep it."""
+    """Return one chunk for each possible assignment of a chunk to sites."""
     found = {}
     for first in range(256):
         name = bytes([first])
@@ -46,7 +48,7 @@ CHUNKS = _some_chunks()
 
 
 class Store(LocalChunks):
-    """A store that has some chunks of one image."""
+    """A store that holds some chunks of one image."""
 
     def __init__(self, chunks):
         self.chunks = set(chunks)
@@ -57,12 +59,12 @@ class Store(LocalChunks):
     def chunk_counts(self, keeps=all_chunks):
         # The manifest is a chunk, too.
         wanted = {chunk for chunk in CHUNKS if keeps(chunk)}
-        here = len(wanted & self.chunks)
-        return here + 1, len(wanted) + 1, here + 1
+        present = len(wanted & self.chunks)
+        return present + 1, len(wanted) + 1, present + 1
 
     def verify(self, keeps=all_chunks):
         step()
-        return True  # that it is there is looked at afterwards
+        return True  # presence is checked afterwards
 
     def find_image_id(self, images, manifest):
         return IMAGE
@@ -78,18 +80,18 @@ class Store(LocalChunks):
 
 
 class Known:
-    """Records that do not change: each order would read them again."""
+    """A cached view of a record store, shared by all interleavings."""
 
-    def __init__(self, log):
-        self.get = functools.cache(log.get)
-        self.images_of = functools.cache(log.images_of)
+    def __init__(self, records):
+        self.get = functools.cache(records.get)
+        self.images_of = functools.cache(records.images_of)
 
 
 class Records:
-    """What one site knows: of two decisions the one that it heard of last."""
+    """The records of one site, with the latest decision that it has received."""
 
-    def __init__(self, logs):
-        self._logs = logs
+    def __init__(self, record_stores):
+        self._logs = record_stores
         self.heard = 0
 
     def __getattr__(self, name):
@@ -97,11 +99,11 @@ class Records:
 
 
 class Node:
-    """A site, and what it does."""
+    """A site and the operations that it can run."""
 
-    def __init__(self, site, logs, chunks, world):
+    def __init__(self, site, record_stores, chunks, world):
         self.site = site
-        self.log = Records(logs)
+        self.log = Records(record_stores)
         self.store = Store(chunks)
         self.world = world
         self.heard = []
@@ -116,27 +118,27 @@ class Node:
         ]
 
     def free(self):
-        """Give up what is not in the site's share, and have it collected."""
+        """Trim the image to the site's shard and garbage-collect the rest."""
         with contextlib.suppress(errors.ImageDataUnavailable):
             self.evictor.shards.trim_to_shard(IMAGE)
         step()
-        given_up = dict(self.evictor.shards.trimmed)
+        trimmed = dict(self.evictor.shards.trimmed)
         step()
-        for share in given_up.values():
-            self.store.chunks = set(filter(share.has, self.store.chunks))
+        for shard in trimmed.values():
+            self.store.chunks = set(filter(shard.has, self.store.chunks))
         step()
-        self.evictor.shards.mark_freed(given_up)
+        self.evictor.shards.mark_freed(trimmed)
 
     def hear(self):
-        """Hear of the later decision, and fetch what that has here."""
-        self.log.detect_rollback = 1
+        """Receive the later decision and fetch the shard that it assigns."""
+        self.log.heard = 1
         step()
         found = shards.read_shard_set(self.log, self.world.bits)
-        share = Shard(self.site, found.sites, found.chunk_replicas)
+        shard = Shard(self.site, found.sites, found.chunk_replicas)
         if self.site not in found.sites:
             return
         for node in self.world.nodes.values():
-            self.store.chunks |= set(filter(share.has, node.store.chunks))
+            self.store.chunks |= set(filter(shard.has, node.store.chunks))
 
     def hear_and_evict(self):
         self.hear()
@@ -145,37 +147,37 @@ class Node:
 
 
 class Link:
-    """How one site asks another one."""
+    """The RPC connection from one site to another."""
 
     def __init__(self, near, far):
         self.site = far.site
         self._near, self._far = near, far
 
-    def ask(self, path, asked):
+    def ask(self, path, request):
         assert path == shards.CALL
         step()
         try:
-            answer = self._far.evictor.grant_shard_lease(
-                self._near.site, asked
+            response = self._far.evictor.grant_shard_lease(
+                self._near.site, request
             )
         except errors.PeerRefused:
-            self._near.detect_rollback.append(False)
-            step()  # the answer is under way
+            self._near.heard.append(False)
+            step()  # the response is in flight
             raise
-        self._near.detect_rollback.append(True)
+        self._near.heard.append(True)
         step()
-        return answer
+        return response
 
 
 class World:
-    """The sites, and the least copies that each chunk may have."""
+    """The sites, and the minimum replica count of each chunk."""
 
-    def __init__(self, logs, having, least):
+    def __init__(self, record_stores, chunks_by_site, least):
         self._least = least
-        self.bits = read_image_info(logs[0].get('image', IMAGE))
+        self.bits = read_image_info(record_stores[0].get('image', IMAGE))
         self.nodes = {}
-        for site, chunks in having.items():
-            self.nodes[site] = Node(site, logs, chunks, self)
+        for site, chunks in chunks_by_site.items():
+            self.nodes[site] = Node(site, record_stores, chunks, self)
 
     def check(self):
         for chunk in CHUNKS:
@@ -188,7 +190,7 @@ class World:
         return tuple(
             (
                 frozenset(node.store.chunks),
-                node.log.detect_rollback,
+                node.log.heard,
                 len(node.evictor.shards._leaving),
                 frozenset(node.evictor.shards.trimmed.items()),
                 len(node.evictor._verifier._read),
@@ -199,54 +201,59 @@ class World:
 
 
 def decided(each, *decisions):
-    """Return the records by one decision after the other.
+    """Return one view of the records for each decision.
 
-    :param each: how many sites keep each chunk
+    :param each: number of sites that keep each chunk
     """
-    made = []
+    views = []
     for sites in decisions:
-        log = RecordStore(MemoryBackend(), 'paris')
+        records = RecordStore(MemoryBackend(), 'paris')
         its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
-        uploads.record(log, 'paris', IMAGE, MANIFEST, 10, **its)
+        uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **its)
         found = replica_set.to_document(
             ReplicaSet(sites, 'so it is', each, 0, each)
         )
-        log.update('placement', IMAGE, lambda _, its=found: {'decision': its})
-        made.append(Known(log))
-    return made
+        records.update(
+            'placement', IMAGE, lambda _, its=found: {'decision': its}
+        )
+        views.append(Known(records))
+    return views
 
 
-def test_p8_sites_that_free_at_once_leave_two_of_each_chunk():
-    logs = decided(2, SITES)
-    its_share = set(filter(Shard('nantes', SITES, 2).has, CHUNKS))
-    having = {'paris': CHUNKS, 'rennes': CHUNKS, 'nantes': its_share}
+def test_p8_concurrent_trimming_leaves_two_replicas_of_each_chunk():
+    record_stores = decided(2, SITES)
+    nantes_shard = set(filter(Shard('nantes', SITES, 2).has, CHUNKS))
+    chunks_by_site = {
+        'paris': CHUNKS,
+        'rennes': CHUNKS,
+        'nantes': nantes_shard,
+    }
 
     def begin():
-        world = World(logs, having, 2)
+        world = World(record_stores, chunks_by_site, 2)
         return world, [world.nodes[site].free for site in BEFORE]
 
-    ends = every_order(begin)
+    outcomes = every_order(begin)
     assert min(
         sum(len(node.store.chunks) for node in world.nodes.values())
-        for world in ends
+        for world in outcomes
     ) == 2 * len(CHUNKS)
 
 
 def test_p8_nothing_is_lost_while_the_decision_changes():
-    """One site frees by the earlier one, another by the later, and each chunk
-    has one copy."""
-    logs = decided(1, BEFORE, AFTER)
-    having = {
+    """Two sites free chunks under different decisions, with one replica each."""
+    record_stores = decided(1, BEFORE, AFTER)
+    chunks_by_site = {
         'paris': CHUNKS,
         'rennes': set(filter(Shard('rennes', BEFORE, 1).has, CHUNKS)),
         'nantes': set(),
     }
 
     def begin():
-        nodes = (world := World(logs, having, 1)).nodes
+        nodes = (world := World(record_stores, chunks_by_site, 1)).nodes
         return world, [
             nodes['paris'].free,
-            nodes['paris'].hear,  # perhaps while it frees something
+            nodes['paris'].hear,  # possibly while it frees chunks
             nodes['nantes'].hear,
             nodes['rennes'].hear_and_evict,
         ]

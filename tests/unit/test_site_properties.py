@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What Glance notes of its work at one site means nothing at another."""
+"""The properties in which Glance tracks an import are local to each site."""
 
 import pytest
 from glance.common import exception
@@ -22,9 +22,11 @@ LOCK, HOST = 'os_glance_import_task', 'os_glance_stage_host'
 
 @pytest.fixture
 def sites():
-    made = [api.load('memory://', site=name) for name in ('paris', 'rennes')]
-    yield made
-    for data_api in made:
+    data_apis = [
+        api.load('memory://', site=name) for name in ('paris', 'rennes')
+    ]
+    yield data_apis
+    for data_api in data_apis:
         data_api.close()
 
 
@@ -36,7 +38,7 @@ def properties(data_api):
     }
 
 
-def test_each_site_has_its_own(sites):
+def test_each_site_has_its_own_import_properties(sites):
     paris, rennes = sites
     create(paris, GEO, properties={'os': 'debian'})
     meet(*sites)
@@ -58,23 +60,23 @@ def test_each_site_has_its_own(sites):
             LOCK: name,
             HOST: f'http://{name}',
         }
-        (found,) = data_api.image_get_all(ADMIN, {HOST: f'http://{name}'})
-        assert found['id'] == ID
+        (listed,) = data_api.image_get_all(ADMIN, {HOST: f'http://{name}'})
+        assert listed['id'] == ID
         assert not data_api.image_get_all(ADMIN, {HOST: 'http://other'})
-    # Who saves an image takes no other site's notes away.
+    # Saving an image does not remove the properties of another site.
     paris.image_update(ADMIN, ID, {'properties': {}}, purge_props=True)
     meet(*sites)
     assert set(properties(rennes)) == {LOCK, HOST}
 
 
-def test_the_site_that_takes_glances_database_over_has_its_notes(sites):
-    """Without the host nobody finds what is staged there."""
+def test_migrating_site_keeps_the_import_properties(sites):
+    """Without the host, the staged data could not be found."""
     row = {column.name: None for column in models.Image.__table__.columns}
-    notes = [{'name': HOST, 'value': 'http://paris'}]
+    stored_properties = [{'name': HOST, 'value': 'http://paris'}]
     fields = row_fields.image(
         {**row, 'id': ID, 'status': 'uploading', 'visibility': 'private'},
         'paris',
-        notes,
+        stored_properties,
         *([], [], []),
     )
     sites[0].records.create('image', ID, lambda present: fields)
@@ -86,7 +88,7 @@ def test_the_site_that_takes_glances_database_over_has_its_notes(sites):
 
 
 def test_p7_no_site_names_a_host_for_another(sites):
-    """To which its Glance would send its users' tokens."""
+    """Otherwise Glance would send the tokens of its users to that host."""
     paris, rennes = sites
     create(paris, GEO)
     paris.image_update(ADMIN, ID, {'properties': {HOST: 'http://paris'}})
@@ -108,7 +110,7 @@ def test_p7_no_site_names_a_host_for_another(sites):
         validation.check_record(forged)
 
 
-def test_what_is_staged_at_one_site_is_imported_there(sites):
+def test_staged_image_is_imported_only_at_its_site(sites):
     paris, rennes = sites
     create(paris, status='queued')
     paris.image_update(ADMIN, ID, {'status': 'uploading'}, from_state='queued')
@@ -130,12 +132,12 @@ def test_an_image_that_an_import_has_locked_is_not_handed_over(sites):
     home.hand_over(paris.records, 'paris', ID, 'rennes')
 
 
-def test_others_see_no_location_before_the_image_has_its_bits(sites):
-    """If another store fails, the import takes it back."""
+def test_location_is_hidden_from_other_sites_until_the_image_is_active(sites):
+    """If another store fails, the import removes the location again."""
     paris, rennes = sites
     create(paris, status='importing')
-    for each in (location(GEO), location('pending://file', 'pending')):
-        paris.image_location_add(ADMIN, ID, each)
+    for row in (location(GEO), location('pending://file', 'pending')):
+        paris.image_location_add(ADMIN, ID, row)
     meet(*sites)
     assert urls(paris) == {GEO, 'pending://file'}
     assert urls(rennes) == set()
@@ -150,16 +152,14 @@ def delete(data_api):
 
 
 @pytest.mark.parametrize('status', ['active', 'importing'])
-def test_what_an_import_notes_keeps_no_deleted_image_in_the_trash(
-    sites, status
-):
+def test_import_properties_do_not_keep_an_image_in_the_trash(sites, status):
     paris, rennes = sites
     create(paris, GEO, status=status)
     paris.image_set_property_atomic(ID, LOCK, 't')
     meet(*sites)
     delete(rennes)
     if status == 'active':
-        paris.image_delete_property_atomic(ID, LOCK, 't')  # it is over
+        paris.image_delete_property_atomic(ID, LOCK, 't')  # it has ended
     else:
         paris.image_location_add(ADMIN, ID, location(FILE))
     meet(*sites)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an image costs beside its bytes, and the packs that images share."""
+"""The fixed cost of storing an image, and packs shared by small images."""
 
 import os
 import threading
@@ -19,7 +19,7 @@ SMALL = 100_000
 
 
 def test_a_small_image_takes_no_thread_and_two_syncs(store, monkeypatch):
-    """One of its bytes, and one of the index, which is SQLite's."""
+    """One sync is for the data; SQLite makes the other one for the index."""
     put(store, data_of(SMALL))
     synced = []
     for name in ('fsync', 'fdatasync'):
@@ -36,16 +36,16 @@ def test_packs_are_shared_until_they_are_large(store, monkeypatch):
     images = [(f'{n:036d}', data_of(SMALL, n, holes=False)) for n in range(8)]
     stored = [put(store, data, image) for image, data in images]
     assert len(store.pack_files()) == 3
-    for (image, data), its in zip(images, stored, strict=True):
-        assert get(store, its, image=image) == data
-    # What nobody writes now is collected like any other.
+    for (image, data), result in zip(images, stored, strict=True):
+        assert get(store, result, image=image) == data
+    # A shared pack without a writer is garbage-collected like any other.
     for image, _ in images:
         store.release_obsolete(image, frozenset(), deleted=True)
     store.collect()
     assert not store.pack_files()
 
 
-def test_p1_a_writer_that_gives_up_takes_only_its_own_along(store):
+def test_p1_aborted_writer_removes_only_its_own_data(store):
     first = put(store, data_of(SMALL))
     (path,) = store.pack_files()
     size = path.stat().st_size
@@ -60,10 +60,10 @@ def test_p1_a_writer_that_gives_up_takes_only_its_own_along(store):
     assert len(store.pack_files()) == 2
 
 
-def test_p1_nothing_is_written_behind_what_the_index_lost(store):
-    """It would hide that there is something in the pack to be asked for."""
+def test_p1_pack_with_unindexed_entries_is_not_appended_to(store):
+    """Appending would hide that the pack holds entries missing from the index."""
     put(store, data_of(SMALL))
-    with store.index.transaction() as connection:  # an older one is put back
+    with store.index.transaction() as connection:  # restore an older index
         for table in ('refs', 'chunks', 'packs'):
             connection.execute(f'DELETE FROM {table}')  # noqa: S608
     put(store, data_of(SMALL, 2), OTHER)
@@ -73,7 +73,7 @@ def test_p1_nothing_is_written_behind_what_the_index_lost(store):
 
 
 @pytest.mark.parametrize('damage', ['removed', 'cut short'])
-def test_p2_nothing_is_written_behind_what_a_pack_lost(store, damage):
+def test_p2_missing_or_truncated_pack_is_not_appended_to(store, damage):
     put(store, data_of(SMALL))
     (path,) = store.pack_files()
     if damage == 'removed':
@@ -85,10 +85,10 @@ def test_p2_nothing_is_written_behind_what_a_pack_lost(store, damage):
     assert store.check_consistency() and store.damage_count() > 0
 
 
-def test_p8_what_was_deleted_as_index_and_packs_were_held_against_each_other(
+def test_p8_deletion_during_a_consistency_check_is_not_undone(
     store, monkeypatch
 ):
-    """The pack was longer than the index said, when that was asked."""
+    """The pack was longer than its indexed size at the time of the query."""
     writer, builder = store.session(), ManifestBuilder()
     for part in (*builder.add(Extent(SMALL, None)), *builder.finish()):
         writer.put_blob(part)
@@ -108,9 +108,9 @@ def test_p8_what_was_deleted_as_index_and_packs_were_held_against_each_other(
     assert not store.refs.all()
 
 
-def test_what_comes_to_a_pack_after_a_collection_counts_as_alive(store):
+def test_data_appended_after_gc_counts_as_live(store):
     put(store, data_of(SMALL, holes=False))
-    other = ChunkStore(store.path)  # as the agent, beside glance-api
+    other = ChunkStore(store.path)  # like the agent next to glance-api
     other.collect()
     other.close()
     put(store, data_of(SMALL, 2, holes=False), OTHER)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How our programs speak: help, errors, progress, Ctrl-C."""
+"""Terminal behaviour of the programs: help, errors, progress and Ctrl-C."""
 
 import os
 import shlex
@@ -13,7 +13,7 @@ from glance_geo.cmd import main
 from tests.support.commands import COMMANDS, App
 from tests.support.terminals import Terminal
 
-# The real program, with one more command, which does what a test says.
+# The real program with an extra command that runs code from the test.
 _PROGRAM = """
 import logging, signal, sys, time, warnings
 from glance_geo.cmd import entry, main, output, progress_bars
@@ -55,14 +55,16 @@ def program():
 
 @pytest.mark.parametrize('name', sorted(COMMANDS))
 def test_each_help_has_examples_that_parse(name, program):
-    kind = COMMANDS[name].load()
-    parser = kind(App(), None).get_parser(name)
-    assert kind.examples
-    for example in kind.examples:
+    command_class = COMMANDS[name].load()
+    parser = command_class(App(), None).get_parser(name)
+    assert command_class.examples
+    for example in command_class.examples:
         assert f'\n  glance-geo {example}\n' in parser.format_help()
         _, words = program.parser.parse_known_args(shlex.split(example))
-        found, _, arguments = program.command_manager.find_command(words)
-        assert found is kind
+        resolved_class, _, arguments = program.command_manager.find_command(
+            words
+        )
+        assert resolved_class is command_class
         parser.parse_args(arguments)
 
 
@@ -82,16 +84,16 @@ def test_the_agents_help_has_an_example():
     ids=['ours', 'of the system', 'unforeseen'],
 )
 def test_an_error_is_one_line_with_advice(code, line):
-    done = run(*trying(code))
-    (said,) = done.stderr.splitlines()
-    assert said.startswith(f'Error: {line}')
-    assert (done.returncode, done.stdout) == (1, '')
+    process = run(*trying(code))
+    (message,) = process.stderr.splitlines()
+    assert message.startswith(f'Error: {line}')
+    assert (process.returncode, process.stdout) == (1, '')
 
 
-def test_debug_shows_what_is_kept_back():
-    said = run(*trying(_NOISY), '--debug').stderr
+def test_debug_shows_suppressed_output():
+    message = run(*trying(_NOISY), '--debug').stderr
     for text in ('a library is old', 'a library complains', 'Traceback'):
-        assert text in said
+        assert text in message
 
 
 def test_a_bar_has_rate_and_time_left_and_ctrl_c_leaves_one_line():
@@ -107,13 +109,13 @@ def test_a_bar_has_rate_and_time_left_and_ctrl_c_leaves_one_line():
 
 
 def test_a_command_that_waits_for_the_agent_shows_it(tmp_path_factory):
-    folder = tmp_path_factory.mktemp('s')  # a socket's path must be short
-    conf = folder / 'glance-api.conf'
-    conf.write_text(f'[glance_geo]\nagent_socket = {folder}/agent.sock\n')
+    directory = tmp_path_factory.mktemp('s')  # a socket's path must be short
+    conf = directory / 'glance-api.conf'
+    conf.write_text(f'[glance_geo]\nagent_socket = {directory}/agent.sock\n')
     argv = ['glance-geo', '--config-file', str(conf), 'audit']
-    with socket.socket(socket.AF_UNIX) as silent:
-        silent.bind(f'{folder}/agent.sock')
-        silent.listen()
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(f'{directory}/agent.sock')
+        listener.listen()
         with Terminal(argv, os.environ) as terminal:
             terminal.expect(r'audit: working, \d\d:\d\d')
             assert terminal.interrupt() == 130
@@ -121,7 +123,7 @@ def test_a_command_that_waits_for_the_agent_shows_it(tmp_path_factory):
 
 
 def test_ctrl_c_while_the_agent_is_imported_leaves_one_line():
-    done = run(
+    process = run(
         sys.executable,
         '-c',
         'import sys; from glance_geo.cmd import entry\n'
@@ -130,5 +132,5 @@ def test_ctrl_c_while_the_agent_is_imported_leaves_one_line():
         '        raise KeyboardInterrupt\n'
         'sys.addaudithook(hook); sys.exit(entry.agent())',
     )
-    assert done.stderr == 'glance-geo-agent: interrupted\n'
-    assert done.returncode == 130
+    assert process.stderr == 'glance-geo-agent: interrupted\n'
+    assert process.returncode == 130

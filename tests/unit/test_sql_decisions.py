@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites whose images are in Glance's SQL database follow decisions, too."""
+"""Sites that use Glance's SQL database also follow placement decisions."""
 
 from unittest import mock
 
@@ -12,16 +12,18 @@ from glance_geo.db.glance_sql.records import SQLRecords
 
 def test_decisions_are_shown_once_each(monkeypatch):
     monkeypatch.setattr(records, '_PLACEMENT_POLL_SECONDS', 0.0)
-    log = SQLRecords(MemoryBackend(), 'paris', mock.Mock(rows=lambda _: []))
+    store = SQLRecords(MemoryBackend(), 'paris', mock.Mock(rows=lambda _: []))
 
     def decide(*sites):
-        found = replica_set.to_document(ReplicaSet(sites, 'near'))
-        log.update(
-            'placement', 'i', lambda present: {replica_set.FIELD: found}
+        record = replica_set.to_document(ReplicaSet(sites, 'near'))
+        store.update(
+            'placement', 'i', lambda present: {replica_set.FIELD: record}
         )
 
     decide('paris')
-    assert [found.key for found in log.newer({})] == ['placement/i']
-    assert not list(log.newer(log.vector()))
+    assert [record.key for record in store.newer({})] == ['placement/i']
+    assert not list(store.newer(store.vector()))
     decide('paris', 'rennes')
-    assert [found.key for found in log.newer(log.vector())] == ['placement/i']
+    assert [record.key for record in store.newer(store.vector())] == [
+        'placement/i'
+    ]

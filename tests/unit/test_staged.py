@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests that sites have an image early: they merge, count until they end,
-and leave nothing behind."""
+"""Prefetch requests merge, apply until they expire, and leave nothing behind."""
 
 import time
 from types import SimpleNamespace
@@ -35,53 +34,59 @@ SITES = ('paris', 'rennes', 'nantes')
 
 
 def store(site='paris'):
-    log = RecordStore(MemoryBackend(), site)
-    for each in SITES:
-        said = {'name': each, 'node': f'{each}/{each}', 'reads': 1}
-        log.update('site', each, lambda _, said=said: {'site': said})
-    return log
+    records = RecordStore(MemoryBackend(), site)
+    for entry in SITES:
+        value = {'name': entry, 'node': f'{entry}/{entry}', 'reads': 1}
+        records.update('site', entry, lambda _, value=value: {'site': value})
+    return records
 
 
-def create(log, image=ID, **properties):
-    uploads.record(log, 'paris', image, b'm' * 32, 1000, **properties)
-    return log.get('image', image)
+def create(records, image=ID, **properties):
+    uploads.record(records, 'paris', image, b'm' * 32, 1000, **properties)
+    return records.get('image', image)
 
 
-def ask(log, *sites, request=LATER, image=ID):
+def request_prefetch(records, *sites, request=LATER, image=ID):
     return operations.request_images(
-        log, [log.get('image', image)], sites, request
+        records, [records.get('image', image)], sites, request
     )
 
 
-def asked(log, image=ID):
-    return decisions.prefetch_requests(log.get('placement', image))
+def stored_requests(records, image=ID):
+    return decisions.prefetch_requests(records.get('placement', image))
 
 
-def wanted(log, site):
-    bits = read_image_info(log.get('image', ID))
-    return decisions.decide(log, bits, site)
+def decision_for(records, site):
+    image_info = read_image_info(records.get('image', ID))
+    return decisions.decide(records, image_info, site)
 
 
-# -- what a request changes ---------------------------------------------------
-def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
-    log = store()
-    create(log)
-    assert not ask(log, 'rennes')
-    found = wanted(log, 'rennes')
-    assert found.required and found.reason.startswith(
+# -- effects of a request ---------------------------------------------------
+def test_prefetched_image_is_required_until_cancelled():
+    records = store()
+    create(records)
+    assert not request_prefetch(records, 'rennes')
+    result = decision_for(records, 'rennes')
+    assert result.required and result.reason.startswith(
         'prefetch: requested, and kept'
     )
-    assert not wanted(log, 'nantes').required
-    placement = Placement(log, read_image_info(log.get('image', ID)))
+    assert not decision_for(records, 'nantes').required
+    placement = Placement(records, read_image_info(records.get('image', ID)))
     assert placement.required_at(SITES) == {'paris', 'rennes'}
-    # Who leaves hands nothing on to a site that has it for some days alone.
+    # A draining site does not hand off to a site with only a prefetched
+    # replica.
     lasting = Placement(
-        log, read_image_info(log.get('image', ID)), include_prefetch=False
+        records,
+        read_image_info(records.get('image', ID)),
+        include_prefetch=False,
     )
     assert lasting.required_at(SITES) == {'paris'}
-    assert operations.cancel(log, [ID]) == [(ID, 'rennes')]
-    assert not operations.cancel(log, [ID])
-    assert not wanted(log, 'rennes').required and wanted(log, 'rennes').allowed
+    assert operations.cancel(records, [ID]) == [(ID, 'rennes')]
+    assert not operations.cancel(records, [ID])
+    assert (
+        not decision_for(records, 'rennes').required
+        and decision_for(records, 'rennes').allowed
+    )
 
 
 @pytest.mark.parametrize(
@@ -96,101 +101,112 @@ def test_an_image_is_wanted_where_it_was_asked_for_until_that_ends():
         ({'geo_policy': 'everwhere'}, 'is unknown'),
     ],
 )
-def test_what_properties_forbid_is_refused_and_stays_forbidden(
-    properties, why
-):
-    log = store()
-    image = create(log, **properties)
+def test_prefetch_cannot_override_placement_restrictions(properties, why):
+    records = store()
+    image = create(records, **properties)
     with pytest.raises(errors.ConfigurationInvalid, match=why):
-        ask(log, 'rennes')
-    assert not asked(log)
-    (skipped,) = ask(log, 'paris', 'rennes')
+        request_prefetch(records, 'rennes')
+    assert not stored_requests(records)
+    (skipped,) = request_prefetch(records, 'paris', 'rennes')
     assert skipped.site == 'rennes' and why in skipped.reason
-    assert list(asked(log)) == ['paris']
-    # Somebody may have asked before that was so.
-    log.update(
+    assert list(stored_requests(records)) == ['paris']
+    # A request may predate the restriction.
+    records.update(
         'placement',
         ID,
         lambda _: {PREFETCHES.field('rennes'): prefetch.to_document(LATER)},
     )
-    found = decisions.decide(log, read_image_info(image), 'rennes')
-    assert not found.allowed and not found.required and why in found.reason
+    result = decisions.decide(records, read_image_info(image), 'rennes')
+    assert not result.allowed and not result.required and why in result.reason
 
 
-def test_who_repeats_a_request_writes_nothing():
-    log = store()
-    create(log)
-    ask(log, 'rennes', 'nantes')
-    before = log.vector()
-    ask(log, 'rennes')
-    ask(log, 'rennes', request=PrefetchRequest(LATER.until + HOUR // 60))
-    assert log.vector() == before
-    ask(log, 'rennes', request=PrefetchRequest(LATER.until, NOW + HOUR))
-    assert asked(log) == {
+def test_repeated_request_writes_nothing():
+    records = store()
+    create(records)
+    request_prefetch(records, 'rennes', 'nantes')
+    before = records.vector()
+    request_prefetch(records, 'rennes')
+    request_prefetch(
+        records, 'rennes', request=PrefetchRequest(LATER.until + HOUR // 60)
+    )
+    assert records.vector() == before
+    request_prefetch(
+        records, 'rennes', request=PrefetchRequest(LATER.until, NOW + HOUR)
+    )
+    assert stored_requests(records) == {
         'rennes': PrefetchRequest(LATER.until, NOW + HOUR),
         'nantes': LATER,
     }
 
 
-def test_p4_requests_of_two_sites_unite_and_a_cancel_ends_what_it_saw():
+def test_p4_concurrent_requests_merge_and_cancel_removes_observed_ones():
     paris, rennes = store(), store('rennes')
     create(paris)
     rennes.merge(paris.get('image', ID))
-    ask(paris, 'nantes')
-    ask(rennes, 'rennes')
-    for log, other in ((paris, rennes), (rennes, paris)):
-        log.merge(other.get('placement', ID))
+    request_prefetch(paris, 'nantes')
+    request_prefetch(rennes, 'rennes')
+    for records, other in ((paris, rennes), (rennes, paris)):
+        records.merge(other.get('placement', ID))
     assert (
-        asked(paris)
-        == asked(rennes)
+        stored_requests(paris)
+        == stored_requests(rennes)
         == dict.fromkeys(('nantes', 'rennes'), LATER)
     )
     operations.cancel(paris)
     sooner = PrefetchRequest(LATER.until, NOW + HOUR)
-    ask(rennes, 'nantes', request=sooner)
-    for log, other in ((paris, rennes), (rennes, paris)):
-        log.merge(other.get('placement', ID))
-    assert asked(paris) == asked(rennes) == {'nantes': sooner}
+    request_prefetch(rennes, 'nantes', request=sooner)
+    for records, other in ((paris, rennes), (rennes, paris)):
+        records.merge(other.get('placement', ID))
+    assert (
+        stored_requests(paris) == stored_requests(rennes) == {'nantes': sooner}
+    )
 
 
-def test_p4_clocks_that_are_apart_bring_nothing_back():
+def test_p4_clock_skew_does_not_resurrect_requests():
     ahead, behind = store(), store('rennes')
-    for log, hours in ((ahead, 1), (behind, -1)):
-        log.clock = HybridClock(lambda its=hours: wall_ms() + its * 3_600_000)
+    for records, hours in ((ahead, 1), (behind, -1)):
+        records.clock = HybridClock(
+            lambda scheduler=hours: wall_ms() + scheduler * 3_600_000
+        )
     create(ahead)
     behind.merge(ahead.get('image', ID))
-    ask(ahead, 'rennes', 'nantes')
+    request_prefetch(ahead, 'rennes', 'nantes')
     behind.merge(ahead.get('placement', ID))
     sooner = PrefetchRequest(LATER.until, NOW + HOUR)
-    ask(behind, 'rennes', request=sooner)
+    request_prefetch(behind, 'rennes', request=sooner)
     operations.cancel(behind, [ID], ['nantes'])
     ahead.merge(behind.get('placement', ID))
-    assert asked(ahead) == asked(behind) == {'rennes': sooner}
+    assert (
+        stored_requests(ahead) == stored_requests(behind) == {'rennes': sooner}
+    )
 
 
 def test_decisions_and_requests_do_not_touch_each_other():
-    log = store()
-    create(log, geo_policy='replicas')
-    found = ReplicaSet(('paris', 'nantes'), 'near')
-    log.update(
+    records = store()
+    create(records, geo_policy='replicas')
+    result = ReplicaSet(('paris', 'nantes'), 'near')
+    records.update(
         'placement',
         ID,
-        lambda _: {replica_set.FIELD: replica_set.to_document(found)},
+        lambda _: {replica_set.FIELD: replica_set.to_document(result)},
     )
-    ask(log, 'rennes')
-    assert decisions.replica_set_of(log.get('placement', ID)) == found
-    assert wanted(log, 'rennes').required and wanted(log, 'nantes').required
-    log.update('placement', ID, lambda _: {replica_set.FIELD: None})
-    assert asked(log) == {'rennes': LATER}
-    assert not log.is_deleted_or_expired(log.get('placement', ID))
+    request_prefetch(records, 'rennes')
+    assert decisions.replica_set_of(records.get('placement', ID)) == result
+    assert (
+        decision_for(records, 'rennes').required
+        and decision_for(records, 'nantes').required
+    )
+    records.update('placement', ID, lambda _: {replica_set.FIELD: None})
+    assert stored_requests(records) == {'rennes': LATER}
+    assert not records.is_deleted_or_expired(records.get('placement', ID))
 
 
-# -- what peers say -----------------------------------------------------------
+# -- requests from peers ----------------------------------------------------
 @given(st.integers(0, 1 << 50), st.none() | st.integers(0, 1 << 50))
-def test_requests_are_told_as_they_are(until, by):
-    found = PrefetchRequest(until, by)
-    assert prefetch.from_document(prefetch.to_document(found)) == found
-    assert found.reason
+def test_request_round_trips_through_its_document(until, by):
+    result = PrefetchRequest(until, by)
+    assert prefetch.from_document(prefetch.to_document(result)) == result
+    assert result.reason
 
 
 @pytest.mark.parametrize(
@@ -208,7 +224,7 @@ def test_requests_are_told_as_they_are(until, by):
         ('x' * 256, {'until': 1}),
     ],
 )
-def test_p7_requests_that_make_no_sense_are_refused(site, value):
+def test_p7_invalid_requests_are_rejected(site, value):
     dot = 'evil.1', 1
     said = {PREFETCHES.field(site): {dot: Sibling(1, value)}}
     with pytest.raises(errors.RecordInvalid):
@@ -217,104 +233,112 @@ def test_p7_requests_that_make_no_sense_are_refused(site, value):
         )
 
 
-def test_p7_what_a_site_asked_for_goes_when_its_writes_do():
-    log, evil = store(), store('nantes')
-    create(log)
-    evil.merge(log.get('image', ID))
-    ask(evil, 'rennes')
-    ask(log, 'paris')
+def test_p7_site_revert_removes_its_requests():
+    records, evil = store(), store('nantes')
+    create(records)
+    evil.merge(records.get('image', ID))
+    request_prefetch(evil, 'rennes')
+    request_prefetch(records, 'paris')
     sent = codec.decode(codec.encode(evil.get('placement', ID)))
     validation.check_record(sent)
-    log.merge(sent)
-    changes = revert.revert_changes(log.get('placement', ID), 'nantes', NOW)
+    records.merge(sent)
+    changes = revert.revert_changes(
+        records.get('placement', ID), 'nantes', NOW
+    )
     assert changes == {PREFETCHES.field('rennes'): record.REMOVED}
-    log.update('placement', ID, lambda _: changes)
-    assert asked(log) == {'paris': LATER}
+    records.update('placement', ID, lambda _: changes)
+    assert stored_requests(records) == {'paris': LATER}
 
 
-# -- the end ------------------------------------------------------------------
-def stager(log, site='paris', silent=()):
+# -- expiry -----------------------------------------------------------------
+def make_scheduler(records, site='paris', silent=()):
     syncs = {
-        each: SimpleNamespace(reachable=each not in silent)
-        for each in SITES
-        if each != site
+        entry: SimpleNamespace(reachable=entry not in silent)
+        for entry in SITES
+        if entry != site
     }
-    return PrefetchScheduler(coordinator(site, log, syncs))
+    return PrefetchScheduler(coordinator(site, records, syncs))
 
 
-def follow(log, its):
-    """Show it all that there is, as the follower does."""
-    for each in list(log.newer({})):
-        if each.kind in ('site', 'placement'):
-            its.record_changed(each)
-    for each in log.list('image'):
-        its.image_changed(each, read_image_info(each))
-    return its.once()
+def follow(records, scheduler):
+    """Pass all records to the scheduler, as the watcher does."""
+    for entry in list(records.newer({})):
+        if entry.kind in ('site', 'placement'):
+            scheduler.record_changed(entry)
+    for entry in records.list('image'):
+        scheduler.image_changed(entry, read_image_info(entry))
+    return scheduler.once()
 
 
-def test_requests_end_when_their_time_is_over():
-    log = store()
-    create(log)
-    ask(log, 'rennes', request=PrefetchRequest(NOW - HOUR))
-    ask(log, 'nantes')
-    # The image's home ends them; another site does while that is silent.
-    assert follow(log, stager(log, 'rennes')) == 0
-    assert follow(log, stager(log)) == 1
-    assert asked(log) == {'nantes': LATER}
-    assert follow(log, stager(log)) == 0
-    ask(log, 'nantes', request=PrefetchRequest(NOW - HOUR))
+def test_expired_requests_are_removed():
+    records = store()
+    create(records)
+    request_prefetch(records, 'rennes', request=PrefetchRequest(NOW - HOUR))
+    request_prefetch(records, 'nantes')
+    # The home removes expired requests; if it is down, another site does.
+    assert follow(records, make_scheduler(records, 'rennes')) == 0
+    assert follow(records, make_scheduler(records)) == 1
+    assert stored_requests(records) == {'nantes': LATER}
+    assert follow(records, make_scheduler(records)) == 0
+    request_prefetch(records, 'nantes', request=PrefetchRequest(NOW - HOUR))
     assert 1 == sum(
-        follow(log, stager(log, site, {'paris'}))
+        follow(records, make_scheduler(records, site, {'paris'}))
         for site in ('rennes', 'nantes')
     )
-    assert not asked(log)
+    assert not stored_requests(records)
 
 
 def test_nothing_is_left_of_requests_for_a_deleted_image():
-    log = store()
-    create(log)
-    its = stager(log)
-    ask(log, 'rennes', 'nantes')
-    assert follow(log, its) == 0
+    records = store()
+    create(records)
+    scheduler = make_scheduler(records)
+    request_prefetch(records, 'rennes', 'nantes')
+    assert follow(records, scheduler) == 0
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-    log.update('image', ID, lambda present: deletion)
-    assert follow(log, its) == 1 and not asked(log)
+    records.update('image', ID, lambda present: deletion)
+    assert follow(records, scheduler) == 1 and not stored_requests(records)
     for key in (f'image/{ID}', f'placement/{ID}'):
-        gone = {each.key: token for each, token in log.tombstones(NOW)}
-        assert log.compact_tombstone(log.get(*key.split('/')), gone[key])
-    assert log.backend.get(f'placement/{ID}') is None
+        gone = {entry.key: token for entry, token in records.tombstones(NOW)}
+        assert records.compact_tombstone(
+            records.get(*key.split('/')), gone[key]
+        )
+    assert records.backend.get(f'placement/{ID}') is None
 
 
-def test_what_is_due_first_comes_first():
-    log = store()
-    its = stager(log, 'rennes')
+def test_earliest_deadline_comes_first():
+    records = store()
+    scheduler = make_scheduler(records, 'rennes')
     due = {1: NOW + 3 * HOUR, 2: NOW + HOUR, 3: None, 4: NOW + 2 * HOUR}
     names = {n: f'00000000-0000-4000-8000-{n:012}' for n in due}
     for number, by in due.items():
-        create(log, names[number])
+        create(records, names[number])
         request = PrefetchRequest(LATER.until, by)
-        ask(log, 'rennes', request=request, image=names[number])
-    follow(log, its)
-    assert [*its.first()] == [names[2], names[4], names[1]]
-    operations.cancel(log, [names[4]])
-    follow(log, its)
-    assert its.first() == {names[2]: due[2], names[1]: due[1]}
+        request_prefetch(
+            records, 'rennes', request=request, image=names[number]
+        )
+    follow(records, scheduler)
+    assert [*scheduler.first()] == [names[2], names[4], names[1]]
+    operations.cancel(records, [names[4]])
+    follow(records, scheduler)
+    assert scheduler.first() == {names[2]: due[2], names[1]: due[1]}
 
 
-def test_thousands_of_requests_are_followed_in_no_time():
-    log = store()
-    its = stager(log, 'rennes')
+def test_thousands_of_requests_are_processed_quickly():
+    records = store()
+    scheduler = make_scheduler(records, 'rennes')
     field = PREFETCHES.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
         value = prefetch.to_document(
             PrefetchRequest(LATER.until, NOW + number)
         )
-        log.update('placement', image, lambda _, its=value: {field: its})
+        records.update(
+            'placement', image, lambda _, scheduler=value: {field: scheduler}
+        )
     began = time.process_time()
-    for each in log.newer({}):
-        if each.kind == 'placement':
-            its.record_changed(each)
-    assert [*its.first()] == images
-    assert its.once() == 0
+    for entry in records.newer({}):
+        if entry.kind == 'placement':
+            scheduler.record_changed(entry)
+    assert [*scheduler.first()] == images
+    assert scheduler.once() == 0
     assert time.process_time() - began < 2

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: what was deleted stays so, also when all sites have forgotten the
-tombstone and then the backup of one, older than the deletion, is put back.
-For every kind of record and every part of one that somebody deletes."""
+"""P4: a deletion survives the restore of an older backup, even after all sites
+have collected the tombstone.
+
+The tests cover every kind of record and every part that can be deleted.
+"""
 
 import pytest
 from glance.common import exception
@@ -39,15 +41,15 @@ def sites():
     return Sites()
 
 
-def test_every_kind_is_among_them():
+def test_every_record_kind_is_covered():
     assert {kind for kind, *_ in DELETED.values()} == (
         validation.KINDS - {'site'}
-    )  # which nobody deletes
+    )  # site records are never deleted
 
 
 @pytest.mark.parametrize('name', SITES)
 @pytest.mark.parametrize('what', DELETED)
-def test_p4_what_all_have_forgotten_stays_deleted(sites, what, name):
+def test_p4_purged_record_stays_deleted_after_a_restore(sites, what, name):
     kind, make, delete = DELETED[what]
     make(sites.api('paris'))
     sites.meet()
@@ -65,13 +67,13 @@ def test_p4_what_all_have_forgotten_stays_deleted(sites, what, name):
     sites.check_equal()
     assert not sites.live(kind)
     assert sites.forget() == 0
-    # What a node says of itself, or any site can make again, is no loss.
+    # Node reports and records that can be recreated are not quarantined.
     assert {
-        one.key.partition('/')[0] for one in sites[name].list_quarantine()
+        entry.key.partition('/')[0] for entry in sites[name].list_quarantine()
     } <= {'image', 'namespace', 'task'}
 
 
-#: part -> (how the record is made, how the part is deleted, what is shown)
+#: part -> (function that creates the record, deletes the part, reads the part)
 PARTS = {
     'a member': (
         _image,
@@ -126,7 +128,7 @@ PARTS = {
 
 
 @pytest.mark.parametrize('part', PARTS)
-def test_p4_a_part_that_was_deleted_stays_so(sites, part):
+def test_p4_deleted_part_stays_deleted_after_a_restore(sites, part):
     make, delete, shows = PARTS[part]
     make(sites.api('paris'))
     sites.meet()
@@ -141,8 +143,8 @@ def test_p4_a_part_that_was_deleted_stays_so(sites, part):
         assert not shows(sites.api(name))
 
 
-def test_what_an_evicted_copy_leaves_goes_with_its_image(sites):
-    """A holding of an image that lives may be written again."""
+def test_report_of_an_evicted_replica_is_deleted_with_its_image(sites):
+    """The replica report of a live image may be written again."""
     _holding(sites.api('paris'))
     hold(sites['paris'], 0)
     sites.forget()
@@ -157,10 +159,10 @@ def test_what_an_evicted_copy_leaves_goes_with_its_image(sites):
     assert not any(list(sites[name].list('holding')) for name in SITES)
 
 
-def test_a_resource_type_can_be_made_again(sites):
+def test_resource_type_can_be_recreated(sites):
     _resource_type(sites.api('paris'))
     sites.api('paris').metadef_resource_type_delete(ADMIN, 'T')
-    assert sites.forget() == 0  # what is there stays as it is
+    assert sites.forget() == 0  # the existing records stay unchanged
     _resource_type(sites.api('nantes'))
     sites.compare()
     sites.check_equal()
@@ -183,7 +185,7 @@ def task(store, id, age_days, **fields):
     )
 
 
-def test_a_tasks_id_is_not_given_again(sites):
+def test_task_id_is_not_reused(sites):
     _task(sites.api('paris'))
     sites.api('paris').task_delete(ADMIN, ID)
     sites.forget()
@@ -194,10 +196,8 @@ def test_a_tasks_id_is_not_given_again(sites):
             sites.api(name).task_get(ADMIN, ID)
 
 
-def test_p4_a_tasks_marker_goes_when_no_state_of_it_would_show(
-    sites, monkeypatch
-):
-    """As long as the task could come back unfinished, and no longer."""
+def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
+    """The marker lasts exactly as long as the task could return unfinished."""
     task(sites['paris'], ID, lifetimes.TASK_DAYS - 1)
     sites.meet()
     backup = snapshot(sites['rennes'].backend, URL)
@@ -211,7 +211,7 @@ def test_p4_a_tasks_marker_goes_when_no_state_of_it_would_show(
     assert sites.forget() == 0
     later = wall_ms() + 2 * DAY_US // 1000
     monkeypatch.setattr('time.time_ns', lambda: later * 1_000_000)
-    # Each by itself: whoever has it still does not give it to the others.
+    # Each site collects its own marker, and peers do not resend theirs.
     tombstone_gc.collect(
         sites['paris'], SITES, 0, tombstone_gc.TombstoneStats()
     )
@@ -228,43 +228,44 @@ def test_p4_a_tasks_marker_goes_when_no_state_of_it_would_show(
     assert not any(list(store.list('task')) for store in sites.stores.values())
 
 
-def test_an_unfinished_task_expires_when_nobody_can_work_on_it(sites):
+def test_unfinished_task_expires_after_its_lifetime(sites):
     calls, store = sites.api('paris'), sites['paris']
     task(store, 'new', lifetimes.TASK_DAYS - 1)
     task(store, 'old', lifetimes.TASK_DAYS + 1)
     far = (wall_ms() + 1) * 1000 + DAY_US
     task(store, 'ended', lifetimes.TASK_DAYS + 1, expires_at=far)
-    found = {row['id']: row for row in calls.task_get_all(ADMIN)}
-    assert {id: row['deleted'] for id, row in found.items()} == {
+    rows = {row['id']: row for row in calls.task_get_all(ADMIN)}
+    assert {id: row['deleted'] for id, row in rows.items()} == {
         'new': False,
         'old': True,
         'ended': False,
     }
-    assert found['old']['deleted_at'] is not None
+    assert rows['old']['deleted_at'] is not None
     assert sites.forget() == 3
     assert sites.live('task') == {'new', 'ended'}
 
 
-def test_a_tasks_marker_tells_no_more_than_it_must():
+def test_task_marker_holds_only_its_expiry():
     store = RecordStore(MemoryBackend(), 'paris')
     task(store, ID, 1)
     record = store.get('task', ID)
-    left = deletion_markers.make_marker(record)
-    assert left.extra == {
+    marker = deletion_markers.make_marker(record)
+    assert marker.extra == {
         deletion_markers.GONE: b'',
         deletion_markers.UNTIL: (
             resolved_values(record)['created_at']
             + lifetimes.TASK_DAYS * DAY_US
         ),
     }
-    assert [term.index for term in index_terms.of(left)] == [
+    assert [term.index for term in index_terms.of(marker)] == [
         index_terms.MARKERS_UNTIL
     ]
 
 
-def test_a_task_that_a_marker_took_can_be_looked_at(sites):
-    """It was changed where nobody knew of its deletion: kept for review,
-    and given back under another id."""
+def test_task_removed_by_a_marker_is_quarantined(sites):
+    """A site that missed the deletion still had the task. It is quarantined
+    and can be restored under a new ID.
+    """
     _task(sites.api('paris'))
     sites.meet()
     live = sites['rennes'].get('task', ID)
@@ -275,8 +276,8 @@ def test_a_task_that_a_marker_took_can_be_looked_at(sites):
     rennes.merge(live)
     sites.compare()
     assert not sites.live('task')
-    (kept,) = rennes.list_quarantine()
-    made = quarantine.restore(rennes, kept.id)
-    assert made.kind == 'task' and made.id != ID
+    (quarantined,) = rennes.list_quarantine()
+    restored = quarantine.restore(rennes, quarantined.id)
+    assert restored.kind == 'task' and restored.id != ID
     sites.meet()
-    assert sites.live('task') == {made.id}
+    assert sites.live('task') == {restored.id}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Damage to a chunk store is found, named, and never served (P1, P2)."""
+"""Damage to a chunk store is detected, reported and never served (P1, P2)."""
 
 import dataclasses
 import sqlite3
@@ -52,17 +52,15 @@ def test_p2_check_finds_missing_and_truncated_packs(store):
     found = problems(store)
     assert found[0][0] == 'pack' and 'is truncated' in found[0][1]
     put(store, data_of(100_000, 2, holes=False), OTHER)
-    for each in store.pack_files():
-        each.unlink()
+    for item in store.pack_files():
+        item.unlink()
     assert [kind for kind, _ in problems(store)].count('pack') == 2
 
 
 @pytest.mark.parametrize('column', ['offset', 'stored', 'raw'])
 @pytest.mark.parametrize('value', [-(2**63), -1, 0, 7, 2**40, 2**63 - 1])
-def test_p1_a_number_of_the_index_that_no_pack_has_costs_its_chunk_only(
-    store, column, value
-):
-    whole = put(store, data_of(300_000, 2, holes=False), OTHER)
+def test_p1_invalid_index_number_loses_only_its_chunk(store, column, value):
+    intact = put(store, data_of(300_000, 2, holes=False), OTHER)
     put(store, data_of(300_000, holes=False))
     (entry,) = (
         blob
@@ -80,13 +78,13 @@ def test_p1_a_number_of_the_index_that_no_pack_has_costs_its_chunk_only(
     for _ in range(2):
         store.collect()
         store.compact()
-    assert get(store, whole, image=OTHER) == data_of(300_000, 2, holes=False)
+    assert get(store, intact, image=OTHER) == data_of(300_000, 2, holes=False)
     assert problems(store, sample_fraction=1.0)
     store.collect()
 
 
-def test_check_tells_a_torn_end_from_damage(store):
-    """An end that was never synced is nobody's; a header before it is."""
+def test_check_distinguishes_a_torn_tail_from_damage(store):
+    """An unsynced tail is harmless, but a damaged header before it is not."""
     put(store, data_of(500_000, holes=False))
     path, entry = entry_at(store, 3)
     with open(path, 'ab') as file:
@@ -96,7 +94,7 @@ def test_check_tells_a_torn_end_from_damage(store):
     assert [kind for kind, _ in problems(store)] == ['pack']
 
 
-def test_check_of_a_share_reads_a_share(store, monkeypatch):
+def test_sampled_check_reads_only_the_sample(store, monkeypatch):
     put(store, data_of(3_000_000, holes=False))
     read = []
     monkeypatch.setattr(
@@ -108,12 +106,12 @@ def test_check_of_a_share_reads_a_share(store, monkeypatch):
 
 
 @pytest.mark.parametrize('lost', ['index', 'garbage'])
-def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
+def test_p1_index_is_rebuilt_from_the_packs(store, lost, tmp_path, rng):
     data = data_of(800_000)
     first = upload_as(store, data, IMAGE, 'red')
     upload_as(store, data, OTHER, 'blue')
     public = upload_as(store, data[:300_000], THIRD, '')
-    # A copy is known from metadata alone.
+    # A downloaded replica is known only from the metadata.
     other = ChunkStore(tmp_path / 'other')
     copy = put(other, data_of(250_000, 4, False))
     copied(other, store, copy.manifest)
@@ -126,7 +124,7 @@ def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
         store.directory.index.write_bytes(rng.randbytes(50_000))
         with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
             ChunkStore(store.path)
-    done = rebuild.rebuild(
+    result = rebuild.rebuild(
         store.path,
         '',
         [
@@ -134,7 +132,7 @@ def test_p1_the_index_is_made_anew_from_the_packs(store, lost, tmp_path, rng):
             rebuild.ListedLocation(OTHER, bytes(32), COPY, 'red'),
         ],
     )
-    assert (done.images, done.unknown, done.damaged) == (3, 2, 0)
+    assert (result.images, result.unknown, result.damaged) == (3, 2, 0)
     again = ChunkStore(store.path)
     assert {
         (r.image, again.index.project(r.domain), r.nonce)
@@ -161,8 +159,8 @@ def records():
     return RecordStore(MemoryBackend(), 'paris')
 
 
-def listing(records, image, manifest, owner, home='paris'):
-    """Write an image's record, and what paris holds of it."""
+def record_image(records, image, manifest, owner, home='paris'):
+    """Write the record of an image and the replica report of paris."""
     uri = location.issue('geo', image, manifest, '0' * 16, 'k1', b'k' * 32).uri
     records.create(
         'image',
@@ -218,24 +216,25 @@ LOST = {
 
 @pytest.mark.parametrize('gathered', [False, True])
 @pytest.mark.parametrize('what', LOST)
-def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
+def test_p8_rebuild_keeps_data_whose_metadata_is_unreadable(
     store, records, tmp_path, what, gathered
 ):
-    """An upload that is damaged in part, and a copy, whose records can't be
-    read while the index is made anew: nothing more of them goes."""
+    """A rebuild keeps a partly damaged upload and a replica, even if their
+    records are unreadable.
+    """
     data = data_of(900_000, holes=False)
-    mine = upload_as(store, data, IMAGE, 'red')
+    uploaded = upload_as(store, data, IMAGE, 'red')
     path, entry = entry_at(store, 5)
     flip(path, entry.offset - packs.HEADER_BYTES + 39)  # the stored length
     other = ChunkStore(tmp_path / 'other')
     copy = put(other, data_of(250_000, 4, False), image=OTHER)
     copied(other, store, copy.manifest, OTHER, OTHER)
-    listing(records, IMAGE, mine.manifest, 'red')
-    listing(records, OTHER, copy.manifest, 'blue', 'rennes')
+    record_image(records, IMAGE, uploaded.manifest, 'red')
+    record_image(records, OTHER, copy.manifest, 'blue', 'rennes')
     if gathered:
         gather(records, 'paris/paris')
         assert all(
-            replica_index.is_page(each.id) for each in records.list('holding')
+            replica_index.is_page(item.id) for item in records.list('holding')
         )
     store.close()
     store.directory.index.unlink()
@@ -252,9 +251,9 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
     again = ChunkStore(store.path)
     again.collect()
     assert get(again, copy, image=OTHER) == data_of(250_000, 4, False)
-    here, total, _ = again.view([IMAGE], mine.manifest).chunk_counts()
+    here, total, _ = again.view([IMAGE], uploaded.manifest).chunk_counts()
     assert here == total - 1
-    # Each in its project's scope, as soon as that is known.
+    # The replica moves to the scope of its project once that is known.
     again.share(OTHER, 'blue')
     assert [
         again.index.project(ref.domain) for ref in again.refs.all(OTHER)
@@ -262,9 +261,9 @@ def test_p8_no_rebuild_gives_up_what_metadata_can_not_say(
     again.close()
 
 
-def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
+def test_p8_rebuild_releases_deleted_images(store, records):
     stored = upload_as(store, data_of(900_000, holes=False), IMAGE, 'red')
-    listing(records, IMAGE, stored.manifest, 'red')
+    record_image(records, IMAGE, stored.manifest, 'red')
     records.update(
         'image',
         IMAGE,
@@ -297,7 +296,7 @@ def test_p8_a_rebuild_gives_up_what_metadata_has_deleted(store, records):
         )
 
 
-def test_a_rebuild_beside_a_writer_is_refused(store):
+def test_rebuild_is_refused_while_a_writer_is_active(store):
     session = store.session()
     with pytest.raises(errors.StoreUnusable, match='in use'):
         rebuild.rebuild(store.path, '', [])
@@ -329,7 +328,7 @@ def test_a_rebuild_goes_past_damaged_headers(store):
     ]
 
 
-def test_p7_a_reference_among_image_bytes_is_none(store):
+def test_p7_reference_blob_inside_image_data_is_ignored(store):
     forged = references.blob(OTHER, bytes(32), '0' * 16, 'red')
     put(store, forged)
     store.close()
@@ -340,7 +339,7 @@ def test_p7_a_reference_among_image_bytes_is_none(store):
 
 # -- bad input ---------------------------------------------------------------
 def crafted(store, root, *parts):
-    """Store a manifest whose bytes are as given."""
+    """Store a manifest with exactly the given bytes."""
     session = store.session()
     for part in parts:
         session.put_blob(part)
@@ -353,7 +352,7 @@ def crafted(store, root, *parts):
     return Stored
 
 
-def test_p2_manifests_that_lie_are_refused(store, rng):
+def test_p2_inconsistent_manifests_are_rejected(store, rng):
     chunk = rng.randbytes(1000)
     builder = ManifestBuilder()
     (segment,) = [
@@ -362,7 +361,7 @@ def test_p2_manifests_that_lie_are_refused(store, rng):
     ]
     honest = builder.root()
     for root, text in (
-        # says 2000 bytes, its segment covers 1000
+        # claims 2000 bytes, but its segment covers 1000
         (
             honest[:4] + (2000).to_bytes(8, 'little') + honest[12:],
             'image size in the manifest differs',
@@ -372,7 +371,7 @@ def test_p2_manifests_that_lie_are_refused(store, rng):
             honest.replace(name_of(segment), name_of(chunk)),
             'segment has the wrong size',
         ),
-        # the segment twice, with the size of once
+        # lists the segment twice, but counts its size once
         (
             honest[:12] + (2).to_bytes(4, 'little') + honest[16:] * 2,
             'image size in the manifest differs',
@@ -381,7 +380,8 @@ def test_p2_manifests_that_lie_are_refused(store, rng):
         stored = crafted(store, root, segment, chunk)
         with pytest.raises(errors.ManifestInvalid, match=text):
             get(store, stored)
-    # It can't hold its own name; naming another root instead is no segment.
+    # A manifest cannot contain its own hash, and another root is not a
+    # segment.
     inner = honest
     outer = honest[:16] + honest[16:].replace(
         name_of(segment), name_of(inner)
@@ -403,15 +403,15 @@ def test_p2_a_chunk_longer_than_its_manifest_says_is_refused(store):
         get(store, stored)
 
 
-def test_full_index_is_named(tmp_path):
+def test_full_index_raises_store_full(tmp_path):
     store = ChunkStore(tmp_path / 'c')
     error = sqlite3.OperationalError('database or disk is full')
     error.sqlite_errorname = 'SQLITE_FULL'
     assert isinstance(store.index._translate(error), errors.StoreFull)
 
 
-def test_p4_what_is_given_up_after_a_rebuild_stays_so(store):
-    """Its entry in a pack does not pass for one that the index has lost."""
+def test_p4_release_after_a_rebuild_is_permanent(store):
+    """Its old pack entry is not mistaken for one that the index has lost."""
     put(store, data_of(250_000))
     store.close()
     store.directory.index.unlink()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Upgrade, scopes, collection, compaction and limits of a chunk store."""
+"""Opening, scopes, garbage collection, compaction and limits of a chunk store."""
 
 import errno
 import os
@@ -29,7 +29,7 @@ store = chunks.store  # a fixture
 
 
 def put_apart(store, data, *arguments):
-    """Store an image in a pack that it does not share."""
+    """Store an image in a pack of its own."""
     store.open_packs.close()
     return put(store, data, *arguments)
 
@@ -37,8 +37,8 @@ def put_apart(store, data, *arguments):
 # -- opening -----------------------------------------------------------------
 
 
-def test_an_index_that_is_lost_is_not_begun_anew(store):
-    """A collection would take all packs for leftovers."""
+def test_lost_index_is_not_recreated_empty(store):
+    """Garbage collection would treat every pack as unreferenced."""
     put(store, data_of(200_000))
     store.close()
     store.directory.index.unlink()
@@ -46,7 +46,7 @@ def test_an_index_that_is_lost_is_not_begun_anew(store):
         ChunkStore(store.path)
 
 
-def test_two_stores_on_one_folder_are_refused(tmp_path):
+def test_two_stores_in_one_directory_are_refused(tmp_path):
     ChunkStore(tmp_path, 'geo at paris/paris')
     ChunkStore(tmp_path, 'geo at paris/paris')
     with pytest.raises(errors.StoreUnusable, match='geo at paris/paris'):
@@ -78,7 +78,7 @@ def test_p7_projects_share_only_what_is_public(store):
     store.collect()
     yellow = upload_as(store, data, THIRD, 'yellow', '2' * 16)
     assert yellow.new_bytes >= first.new_bytes
-    # Those who came to share it keep it.
+    # Projects that already share the chunks keep them.
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
     for nonce in ('1' * 16, '2' * 16):
@@ -89,7 +89,7 @@ def test_p7_projects_share_only_what_is_public(store):
         get(store, first, image=IMAGE)
 
 
-def test_p8_a_collection_between_sharing_and_its_reference(store, monkeypatch):
+def test_p8_gc_during_a_scope_change_keeps_the_chunks(store, monkeypatch):
     data = data_of(700_000, holes=False)
     stored = upload_as(store, data, IMAGE, 'red')
     enter = store.index.copy_to_domain
@@ -105,16 +105,16 @@ def test_p8_a_collection_between_sharing_and_its_reference(store, monkeypatch):
     assert get(store, stored) == data
 
 
-# -- collection and compaction ----------------------------------------------
+# -- garbage collection and compaction --------------------------------------
 def partly_dead(store):
-    kept, gone = [], []
+    kept, deleted = [], []
     for turn in range(6):
         image = f'11111111-2222-3333-4444-{turn:012d}'
         data = data_of(400_000, turn + 10, holes=False)
-        (kept if turn % 2 else gone).append(
+        (kept if turn % 2 else deleted).append(
             (put(store, data, image), data, image)
         )
-    return kept, gone
+    return kept, deleted
 
 
 def test_p8_compaction_frees_what_is_dead_and_keeps_the_rest(store, rng):
@@ -134,8 +134,8 @@ def test_p8_compaction_frees_what_is_dead_and_keeps_the_rest(store, rng):
     session.commit((IMAGE, root, '0' * 16))
     before = store.used_bytes()
     assert store.collect().chunks == 40
-    done = store.compact()
-    assert done.packs == 1 and done.freed_bytes > 700_000
+    result = store.compact()
+    assert result.packs == 1 and result.freed_bytes > 700_000
     assert store.used_bytes() < before * 0.6
 
     class Stored:
@@ -146,7 +146,7 @@ def test_p8_compaction_frees_what_is_dead_and_keeps_the_rest(store, rng):
     assert store.compact().packs == 0
 
 
-def test_p8_compaction_beside_uploads_reads_and_collections(store, rng):
+def test_p8_compaction_runs_concurrently_with_uploads_reads_and_gc(store, rng):
     shared = data_of(300_000, holes=False)
     failures, stop = [], threading.Event()
 
@@ -164,19 +164,19 @@ def test_p8_compaction_beside_uploads_reads_and_collections(store, rng):
         except BaseException as error:
             failures.append(error)
 
-    def tidy():
+    def maintain():
         while not stop.is_set():
             store.collect()
             store.compact()
 
     threads = [threading.Thread(target=work, args=(n,)) for n in range(3)]
-    tidier = threading.Thread(target=tidy)
-    for thread in (*threads, tidier):
+    maintainer = threading.Thread(target=maintain)
+    for thread in (*threads, maintainer):
         thread.start()
     for thread in threads:
         thread.join()
     stop.set()
-    tidier.join()
+    maintainer.join()
     assert not failures
     store.collect()
     assert not problems(store, sample_fraction=1.0)
@@ -201,8 +201,8 @@ def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
 def test_p8_nothing_is_collected_while_a_manifest_cannot_be_read(store):
     put(store, data_of(300_000, holes=False))
     kept = put(store, data_of(300_000, 2, holes=False), OTHER)
-    place = store.index.locate([kept.manifest], [0])[kept.manifest]
-    store.damaged.quarantine(kept.manifest, place, 'a test')
+    position = store.index.locate([kept.manifest], [0])[kept.manifest]
+    store.damaged.quarantine(kept.manifest, position, 'a test')
     chunks = store.index.totals()[0]
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     assert store.collect().chunks == 0
@@ -212,10 +212,10 @@ def test_p8_nothing_is_collected_while_a_manifest_cannot_be_read(store):
     assert store.index.totals()[0] == 0 and store.pack_files() == []
 
 
-def test_marking_range_by_range_gives_the_same(store, monkeypatch):
+def test_marking_in_several_passes_gives_the_same_result(store, monkeypatch):
 
-    kept, gone = partly_dead(store)
-    for _, _, image in gone:
+    kept, deleted = partly_dead(store)
+    for _, _, image in deleted:
         store.release_obsolete(image, frozenset(), deleted=True)
     monkeypatch.setattr(sweep, '_NAMES_PER_PASS', 7)
     monkeypatch.setattr(sweep, '_ROWS', 3)
@@ -233,14 +233,16 @@ def test_a_removed_pack_does_not_stay_open(store):
     get(store, stored)
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
-    held = [
+    open_paths = [
         os.readlink(f'/proc/self/fd/{fd}')
         for fd in os.listdir('/proc/self/fd')
         if os.path.exists(f'/proc/self/fd/{fd}')
         or os.path.islink(f'/proc/self/fd/{fd}')
     ]
     assert not [
-        path for path in held if str(store.path) in path and 'deleted' in path
+        path
+        for path in open_paths
+        if str(store.path) in path and 'deleted' in path
     ]
 
 
@@ -255,10 +257,10 @@ def test_a_store_at_its_limit_takes_no_more(tmp_path):
     shutil.rmtree(tmp_path / 'c')
 
 
-def test_what_filled_the_disk_is_told_though_nothing_can_be_removed(
+def test_disk_full_error_is_reported_although_cleanup_fails(
     store, monkeypatch
 ):
-    """The file system turned read-only behind the error that counts."""
+    """The file system turns read-only after the error that must be reported."""
 
     def refuse(path, *arguments, **options):
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(path))
@@ -280,23 +282,23 @@ def test_what_filled_the_disk_is_told_though_nothing_can_be_removed(
 
 
 @pytest.mark.parametrize('work', ['collect', 'compact'])
-def test_what_somebody_asked_for_waits_for_what_runs(store, work):
+def test_requested_maintenance_waits_for_the_running_one(store, work):
     with ThreadPoolExecutor() as pool:
-        with locks.exclusive(store) as free:
-            assert free
+        with locks.exclusive(store) as acquired:
+            assert acquired
             if work == 'collect':
                 assert not store.collect(always=False).ran
-                asked = pool.submit(store.collect)
+                future = pool.submit(store.collect)
             else:
                 assert not store.compact(rate=1).packs
-                asked = pool.submit(store.compact)
+                future = pool.submit(store.compact)
             with pytest.raises(TimeoutError):
-                asked.result(0.2)
-        assert work == 'compact' or asked.result(60).ran
-        asked.result(60)
+                future.result(0.2)
+        assert work == 'compact' or future.result(60).ran
+        future.result(60)
 
 
-def test_a_collection_that_is_not_needed_reads_nothing(store):
+def test_unnecessary_gc_is_skipped(store):
     stored = put(store, data_of(300_000, holes=False))
     assert store.collect(always=False).ran
     assert not store.collect(always=False).ran
@@ -313,9 +315,10 @@ def test_a_collection_that_is_not_needed_reads_nothing(store):
     assert get(store, stored) == data_of(300_000, holes=False)
 
 
-def test_many_may_begin_a_new_store_at_once(tmp_path):
-    """SQLite does not wait while others switch a database to WAL: found by
-    the power cuts, whose processes all start at once."""
+def test_new_store_can_be_opened_concurrently(tmp_path):
+    """Regression test from the power failure tests: SQLite does not wait while
+    another process switches a database to WAL mode.
+    """
     failures = []
 
     def begin(path, start):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decisions on images that are not there do not stay for ever."""
+"""Placement records of images that do not exist are eventually removed."""
 
 import pytest
 
@@ -21,39 +21,38 @@ def sites(monkeypatch):
     return deletions.Sites()
 
 
-def end(sites):
-    """Have the follower of each site show all that there is; return how many
-    decisions they ended."""
-    done = 0
-    for name, log in sites.stores.items():
-        found = OrphanedPlacementCleaner(coordinator(name, log))
-        for record in list(log.newer({})):
+def clear_orphans(sites):
+    """Run the cleaner at every site and count the decisions that it cleared."""
+    cleared = 0
+    for name, records in sites.stores.items():
+        cleaner = OrphanedPlacementCleaner(coordinator(name, records))
+        for record in list(records.newer({})):
             if record.kind == 'placement':
-                found.record_changed(record)
-        for record in log.list('image'):
-            found.image_changed(record, read_image_info(record))
-        done += found.clear_orphans()
+                cleaner.record_changed(record)
+        for record in records.list('image'):
+            cleaner.image_changed(record, read_image_info(record))
+        cleared += cleaner.clear_orphans()
     sites.meet()
-    return done
+    return cleared
 
 
-def ask(log):
-    """Ask for it until the end of time."""
+def ask(records):
+    """Request a prefetch that never expires."""
     request = prefetch.to_document(PrefetchRequest(1 << 52))
-    log.update(
+    records.update(
         'placement', ID, lambda _: {PREFETCHES.field('rennes'): request}
     )
 
 
-def decide(log):
-    deletions.decide(log, 'nantes')
+def decide(records):
+    deletions.decide(records, 'nantes')
 
 
 @pytest.mark.parametrize('make', [decide, ask])
 def test_a_decision_on_no_image_ends_and_is_forgotten(sites, make):
     make(sites['nantes'])
     sites.meet()
-    assert end(sites) == 1
+    assert clear_orphans(sites) == 1
     for name in deletions.SITES:
         record = sites[name].get('placement', ID)
         assert decisions.replica_set_of(record) is None
@@ -70,9 +69,9 @@ def test_p1_decisions_on_images_that_are_there_stay(sites):
     _, make, _ = deletions.DELETED['a decision']
     make(sites.api('paris'))
     sites.meet()
-    assert end(sites) == 0
-    # So does one whose image can't be read here.
-    for log in sites.stores.values():
-        entry = log.backend.get(f'image/{ID}')
-        log.backend.put(f'image/{ID}', b'x', entry.token, ())
-    assert end(sites) == 0
+    assert clear_orphans(sites) == 0
+    # The decision is also kept if the image record is unreadable.
+    for records in sites.stores.values():
+        entry = records.backend.get(f'image/{ID}')
+        records.backend.put(f'image/{ID}', b'x', entry.token, ())
+    assert clear_orphans(sites) == 0

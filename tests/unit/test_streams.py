@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P6: who is asked for what, while several images are read."""
+"""P6: request scheduling while several images are transferred."""
 
 import contextlib
 import itertools
@@ -25,7 +25,7 @@ NAMES = {place: name for name, place in PLACES.items()}
 
 
 class Tables:
-    """Of images that have the same chunks."""
+    """A manifest index for images that have the same chunks."""
 
     def names(self, positions):
         return [NAMES[place] for place in bitmaps.iter_positions(positions)]
@@ -45,40 +45,38 @@ class Provider:
 
 
 def transfer(image):
-    made = Transfer(
+    created = Transfer(
         TransferKey(image, image.encode(), image),
         Tables(),
         lambda: [Candidate('paris/paris', Provider(), SourceRank.COMPLETE)],
         random.Random(1),
     )
-    made.refresh_candidates()
-    return made
+    created.refresh_candidates()
+    return created
 
 
 @pytest.mark.parametrize('priority', [Priority.READ, Priority.PLACEMENT])
-def test_p6_an_image_that_comes_leaves_others_their_part_of_a_link(priority):
-    def keep(its, label, name, data):
+def test_p6_running_transfer_shares_the_link_with_a_new_one(priority):
+    def keep(target, label, name, data):
         with streams.lock:
-            its.mark_stored([name])
+            target.mark_stored([name])
 
     streams = Streams(keep)
     both = first, second = transfer('first'), transfer('second')
-    streams.transfers.update({its.key[:2]: its for its in both})
+    streams.transfers.update({target.key[:2]: target for target in both})
     all_of_it = Waiter(PLACES, priority)
     some = Waiter(dict(itertools.islice(PLACES.items(), 20)))
 
-    def begin(its, waiter):
+    def begin(target, waiter):
         with streams.lock:
-            its.add_waiter(waiter)
-            streams.schedule_waiter(its, waiter)
+            target.add_waiter(waiter)
+            streams.schedule_waiter(target, waiter)
 
     begin(first, all_of_it)
-    while (
-        len(all_of_it.remaining) > len(PLACES) * 0.9
-    ):  # until it has its pace
+    while len(all_of_it.remaining) > len(PLACES) * 0.9:  # wait for full speed
         time.sleep(0.001)
     begin(second, some)
     assert some.done.wait(30)
-    left = len(all_of_it.remaining)
+    remaining = len(all_of_it.remaining)
     assert all_of_it.done.wait(30)
-    assert left > len(PLACES) / 2
+    assert remaining > len(PLACES) / 2

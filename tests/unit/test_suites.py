@@ -73,7 +73,9 @@ def test_every_prefix_of_a_shard_matches_a_long_test(long_ids):
         prefix
         for shard in shards.SHARDS
         for prefix in shard.prefixes
-        if not any(each.startswith(f'tests/{prefix}') for each in long_ids)
+        if not any(
+            node_id.startswith(f'tests/{prefix}') for node_id in long_ids
+        )
     ]
 
 

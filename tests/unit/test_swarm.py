@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent tells of IPFS, whom it asks for chunks, and the private
-network's configuration (P7, P9)."""
+"""IPFS status, provider order and private network configuration (P7, P9)."""
 
 import time
 
@@ -25,17 +24,17 @@ def until(condition):
         time.sleep(0.01)
 
 
-def test_whom_to_ask_first():
-    peers, swarm = [Provider('a'), Provider('b')], Provider('the swarm')
+def test_providers_are_ordered_by_preference():
+    peers, ipfs = [Provider('a'), Provider('b')], Provider('the swarm')
     assert IPFSBackend().with_peers(peers) == peers
-    assert IPFSBackend(chunks=swarm).with_peers(peers) == [*peers, swarm]
-    assert IPFSBackend(chunks=swarm, prefer=True).with_peers(peers) == [
-        swarm,
+    assert IPFSBackend(chunks=ipfs).with_peers(peers) == [*peers, ipfs]
+    assert IPFSBackend(chunks=ipfs, prefer=True).with_peers(peers) == [
+        ipfs,
         *peers,
     ]
 
 
-def test_p9_a_node_that_is_down_is_told_and_measured():
+def test_p9_unreachable_node_appears_in_status_and_metrics():
     def down():
         raise errors.Unreachable('IPFS node /x can not be reached: refused')
 
@@ -50,23 +49,23 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
     def odd():
         raise KeyError('RepoSize')
 
-    swarm = IPFSBackend(probes={'swarm': down, 'odd': odd, 'geo': up})
-    swarm.start()
+    ipfs = IPFSBackend(probes={'swarm': down, 'odd': odd, 'geo': up})
+    ipfs.start()
     try:
-        until(lambda: len(swarm.status()['nodes']) == 3)
-        found = swarm.status()
+        until(lambda: len(ipfs.status()['nodes']) == 3)
+        ipfs_status = ipfs.status()
     finally:
-        swarm.stop()
-    assert found['traffic'] == 'unmetered'
-    assert found['nodes']['geo']['reachable']
-    assert not found['nodes']['swarm']['reachable']
-    assert 'refused' in found['nodes']['swarm']['error']
-    assert 'RepoSize' in found['nodes']['odd']['error']
+        ipfs.stop()
+    assert ipfs_status['traffic'] == 'unmetered'
+    assert ipfs_status['nodes']['geo']['reachable']
+    assert not ipfs_status['nodes']['swarm']['reachable']
+    assert 'refused' in ipfs_status['nodes']['swarm']['error']
+    assert 'RepoSize' in ipfs_status['nodes']['odd']['error']
     status = {
         'site': 'paris',
         'peers': [],
         'store': {},
-        'ipfs': found,
+        'ipfs': ipfs_status,
         'certificate': None,
         'evicted': {'replicas': 0, 'bytes': 0},
         'tombstones': {'waiting': 0, 'blocked_by': {}, 'collected': 0},
@@ -82,7 +81,7 @@ def test_p9_a_node_that_is_down_is_told_and_measured():
     assert samples['glance_geo_ipfs_pending_images', None] == 0
 
 
-def test_a_node_without_a_chunk_store_says_so():
+def test_node_without_a_chunk_store_raises_clear_errors():
     chunks = NullChunkStore()
     view = chunks.view(['i'], bytes(32))
     assert view.chunk_counts() == (0, 0, 0) and view.missing([b'a', b'a']) == [
@@ -123,27 +122,30 @@ def private(**changes):
     )
 
 
-def test_p7_a_private_node_talks_to_nobody_else():
-    made = private(
+def test_p7_private_node_contacts_only_its_peers():
+    config = private(
         peers={'other': '/b', 'me': '/c'}, secret='bearer:s', storage_max='5GB'
     )
-    assert made['Bootstrap'] == [] and made['Routing']['Type'] == 'none'
-    assert made['Plugins']['Plugins']['telemetry']['Disabled']
+    assert config['Bootstrap'] == [] and config['Routing']['Type'] == 'none'
+    assert config['Plugins']['Plugins']['telemetry']['Disabled']
     for path in ('AutoConf', 'AutoTLS', 'HTTPRetrieval', 'Provide'):
-        assert made[path]['Enabled'] is False
-    assert not made['Discovery']['MDNS']['Enabled']
-    assert [its['ID'] for its in made['Peering']['Peers']] == ['old', 'other']
-    assert made['Kept'] == CONFIG['Kept']
-    assert made['Datastore']['StorageMax'] == '5GB'
-    rights = made['API']['Authorizations'][kubo_config.USER]
+        assert config[path]['Enabled'] is False
+    assert not config['Discovery']['MDNS']['Enabled']
+    assert [peer['ID'] for peer in config['Peering']['Peers']] == [
+        'old',
+        'other',
+    ]
+    assert config['Kept'] == CONFIG['Kept']
+    assert config['Datastore']['StorageMax'] == '5GB'
+    rights = config['API']['Authorizations'][kubo_config.USER]
     assert rights['AuthSecret'] == 'bearer:s'
     assert not {'/api/v0', '/api/v0/shutdown', '/api/v0/config'} & set(
         rights['AllowedPaths']
     )
-    assert CONFIG['Bootstrap'] == ['auto']  # the input is not touched
+    assert CONFIG['Bootstrap'] == ['auto']  # the input is not modified
 
 
-def test_what_is_not_given_stays_where_a_private_network_can():
+def test_compatible_settings_are_kept_by_default():
     again = kubo_config.make_private(
         private(api='/unix/run/x', listen=['/ip4/10.0.0.1/tcp/4009']),
         None,
@@ -177,7 +179,7 @@ def test_what_is_not_given_stays_where_a_private_network_can():
     assert fresh['Addresses']['Swarm'] == [kubo_config.LISTEN]
 
 
-def test_what_is_announced():
+def test_announced_addresses_follow_the_option():
     assert 'NoAnnounce' not in private()['Addresses']
     nothing = private(announce=[])['Addresses']
     assert nothing['Announce'] == [] and nothing['NoAnnounce']
@@ -202,6 +204,6 @@ def test_keys_are_fresh_and_of_the_form_that_kubo_reads():
         '/p2p/x',
     ],
 )
-def test_a_peer_of_another_form_is_refused(text):
+def test_malformed_peer_address_is_rejected(text):
     with pytest.raises(errors.ConfigurationInvalid, match='/p2p/'):
         kubo_config.parse_peer(text)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A pull takes in what it can read, and says what it could not."""
+"""A pull merges the records that it can read and reports the others."""
 
 from contextlib import contextmanager
 
@@ -20,7 +20,7 @@ class Frames(list):
 
 
 class Sender:
-    """A peer whose answer is written here."""
+    """A fake peer whose response the test controls."""
 
     site = 'paris'
 
@@ -29,46 +29,48 @@ class Sender:
 
     @contextmanager
     def records(self, vector, bootstrap=False):
-        answer = Frames(
+        response = Frames(
             self.extra + [codec.encode(r) for r in self.origin.newer(vector)]
         )
-        answer.last = framing.pack(self.origin.vector())
-        yield answer
+        response.last = framing.pack(self.origin.vector())
+        yield response
 
 
 @pytest.fixture
 def origin():
-    made = RecordStore(MemoryBackend(), 'paris')
-    made.create('image', 'i', lambda present: {'name': 'x'})
-    return made
+    store = RecordStore(MemoryBackend(), 'paris')
+    store.create('image', 'i', lambda present: {'name': 'x'})
+    return store
 
 
 def test_p4_a_pull_advances_the_vector(origin):
-    here = RecordStore(MemoryBackend(), 'rennes')
-    assert pull(here, Sender(origin)) == 1
-    assert pull(here, Sender(origin)) == 0
-    assert not list(origin.newer(here.vector()))
+    local = RecordStore(MemoryBackend(), 'rennes')
+    assert pull(local, Sender(origin)) == 1
+    assert pull(local, Sender(origin)) == 0
+    assert not list(origin.newer(local.vector()))
 
 
-def test_p4_what_was_written_under_an_old_name_is_sent_once(origin):
-    """Found with sites on Redis: after a restart the old name was missing
-    from the vector, and its last writes came again with every pull."""
-    here = RecordStore(MemoryBackend(), 'rennes')
+def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
+    """Regression test from Redis: after a restart the vector lacked the old
+    incarnation, so every pull resent its last writes.
+    """
+    local = RecordStore(MemoryBackend(), 'rennes')
     old = origin.incarnation
     origin.renew_incarnation()
     assert origin.vector()[old] == 1
-    assert pull(here, Sender(origin)) == 1
-    assert not list(origin.newer(here.vector()))
+    assert pull(local, Sender(origin)) == 1
+    assert not list(origin.newer(local.vector()))
 
 
 def test_p4_a_process_that_missed_a_restore_does_not_claim_lost_writes():
-    """Found with sites on Redis: an agent that had not written since took
-    the new generation's numbers for the old name's."""
-    engine = MemoryBackend()
-    writing, agent = (RecordStore(engine, 'paris') for _ in range(2))
+    """Regression test from Redis: an idle agent attributed the sequence
+    numbers of the new generation to the old incarnation.
+    """
+    backend = MemoryBackend()
+    writing, agent = (RecordStore(backend, 'paris') for _ in range(2))
     old = writing.incarnation
     writing.create('image', 'i', lambda present: {'name': 'x'})
-    engine.renew_generation()
+    backend.renew_generation()
     for number in range(5):
         writing.update('image', f'{number}', lambda present: {'name': 'y'})
     agent.advance({'rennes.1': 3, old: 1})
@@ -92,62 +94,62 @@ def newer_release(record, seen):
     )
 
 
-def test_a_corrupt_record_stops_no_other_and_comes_again(origin):
-    here = RecordStore(MemoryBackend(), 'rennes')
-    assert pull(here, Sender(origin, [b'\x01garbage'])) == 1
-    assert resolved_values(here.get('image', 'i'))['name'] == 'x'
-    assert list(origin.newer(here.vector()))  # not taken for seen
-    (aside,) = here.list_quarantine()
-    assert (aside.peer, aside.value) == ('paris', b'\x01garbage')
-    assert 'cannot decode record' in aside.reason
+def test_corrupt_record_blocks_no_other_and_is_resent(origin):
+    local = RecordStore(MemoryBackend(), 'rennes')
+    assert pull(local, Sender(origin, [b'\x01garbage'])) == 1
+    assert resolved_values(local.get('image', 'i'))['name'] == 'x'
+    assert list(origin.newer(local.vector()))  # the vector did not advance
+    (quarantined,) = local.list_quarantine()
+    assert (quarantined.peer, quarantined.value) == ('paris', b'\x01garbage')
+    assert 'cannot decode record' in quarantined.reason
 
 
 def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
-    here = RecordStore(MemoryBackend(), 'rennes')
+    local = RecordStore(MemoryBackend(), 'rennes')
     third = RecordStore(MemoryBackend(), 'nantes')
-    pull(here, Sender(origin))
+    pull(local, Sender(origin))
     record = origin.get('image', 'i')
     newer = newer_release(record, {**record.context, 'lyon.1': 7})
-    assert pull(here, Sender(origin, [newer])) == 1
-    assert pull(here, Sender(origin, [newer])) == 0
+    assert pull(local, Sender(origin, [newer])) == 1
+    assert pull(local, Sender(origin, [newer])) == 0
     with pytest.raises(errors.RecordTooNew, match='image i.*version 99'):
-        here.get('image', 'i')
-    assert not list(here.list('image')) and 'version 99' in caplog.text
-    # A write that has not seen it takes nothing away from it.
+        local.get('image', 'i')
+    assert not list(local.list('image')) and 'version 99' in caplog.text
+    # A concurrent write does not discard the unreadable state.
     origin.update('image', 'i', lambda present: {'name': 'y'})
-    pull(here, Sender(origin))
-    pull(third, Sender(here))
+    pull(local, Sender(origin))
+    pull(third, Sender(local))
     (passed,) = third.newer({})
     assert [part.value for part in passed.sealed] == [newer]
     assert resolved_values(passed)['name'] == 'y'
-    # What has seen all of it takes its place.
+    # A state that dominates it replaces it.
     seen = passed.copy()
     seen.sealed, seen.context = (), {**passed.context, 'lyon.1': 8}
     third.merge(seen)
     assert resolved_values(third.get('image', 'i'))['name'] == 'y'
 
 
-def test_a_malformed_field_is_set_aside_and_holds_up_nothing(origin):
-    here = RecordStore(MemoryBackend(), 'rennes')
+def test_malformed_field_is_quarantined_and_blocks_nothing(origin):
+    local = RecordStore(MemoryBackend(), 'rennes')
     bad = RecordStore(MemoryBackend(), 'nantes').create(
         'task', 'j', lambda present: {'image_id': None}
     )
     bad.kind, bad.creation = 'image', Creation(1, 'nantes', 'n')
     bad.fields['member:x'] = bad.fields.pop('image_id')
-    assert pull(here, Sender(origin, [codec.encode(bad)])) == 1
-    assert list(here.walk('image.created_at'))[0].id == 'i'
-    assert here.get('image', 'j') is None
-    (aside,) = here.list_quarantine()
-    assert (aside.key, aside.peer) == ('image/j', 'paris')
-    assert 'member:x' in aside.reason
+    assert pull(local, Sender(origin, [codec.encode(bad)])) == 1
+    assert list(local.walk('image.created_at'))[0].id == 'i'
+    assert local.get('image', 'j') is None
+    (quarantined,) = local.list_quarantine()
+    assert (quarantined.key, quarantined.peer) == ('image/j', 'paris')
+    assert 'member:x' in quarantined.reason
 
 
-def test_a_corrupt_record_gives_way_to_what_another_site_has(origin, caplog):
-    here = RecordStore(MemoryBackend(), 'rennes')
-    pull(here, Sender(origin))
-    entry = here.backend.get('image/i')
-    here.backend.put('image/i', b'\x01broken', entry.token, ())
+def test_corrupt_record_is_replaced_from_another_site(origin, caplog):
+    local = RecordStore(MemoryBackend(), 'rennes')
+    pull(local, Sender(origin))
+    entry = local.backend.get('image/i')
+    local.backend.put('image/i', b'\x01broken', entry.token, ())
     with pytest.raises(errors.RecordCorrupt, match='image i'):
-        here.get('image', 'i')
-    assert here.merge(origin.get('image', 'i'))
-    assert resolved_values(here.get('image', 'i'))['name'] == 'x'
+        local.get('image', 'i')
+    assert local.merge(origin.get('image', 'i'))
+    assert resolved_values(local.get('image', 'i'))['name'] == 'x'

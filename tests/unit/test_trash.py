@@ -31,7 +31,9 @@ def restored(delete, issued_for=ID, extra=None):
     delete(paris)
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})
     meet(paris, rennes)
-    return paris.records, trash.restore(paris, ID, 7, lambda bits: True).id
+    return paris.records, trash.restore(
+        paris, ID, 7, lambda image_info: True
+    ).id
 
 
 @pytest.mark.parametrize('issued_for', [ID, EARLIER])
@@ -46,10 +48,15 @@ def test_p8_the_data_of_an_image_that_changed_its_id_is_kept(issued_for):
         records.images_of(issued_for), _FOR_EVER
     )
     assert not is_deleted
-    assert [bits.image for bits in images if bits.manifests] == [image]
+    assert [
+        image_info.image for image_info in images if image_info.manifests
+    ] == [image]
 
 
 def test_p7_placement_is_that_of_the_restored_image_before_a_scrub():
     records, image = restored(delayed_deletion)
-    bits = find_by_manifest(records.images_of(ID), MANIFEST)
-    assert (bits.image, bits.properties['geo_policy']) == (image, 'local')
+    image_info = find_by_manifest(records.images_of(ID), MANIFEST)
+    assert (image_info.image, image_info.properties['geo_policy']) == (
+        image,
+        'local',
+    )

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site that has others, and has not heard from any yet, can't know which
-ids and names are taken: whatever its clock says, it takes none from them."""
+"""A new site that has not yet synced with a peer cannot know which IDs and
+names are in use, so it loses every collision regardless of its clock.
+"""
 
 import itertools
 
@@ -17,7 +18,7 @@ from tests.support import audits
 from tests.support.deletions import DELETED, SITES, Sites
 from tests.support.markers import ID
 
-each_way = audits.each_way  # a fixture, of every test
+each_way = audits.each_way  # an autouse fixture
 pytestmark = pytest.mark.usefixtures('each_way')
 
 BEHIND_MS = 1_000_000  # the clock came up in 1970
@@ -68,10 +69,12 @@ def check_equal(stores):
 @pytest.mark.parametrize('forgotten', [False, True])
 @pytest.mark.parametrize('deleted', [False, True])
 @pytest.mark.parametrize('kind', collisions.USER_KEYED_KINDS)
-def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
-    """Neither of what lives, nor of what was deleted, nor from a marker."""
-    what = {'image': 'an image', 'namespace': 'a namespace'}[kind]
-    _, make, delete = DELETED[what]
+def test_p7_new_site_cannot_take_an_existing_id(
+    sites, kind, deleted, forgotten
+):
+    """This covers live records, deleted records and deletion markers."""
+    case = {'image': 'an image', 'namespace': 'a namespace'}[kind]
+    _, make, delete = DELETED[case]
     make(sites.api('paris'))
     sites.meet()
     if deleted:
@@ -84,8 +87,8 @@ def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
     stores = [*sites.stores.values(), lyon]
     pull(sites['paris'], lyon)
     if kind == 'image' or not deleted:
-        found = sites['paris'].get(kind, KEYS[kind])
-        assert found is None or resolved_values(found)['owner'] == 'p'
+        existing = sites['paris'].get(kind, KEYS[kind])
+        assert existing is None or resolved_values(existing)['owner'] == 'p'
     exchange(stores)
     for to, source in itertools.permutations(stores, 2):
         anti_entropy.audit(to, Peer(source))
@@ -100,12 +103,12 @@ def test_p7_a_new_site_takes_no_id(sites, kind, deleted, forgotten):
         assert moved.id != KEYS[kind]
 
 
-def test_once_it_has_heard_from_one_its_births_are_as_all(sites):
+def test_creations_are_normal_after_the_first_sync(sites):
     lyon = new_site()
     pull(lyon, sites['paris'])
     take(lyon, 'image')
     assert lyon.get('image', ID).creation.hlc < collisions.ISOLATED_OFFSET
-    # Also after a restart of its processes.
+    # This also holds after its processes restart.
     again = RecordStore(lyon.backend, 'lyon', has_peers=True)
     again.create('image', 'other', lambda present: {'name': 'x'})
     assert (
@@ -113,14 +116,14 @@ def test_once_it_has_heard_from_one_its_births_are_as_all(sites):
     )
 
 
-def test_a_site_that_is_alone_has_nobody_to_hear_from():
+def test_site_without_peers_is_not_treated_as_isolated():
     alone = new_site(has_peers=False)
     take(alone, 'image')
     creation = alone.get('image', ID).creation
     assert clock.milliseconds(creation.hlc) == BEHIND_MS
 
 
-def test_p4_of_two_new_sites_the_earlier_keeps_it():
+def test_p4_earlier_of_two_new_sites_keeps_the_id():
     stores = [
         new_site(name, wall)
         for name, wall in zip(SITES, (3000, 2000, 4000), strict=True)
@@ -132,7 +135,7 @@ def test_p4_of_two_new_sites_the_earlier_keeps_it():
     assert resolved_values(stores[0].get('image', ID))['owner'] == SITES[1]
 
 
-def test_what_moved_aside_says_when_it_was_made():
+def test_renamed_record_keeps_its_creation_time():
     lyon, early = new_site(), new_site('paris', 5000, has_peers=False)
     take(lyon, 'image')
     take(early, 'image', 'p')

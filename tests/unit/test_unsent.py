@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the kernel takes ahead of what it can send."""
+"""Tuning of the amount of unsent data that the kernel buffers."""
 
 import socket
 
@@ -12,42 +12,40 @@ STEP = 16 * 1024
 
 @pytest.fixture
 def connected():
-    with socket.socket() as made:
-        yield made
+    with socket.socket() as sock:
+        yield sock
 
 
-def send(unsent, now, rate, seconds):
-    """Send at some bytes a second; return what the kernel takes then."""
+def send(tuner, now, rate, seconds):
+    """Send at ``rate`` bytes per second and return the resulting buffer size."""
     until = now[0] + seconds
-    unsent.begin()
+    tuner.begin()
     while now[0] < until:
         now[0] += STEP / rate
-        unsent.record_sent(STEP)
-    return unsent.bytes
+        tuner.record_sent(STEP)
+    return tuner.bytes
 
 
-def test_a_fast_connection_has_something_to_send_and_a_slow_one_no_queue(
-    connected,
-):
+def test_buffer_size_follows_the_connection_speed(connected):
     now = [0.0]
-    unsent = SendBufferTuner(connected, lambda: now[0])
+    tuner = SendBufferTuner(connected, lambda: now[0])
 
     def allowed():
         return connected.getsockopt(
             socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT
         )
 
-    least = unsent.bytes
-    assert allowed() == least
-    fast = send(unsent, now, 3_000_000, 1)
-    assert fast == allowed() > 10 * least
-    now[0] += 100  # nobody asked for anything
-    assert send(unsent, now, 3_000_000, 0.1) == fast
-    # Within a few seconds, it is less than the grace lets pass.
-    assert send(unsent, now, 10_000, 5) == allowed() == least
+    minimum = tuner.bytes
+    assert allowed() == minimum
+    fast = send(tuner, now, 3_000_000, 1)
+    assert fast == allowed() > 10 * minimum
+    now[0] += 100  # the connection is idle
+    assert send(tuner, now, 3_000_000, 0.1) == fast
+    # Within seconds the buffer is small enough to drain in the grace period.
+    assert send(tuner, now, 10_000, 5) == allowed() == minimum
 
 
-def test_it_is_bounded(connected):
+def test_buffer_size_is_bounded(connected):
     now = [0.0]
-    unsent = SendBufferTuner(connected, lambda: now[0])
-    assert send(unsent, now, 1e9, 1) <= 1 << 20
+    tuner = SendBufferTuner(connected, lambda: now[0])
+    assert send(tuner, now, 1e9, 1) <= 1 << 20

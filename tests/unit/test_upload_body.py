@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An upload is read to its end, in whatever pieces it comes."""
+"""An upload is read completely, whatever the size of its pieces."""
 
 import io
 from types import SimpleNamespace
@@ -13,8 +13,8 @@ from glance_geo.store.body import BLOCK, ImageBody
 def test_p1_a_chunked_upload_under_uwsgi_is_whole(chunk, rng):
     data = rng.randbytes(5 * BLOCK + 7)
     sent = io.BytesIO(data)
-    # Glance 30 hands over whole HTTP chunks, however much is asked for.
-    source = SimpleNamespace(read=lambda asked: sent.read(chunk))
+    # Glance 30 returns whole HTTP chunks regardless of the requested size.
+    source = SimpleNamespace(read=lambda size: sent.read(chunk))
     with ImageBody('image', source, 0, 'sha512') as body:
         blocks = list(body)
     assert [len(block) for block in blocks] == [BLOCK] * 5 + [7]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``tools/bench wan`` makes of its measurements."""
+"""How ``tools/bench wan`` summarizes its measurements."""
 
 import pytest
 import zstandard
@@ -24,8 +24,8 @@ def results(*rows, **tried):
     }
 
 
-def measured(found):
-    figures = wanfigures.summary(found).items()
+def measured(measurements):
+    figures = wanfigures.summary(measurements).items()
     return {name: figure for name, figure in figures if figure is not None}
 
 
@@ -33,20 +33,20 @@ def test_the_summary_has_the_worst_of_each():
     long = {'image': 'long', 'loss': 1.0}
     some = {'seconds': 4.0, 'origin_sent': 1000, 'bytes': 1000, 'void': False}
     many = {'seconds': 6.0, 'origin_sent': 1100, 'bytes': 9000, 'void': True}
-    found = results(
+    measurements = results(
         row(),
         row(delay=25.0, first_byte=0.35, void=True),
         row(delay=0.0, first_byte=9.0, share=0.31),
         row('updated', first_byte=0.5, share=0.14),
         row(**long, goodput=0.8),
         row(**long, goodput=0.5, cc='cubic'),
-        # Neither what was lost and sent again, nor others, nor a part.
+        # Ignored: runs with retransmissions, other systems and partial reads.
         row(loss=1.0, share=0.9, first_byte=5.0),
         row(system='rsync -z', share=0.5, first_byte=None),
         row('third', whole=False, share=0.01, first_byte=None),
         crowd={'sites': 10, 'link': 'x', 'alone': some, 'crowd': many},
     )
-    assert measured(found) == {
+    assert measured(measurements) == {
         'bytes_first': 0.31,
         'bytes_updated': 0.14,
         'goodput_cubic': 0.5,
@@ -55,9 +55,9 @@ def test_the_summary_has_the_worst_of_each():
         'crowd_time': 1.5,
         'first_byte_rtts': 3.0,
     }
-    assert wanfigures.void(found) == ['crowd_time', 'first_byte_rtts']
-    found['failures'].append('site3: no bits')
-    text = wanreport.table(found)
+    assert wanfigures.void(measurements) == ['crowd_time', 'first_byte_rtts']
+    measurements['failures'].append('site3: no bits')
+    text = wanreport.table(measurements)
     assert '>2' in text and 'rsync -z' in text and '2.00*' in text
     assert 'Failed: site3: no bits' in text
     assert max(map(len, text.splitlines())) <= 110
@@ -71,7 +71,7 @@ def test_each_trial_comes_to_the_figure_that_its_goal_names():
             **{'void': False, **more},
         }
 
-    found = results(
+    measurements = results(
         crowd={
             **{'sites': 10, 'link': 'x', 'alone': took(100)},
             **{'crowd': took(100), 'killed': took(120, 1.05)},
@@ -85,7 +85,7 @@ def test_each_trial_comes_to_the_figure_that_its_goal_names():
         },
         memory=took(1, size=2e10, above_idle={'a': 9 << 20, 'b': 7 << 20}),
     )
-    assert measured(found) == {
+    assert measured(measurements) == {
         'crowd_origin': 1.0,
         'crowd_time': 1.0,
         'crowd_killed': 1.2,
@@ -96,14 +96,14 @@ def test_each_trial_comes_to_the_figure_that_its_goal_names():
         'bytes_cuts': 1.01,
         'memory_mib': 9.0,
     }
-    text = wanreport.table(found)
+    text = wanreport.table(measurements)
     assert '20 GB' in text and REBUILT in text and 'killed' in text
 
 
 def test_goodput_counts_from_the_first_quarter_on():
     ramp = [(1.0, 10), (2.0, 100), (3.0, 200), (4.0, 300), (4.5, 400)]
     assert goodput(ramp, None) == 300 / 2.5
-    # A tenth of it were headers, or came twice.
+    # A tenth of the bytes were headers or duplicates.
     assert goodput(ramp, 360) == pytest.approx(0.9 * 300 / 2.5)
     assert goodput([(0.5, 100)], None) == 200
     assert goodput([(0.5, 0), (1.0, 0)], None) == 0
@@ -125,5 +125,7 @@ def test_an_image_in_disguise_is_another_one_like_it(tmp_path):
     assert one == disguised('a')
     assert len({data, one, other}) == 3
     assert one.count(0) == data.count(0)
-    sizes = [len(zstandard.compress(each)) for each in (data, one, other)]
+    sizes = [
+        len(zstandard.compress(content)) for content in (data, one, other)
+    ]
     assert max(sizes) < 1.1 * min(sizes)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a peer sends is bounded and checked before it is believed (P7)."""
+"""Data from a peer is bounded and validated before use (P7)."""
 
 import tracemalloc
 
@@ -45,8 +45,8 @@ def test_a_frame_that_is_too_long_is_refused_before_it_is_taken():
 
 def test_a_window_that_is_too_large_is_refused():
     parameters = zstandard.ZstdCompressionParameters(window_log=27)
-    made = zstandard.ZstdCompressor(compression_params=parameters)
-    stream = made.compressobj()
+    compressor = zstandard.ZstdCompressor(compression_params=parameters)
+    stream = compressor.compressobj()
     data = stream.compress(bytes(1 << 20)) + stream.flush()
     with pytest.raises((errors.PeerMisbehaved, errors.Unreachable)):
         list(framing.FrameReader([data], 1 << 24))
@@ -68,14 +68,14 @@ def test_a_message_does_not_grow_when_it_is_unpacked(empty):
     try:
         with pytest.raises(errors.PeerMisbehaved, match='too many'):
             framing.unpack(data)
-        _, most = tracemalloc.get_traced_memory()
+        _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert most < 48 << 20
+    assert peak < 48 << 20
 
 
 def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
-    """At 100 Mbit/s, chunks would not be told by their differences then."""
+    """Otherwise a 100 Mbit/s link would not use delta encoding."""
     client = PeerClient('paris', '127.0.0.1', 1, None, 5)
     client._measure(36_000_000, 3.0, False)
     for is_least in (False, True, True):

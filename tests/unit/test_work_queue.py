@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Work that is tried again, and does not stand in the way of other work."""
+"""The work queue retries failed work without blocking other work."""
 
 import threading
 import time
@@ -28,7 +28,7 @@ def run(work, wanted, retry=0.01):
     return queue, done, finished
 
 
-def test_what_fails_is_tried_again_and_others_go_on():
+def test_failed_work_is_retried_while_other_work_continues():
     tries = []
 
     def work(key, value):
@@ -48,13 +48,13 @@ def test_what_fails_is_tried_again_and_others_go_on():
     queue.start()
     assert finished.wait(20)
     queue.stop()
-    # The others did not wait for the one that fails.
+    # The other keys did not wait for the failing one.
     assert [key for key, _ in done[:4]] == ['bad', 'a', 'b', 'c']
     assert tries == [1] * 4
 
 
-def test_what_is_asked_for_while_it_is_done_is_done_once_more():
-    """It may be past what has changed."""
+def test_key_requested_while_running_runs_again():
+    """The running attempt may have missed the change."""
 
     def work(key, value):
         if len(done) == 1:
@@ -80,7 +80,7 @@ def test_the_newest_value_of_a_key_counts():
     assert done == [('a', 2)]
 
 
-def test_what_was_asked_for_while_it_failed_replaces_it():
+def test_new_value_replaces_a_failed_one():
     seen = []
 
     def work(key, value):
@@ -99,14 +99,14 @@ def test_what_was_asked_for_while_it_failed_replaces_it():
 
 
 @given(st.integers(1, 10_000), st.floats(0.01, 60), st.floats(60, 3600))
-def test_pauses_grow_and_are_bounded(tries, first, longest):
+def test_backoff_grows_and_is_bounded(tries, first, longest):
     pauses = [backoff_delay(n, first, longest) for n in (1, tries, tries + 1)]
     assert pauses == sorted(pauses)
     assert pauses[0] == first and pauses[2] <= longest
     assert backoff_delay(40, first, longest) == longest
 
 
-def test_what_fails_is_tried_less_and_less_until_there_is_news():
+def test_backoff_grows_until_the_key_is_updated():
     tries = []
     queue = WorkQueue('test', lambda key, value: tries.append(value), 0.001)
 
@@ -128,7 +128,7 @@ def test_what_fails_is_tried_less_and_less_until_there_is_news():
     queue.stop()
 
 
-def test_news_that_comes_during_a_try_is_not_lost():
+def test_retry_request_during_an_attempt_is_not_lost():
     tries = []
 
     def work(key, value):
@@ -139,11 +139,11 @@ def test_news_that_comes_during_a_try_is_not_lost():
     queue = WorkQueue('test', work, 0.001)
     queue.start()
     queue.put('a', 1)
-    wait(lambda: len(tries) > 40)  # else years would pass
+    wait(lambda: len(tries) > 40)  # with backoff this would take years
     queue.stop()
 
 
-def test_a_few_things_are_done_at_a_time_and_one_that_takes_long():
+def test_concurrency_is_bounded_with_one_long_task_at_a_time():
     together, running, lock = set(), [], threading.Lock()
 
     def work(key, value):
@@ -166,9 +166,11 @@ def test_a_few_things_are_done_at_a_time_and_one_that_takes_long():
     wait(lambda: not queue and not running)
     queue.stop()
     assert max(map(len, together)) == 3
-    for each in together:
-        assert len({*each}) == len(each), 'one thing is not done twice at once'
-        assert sum(key.isupper() for key in each) <= 1
+    for snapshot in together:
+        assert len({*snapshot}) == len(snapshot), (
+            'one thing is not done twice at once'
+        )
+        assert sum(key.isupper() for key in snapshot) <= 1
 
 
 pairs = st.sets(
@@ -177,24 +179,24 @@ pairs = st.sets(
 
 
 @given(pairs, pairs, pairs, st.booleans())
-def test_p8_what_is_listed_stays_and_what_nobody_gave_up_stays(
+def test_p8_listed_and_unreleased_references_are_kept(
     kept, listed, asked, deleted
 ):
-    gone = set(obsolete_references(kept, listed, asked, deleted))
-    assert gone <= kept and not gone & listed
-    for content, nonce in kept - gone:
+    obsolete = set(obsolete_references(kept, listed, asked, deleted))
+    assert obsolete <= kept and not obsolete & listed
+    for content, nonce in kept - obsolete:
         assert (
             (content, nonce) in listed
             or not deleted
             or (nonce == COPY and content in {c for c, _ in listed})
         )
     if not deleted:
-        assert {content for content, _ in gone} <= {
+        assert {content for content, _ in obsolete} <= {
             content for content, _ in asked
         }
 
 
-def test_what_comes_first_is_done_before_what_waited_longer():
+def test_priority_keys_run_before_older_keys():
     queue, done, finished = run(lambda *_: True, lambda done: len(done) == 5)
     queue.priority_keys = lambda: ['nosuch', 'd', 'b']
     for key in 'abcde':
@@ -206,7 +208,7 @@ def test_what_comes_first_is_done_before_what_waited_longer():
 
 
 @pytest.mark.parametrize('while_tried', [False, True])
-def test_what_comes_first_is_not_overtaken_when_all_are_hurried(while_tried):
+def test_priority_keys_stay_first_when_all_are_retried(while_tried):
     def work(key, value):
         if len(done) == 1 and while_tried:
             hurry()

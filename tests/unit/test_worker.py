@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an agent does again and again, whatever fails."""
+"""A periodic worker keeps running despite failures."""
 
 import threading
 
@@ -12,15 +12,15 @@ from tests.support.agents import wait
 
 @pytest.fixture
 def started():
-    made = []
+    workers = []
 
     def start(*arguments, **options):
-        made.append(Worker('test', *arguments, **options))
-        made[-1].start()
-        return made[-1]
+        workers.append(Worker('test', *arguments, **options))
+        workers[-1].start()
+        return workers[-1]
 
     yield start
-    for worker in made:
+    for worker in workers:
         worker.stop()
 
 
@@ -68,9 +68,9 @@ def test_a_failure_ends_nothing_and_is_told(started):
     worker = Worker('test', once)
     worker.start()
     wait(lambda: len(runs) > 3)
-    told = worker.status()
-    assert told['error'] == 'Asking paris: site paris does not answer'
-    assert told['runs'] > 2 and told['last_run_seconds_ago'] < 20
+    status = worker.status()
+    assert status['error'] == 'Asking paris: site paris does not answer'
+    assert status['runs'] > 2 and status['last_run_seconds_ago'] < 20
     bad.clear()
     wait(lambda: worker.status()['error'] is None)
     worker.stop()
@@ -97,7 +97,7 @@ def test_it_ends_while_it_waits(started):
 
 
 class StopsFirst(threading.Event):
-    """A wake that is forgotten just after somebody asked for the end."""
+    """An event that requests a stop just before it is cleared."""
 
     def __init__(self, worker):
         super().__init__()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Threads that many workers share: who hangs holds nobody up (P3)."""
+"""Workers share a thread pool, and a hung worker delays no other (P3)."""
 
 import threading
 import time
@@ -13,7 +13,7 @@ from tests.support.agents import wait
 
 @pytest.fixture
 def hang():
-    """Work that does not end before the test does."""
+    """Work that blocks until the test ends."""
     ends = threading.Event()
     yield lambda: ends.wait(60) and None
     ends.set()
@@ -34,13 +34,11 @@ def make_pool():
 
 
 def threads(name):
-    return sum(each.name == name for each in threading.enumerate())
+    return sum(thread.name == name for thread in threading.enumerate())
 
 
-def test_p3_who_hangs_does_not_keep_others_from_being_on_time(
-    make_pool, hang, monkeypatch
-):
-    """Also when only one thread is left of the last time."""
+def test_p3_hung_worker_does_not_delay_others(make_pool, hang, monkeypatch):
+    """This holds even if only one thread remains from the previous run."""
     monkeypatch.setattr(worker_pool, '_IDLE_SECONDS', 0.1)
     pool, ran = make_pool('on time'), []
 
@@ -60,9 +58,7 @@ def test_p3_who_hangs_does_not_keep_others_from_being_on_time(
     wait(lambda: ran == [2, 2, 2, 2], 5)
 
 
-def test_p3_however_many_hang_half_of_the_threads_are_for_others(
-    make_pool, hang
-):
+def test_p3_hung_workers_use_at_most_half_of_the_threads(make_pool, hang):
     pool, ran = make_pool('few', max_threads=8), []
     for number in range(500):
         pool.worker(str(number), hang).start()
@@ -74,9 +70,7 @@ def test_p3_however_many_hang_half_of_the_threads_are_for_others(
     assert threads('few') <= 8
 
 
-def test_p3_who_waits_behind_those_that_hang_leaves_them_when_he_is_heard(
-    make_pool, hang
-):
+def test_p3_worker_marked_responsive_overtakes_hung_workers(make_pool, hang):
     pool, ran = make_pool('heard', max_threads=8), []
     for number in range(500):
         pool.worker(str(number), hang).start()
@@ -89,19 +83,19 @@ def test_p3_who_waits_behind_those_that_hang_leaves_them_when_he_is_heard(
 
 
 def test_a_worker_that_is_woken_while_it_works_works_again(make_pool):
-    pool, runs, goes_on = make_pool('again'), [], threading.Event()
+    pool, runs, resume = make_pool('again'), [], threading.Event()
 
     def once():
         runs.append(time.monotonic())
-        goes_on.wait(10)
+        resume.wait(10)
 
     worker = pool.worker('one', once)
     worker.start()
     wait(lambda: runs)
     worker.wake()
     worker.wake()
-    goes_on.set()
-    wait(lambda: len(runs) >= 2)  # once more does no harm
+    resume.set()
+    wait(lambda: len(runs) >= 2)  # an extra run is harmless
     assert threads('again') <= 3
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How writes are numbered while the name under which they are changes."""
+"""Numbering of writes while the incarnation changes."""
 
 import os
 import sys
@@ -30,7 +30,7 @@ def dots(store):
 
 
 def renew_behind(store, times):
-    """Renew the site's name between building and storing its next writes."""
+    """Renew the incarnation between building and storing the next writes."""
     put = store._writer.put
 
     def late(*arguments):
@@ -47,8 +47,10 @@ def renew_behind(store, times):
 def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
     name, write, tmp_path
 ):
-    """It was stamped with the old name and a number past the old name's
-    last: sent with every exchange, and its tombstone never forgotten."""
+    """Regression test: the write got the old incarnation and a number beyond
+    its last one, so every pull resent it and its tombstone was never
+    collected.
+    """
     store = RecordStore(
         open_backend(engines.url(name, str(tmp_path))), 'paris'
     )
@@ -64,9 +66,9 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         )
         assert not list(store.newer(vector))
         store.join_round(None, begin=True)
-        found = tombstone_gc.TombstoneStats()
-        tombstone_gc.collect(store, ['paris'], 0, found)
-        assert (found.waiting, found.collected) == (0, 1)
+        stats = tombstone_gc.TombstoneStats()
+        tombstone_gc.collect(store, ['paris'], 0, stats)
+        assert (stats.waiting, stats.collected) == (0, 1)
     finally:
         store.backend.close()
 
@@ -105,21 +107,23 @@ def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):
     assert all(covers(vector, dot) for dot in dots(store))
 
 
-def test_p4_no_number_is_given_twice_after_a_fork(monkeypatch):
-    """A child gave its first write a number of the parent's count under its
-    own name, and then that number again."""
+def test_p4_no_number_is_reused_after_a_fork(monkeypatch):
+    """Regression test: a child used the parent's counter for its first write
+    and later reused that number.
+    """
     writer = SiblingWriter(MemoryBackend(), 'paris')
-    given = [writer.name() for _ in range(3)]
+    names = [writer.name() for _ in range(3)]
     parent = os.getpid()
     monkeypatch.setattr(os, 'getpid', lambda: parent + 1)
-    given += [writer.name() for _ in range(6)]
-    assert len(set(given)) == 9
-    assert [name.counter for name in given] == [1, 2, 3, 1, 2, 3, 4, 5, 6]
+    names += [writer.name() for _ in range(6)]
+    assert len(set(names)) == 9
+    assert [name.counter for name in names] == [1, 2, 3, 1, 2, 3, 4, 5, 6]
 
 
 def between_lines(first, other):
-    """Run a call; before each line of its module, another thread makes
-    another call, unless a lock holds that up."""
+    """Call ``first``, and run ``other`` in a thread before each line of the
+    writer module unless a lock blocks it.
+    """
     threads = []
 
     def trace(frame, event, _):
@@ -143,15 +147,15 @@ def between_lines(first, other):
 
 
 @pytest.mark.parametrize('renewing', ('first', 'other'))
-def test_p4_a_renewal_gets_between_no_name_and_its_number(renewing):
-    """A number of one name given under another is given twice: the second
-    write has a dot that the first one's context covers, and both vanish when
-    they meet."""
+def test_p4_incarnation_and_number_are_assigned_atomically(renewing):
+    """Otherwise a number is used twice: the context of the first write covers
+    the dot of the second, and both vanish when they merge.
+    """
     writer = SiblingWriter(MemoryBackend(), 'paris')
-    given = []
+    names = []
 
     def take():
-        given.append(writer.name())
+        names.append(writer.name())
 
     for _ in range(3):
         take()
@@ -161,10 +165,10 @@ def test_p4_a_renewal_gets_between_no_name_and_its_number(renewing):
         between_lines(take, writer.refresh)
     for _ in range(20):
         take()
-    assert len({name.incarnation for name in given}) > 1
-    assert len(set(given)) == len(given)
+    assert len({name.incarnation for name in names}) > 1
+    assert len(set(names)) == len(names)
     counters = {}
-    for name in given:
+    for name in names:
         counters.setdefault(name.incarnation, []).append(name.counter)
     for counted in counters.values():
         assert sorted(counted) == list(range(1, len(counted) + 1))
@@ -173,13 +177,13 @@ def test_p4_a_renewal_gets_between_no_name_and_its_number(renewing):
 @pytest.mark.parametrize(
     'value', (b'', b'\xff\xfe', b'qaris.0123456789ab ', b'paris.x')
 )
-def test_p4_a_damaged_name_gives_way_to_a_fresh_one(value):
-    engine = MemoryBackend()
-    store = RecordStore(engine, 'paris')
+def test_p4_damaged_incarnation_is_replaced(value):
+    backend = MemoryBackend()
+    store = RecordStore(backend, 'paris')
     store.create('image', 'i', lambda present: {'name': 'x'})
-    at = 'local/paris/identity'
-    engine.put(at, value, engine.get(at).token, ())
-    again = RecordStore(engine, 'paris')
+    key = 'local/paris/identity'
+    backend.put(key, value, backend.get(key).token, ())
+    again = RecordStore(backend, 'paris')
     assert again.incarnation.startswith('paris.')
     assert again.incarnation != store.incarnation
     again.create('image', 'j', lambda present: {'name': 'x'})
