@@ -82,7 +82,7 @@ class World:
         return decisions.replica_set_of(self.log.get('placement', image))
 
 
-def test_p9_room_for_images_that_are_gone_is_there_again():
+def test_p9_space_of_deleted_images_is_available_again():
     # Free space is advertised in steps, so small changes are invisible.
     world = World(paris=100 * GIB, rennes=8 * GIB)
     placer = world.decider('paris')

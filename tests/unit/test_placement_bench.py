@@ -5,7 +5,7 @@ import pytest
 from benchlib import placement, topologies
 
 
-def test_a_graph_gives_round_trips_by_its_shortest_ways():
+def test_round_trips_follow_shortest_paths():
     graph = {
         'nodes': [{'id': name} for name in ('a', 'b', 'c', 1, 2)],
         'edges': [
@@ -21,7 +21,7 @@ def test_a_graph_gives_round_trips_by_its_shortest_ways():
     ]
 
 
-def test_a_network_has_all_that_the_summary_names():
+def test_trial_row_has_every_summary_figure():
     network = topologies.generated(20, 1)
     row = placement._Trial(network, 3, 0.25, 1).row()
     assert 1 <= row['worst_vs_optimum'] <= 1.15

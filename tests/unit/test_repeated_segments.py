@@ -41,7 +41,7 @@ def stored(store):
     return manifest
 
 
-def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
+def test_p7_each_segment_is_read_once(store, monkeypatch):
     view = store.view([IMAGE], stored(store))
     reads, read = [], LocalChunkView.read
     monkeypatch.setattr(
@@ -63,7 +63,7 @@ def test_p7_each_segment_is_looked_at_once(store, monkeypatch):
     assert len(reads) < 20
 
 
-def test_p7_nor_can_it_be_listed_as_if_it_were_many():
+def test_p7_segment_listed_with_different_sizes_is_rejected():
     refs = [(length, 40, bytes(32)) for length in (1, 2)]
     root = struct.pack('<4sQI', b'GGM1', 3, 2)
     root += b''.join(struct.pack('<QI32s', *ref) for ref in refs)

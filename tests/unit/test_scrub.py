@@ -43,7 +43,7 @@ def first_chunks(store):
         )
 
 
-def test_p2_damage_is_found_and_set_aside(two):
+def test_p2_damage_is_found_and_quarantined(two):
     assert not two.scrub(ALL).damaged
     for path, entry in first_chunks(two):
         flip(path, entry.offset + 20)
@@ -56,7 +56,7 @@ def test_p2_damage_is_found_and_set_aside(two):
     assert done.is_over and done.ended
 
 
-def test_p2_it_goes_on_where_it_was_after_a_restart(two, monkeypatch):
+def test_p2_scrub_resumes_after_a_restart(two, monkeypatch):
     monkeypatch.setattr(scrub, '_CHECKPOINT_SECONDS', 0)
     monkeypatch.setattr(scrub, '_BATCH', 2)
     first = two.scrub(1)
@@ -70,7 +70,7 @@ def test_p2_it_goes_on_where_it_was_after_a_restart(two, monkeypatch):
     assert done.bytes == two.index.totals()[2]
 
 
-def test_p2_what_damaged_headers_led_to_is_read_too(two):
+def test_p2_chunks_behind_damaged_headers_are_scrubbed(two):
     path, entry = next(first_chunks(two))
     flip(path, entry.offset - packs.HEADER_BYTES + 5)
     flip(path, entry.offset + 20)
@@ -78,7 +78,7 @@ def test_p2_what_damaged_headers_led_to_is_read_too(two):
 
 
 @pytest.mark.parametrize('noted', ['x', [1], {'pack': 'x'}, {'bits': 1}, 7])
-def test_a_note_that_was_damaged_begins_a_round(two, noted):
+def test_damaged_checkpoint_restarts_the_scrub(two, noted):
     two.index.set_meta('scrub', noted)
     assert two.scrub(ALL).bytes == two.index.totals()[2]
 
@@ -93,7 +93,7 @@ def test_a_pack_that_is_compacted_meanwhile_is_no_damage(two, monkeypatch):
     assert not damaged(two)
 
 
-def test_p2_damage_is_told_and_the_rate_is_kept(two, monkeypatch):
+def test_p2_damage_is_reported_and_the_rate_limit_is_kept(two, monkeypatch):
     monkeypatch.setattr(scrubber, '_FIRST_SECONDS', 0)
     monkeypatch.setattr(scrubber, '_STEP_BYTES', 1)
     path, entry = next(first_chunks(two))

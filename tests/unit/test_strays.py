@@ -49,7 +49,7 @@ def decide(records):
 
 
 @pytest.mark.parametrize('make', [decide, ask])
-def test_a_decision_on_no_image_ends_and_is_forgotten(sites, make):
+def test_orphaned_decision_is_cleared_and_purged(sites, make):
     make(sites['nantes'])
     sites.meet()
     assert clear_orphans(sites) == 1
@@ -65,7 +65,7 @@ def test_a_decision_on_no_image_ends_and_is_forgotten(sites, make):
     )
 
 
-def test_p1_decisions_on_images_that_are_there_stay(sites):
+def test_p1_decisions_of_existing_images_are_kept(sites):
     _, make, _ = deletions.DELETED['a decision']
     make(sites.api('paris'))
     sites.meet()

@@ -10,7 +10,7 @@ from glance_geo.store.body import BLOCK, ImageBody
 
 
 @pytest.mark.parametrize('chunk', [1000, BLOCK, BLOCK + 1, 4 * BLOCK])
-def test_p1_a_chunked_upload_under_uwsgi_is_whole(chunk, rng):
+def test_p1_chunked_upload_under_uwsgi_is_complete(chunk, rng):
     data = rng.randbytes(5 * BLOCK + 7)
     sent = io.BytesIO(data)
     # Glance 30 returns whole HTTP chunks regardless of the requested size.

@@ -64,7 +64,7 @@ def test_the_summary_has_the_worst_of_each():
     assert set(wanfigures.summary(results()).values()) == {None}
 
 
-def test_each_trial_comes_to_the_figure_that_its_goal_names():
+def test_each_trial_yields_the_figure_of_its_goal():
     def took(moved, seconds=1.0, **more):
         return {
             **{'bytes': moved, 'origin_sent': moved, 'seconds': seconds},
@@ -109,7 +109,7 @@ def test_goodput_counts_from_the_first_quarter_on():
     assert goodput([(0.5, 0), (1.0, 0)], None) == 0
 
 
-def test_an_image_in_disguise_is_another_one_like_it(tmp_path):
+def test_disguised_image_differs_but_compresses_alike(tmp_path):
     data = (b'a line of text\n' * 9 + bytes(100)) * 3000
     path = tmp_path / 'x.raw'
     path.write_bytes(data)

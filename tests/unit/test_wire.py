@@ -36,7 +36,7 @@ def test_a_stream_cut_anywhere_is_noticed(cut):
         list(reader)
 
 
-def test_a_frame_that_is_too_long_is_refused_before_it_is_taken():
+def test_oversized_frame_is_rejected_before_it_is_read():
     stream = b''.join(framing.frames([bytes(10_000_000)], b''))
     assert len(stream) < 10_000
     with pytest.raises(errors.PeerMisbehaved, match='10000000'):
@@ -55,7 +55,7 @@ def test_a_window_that_is_too_large_is_refused():
 @pytest.mark.parametrize(
     'data', [b'', b'\xc1', b'\xdf\xff\xff\xff\xff', b'\xa5ab']
 )
-def test_garbage_is_no_message(data):
+def test_invalid_message_is_rejected(data):
     with pytest.raises(errors.PeerMisbehaved):
         framing.unpack(data)
 

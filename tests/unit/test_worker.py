@@ -24,13 +24,13 @@ def started():
         worker.stop()
 
 
-def test_it_works_as_often_as_it_says(started):
+def test_worker_repeats_after_the_returned_delay(started):
     runs = []
     started(lambda: runs.append(1) or 0.0)
     wait(lambda: len(runs) > 20)
 
 
-def test_it_waits_until_it_is_woken(started):
+def test_worker_waits_until_it_is_woken(started):
     runs = threading.Semaphore(0)
     worker = started(lambda: runs.release())
     assert runs.acquire(timeout=20)
@@ -53,7 +53,7 @@ def test_a_wake_during_the_work_is_not_lost(started):
     worker.stop()
 
 
-def test_a_failure_ends_nothing_and_is_told(started):
+def test_failure_is_reported_and_the_worker_continues(started):
     runs, bad = [], [True]
 
     def fail():
@@ -76,7 +76,7 @@ def test_a_failure_ends_nothing_and_is_told(started):
     worker.stop()
 
 
-def test_what_nobody_foresaw_ends_nothing_either(started):
+def test_unexpected_exception_does_not_stop_the_worker(started):
     runs = []
 
     def once():
@@ -90,7 +90,7 @@ def test_what_nobody_foresaw_ends_nothing_either(started):
     wait(lambda: worker.status()['error'] is None)
 
 
-def test_it_ends_while_it_waits(started):
+def test_worker_stops_while_it_waits(started):
     worker = started(lambda: 3600.0, initial_delay=3600.0)
     worker.stop()
     assert worker.stopping and worker.status()['runs'] == 0
@@ -111,7 +111,7 @@ class StopsFirst(threading.Event):
 
 
 @pytest.mark.parametrize('forgets', [False, True])
-def test_an_end_that_comes_as_wakes_are_forgotten_is_not_lost(forgets):
+def test_stop_is_not_lost_when_wakeups_are_cleared(forgets):
     def once():
         if forgets:
             worker._woken = StopsFirst(worker)
