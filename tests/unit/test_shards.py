@@ -20,8 +20,8 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.handoff import ImageHandoff
 from glance_geo.replication.replicas import shards
 from glance_geo.store.chunks.references import COPY, Reference
-from tests.unit import test_shares_in_every_order as orders
-from tests.unit.test_evictions_in_every_order import IMAGE, MANIFEST
+from tests.unit import test_shard_interleavings as orders
+from tests.unit.test_eviction_interleavings import IMAGE, MANIFEST
 
 TWO = orders.BEFORE
 

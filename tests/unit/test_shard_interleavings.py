@@ -23,7 +23,7 @@ from glance_geo.replication.replicas import shards
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import every_order, step
-from tests.unit.test_evictions_in_every_order import IMAGE, MANIFEST, Later
+from tests.unit.test_eviction_interleavings import IMAGE, MANIFEST, Later
 
 SITES = ('paris', 'rennes', 'nantes')
 

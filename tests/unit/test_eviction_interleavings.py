@@ -104,15 +104,15 @@ class Link:
         self._near, self._far = near, far
 
     def keep(self, image, manifest):
-        if not self._near.detect_rollback:
+        if not self._near.heard:
             step()
         try:
             self._far.evictor.grant_lease(self._near.site, image, manifest)
         except errors.PeerRefused:
-            self._near.detect_rollback.append(False)
+            self._near.heard.append(False)
             step()  # the response is in flight
             raise
-        self._near.detect_rollback.append(True)
+        self._near.heard.append(True)
         step()
 
 
