@@ -50,25 +50,25 @@ def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng, each_way):
         all_keys = {record.key for record in stores[0].everything()}
         disturb(rng, stores, rng.randrange(1, 25))
         lost = all_keys - {
-            found.key
+            item.key
             for store in stores
-            for found in store.all_states()
-            if not isinstance(found, Unreadable)
+            for item in store.all_states()
+            if not isinstance(item, Unreadable)
         }
         for _ in stores:
             for to, source in itertools.permutations(stores, 2):
                 link = Link(source)
-                found = anti_entropy.audit(to, link)
+                item = anti_entropy.audit(to, link)
                 most = 4 * STRETCH if each_way == audits.BY_RECORD else 16 * 64
                 assert link.most <= most, 'of one request'
         if not lost:
             assert alike(stores)
         assert {
-            found.key
-            for found in stores[0].all_states()
-            if not isinstance(found, Unreadable)
+            item.key
+            for item in stores[0].all_states()
+            if not isinstance(item, Unreadable)
         } == all_keys - lost
-        assert found.compared >= len(all_keys - lost) - len(lost)
+        assert item.compared >= len(all_keys - lost) - len(lost)
 
 
 def test_p4_interrupted_audit_resumes(rng):
@@ -186,8 +186,8 @@ def test_p8_unindexed_record_is_not_treated_as_absent(rng, each_way):
             hide(rng, store.backend)
         for to, source in itertools.permutations(stores, 2):
             link = Link(source)
-            found = anti_entropy.audit(to, link)
-            assert (found.merged, found.dropped, link.asked) == (0, 0, 0)
+            result = anti_entropy.audit(to, link)
+            assert (result.merged, result.dropped, link.asked) == (0, 0, 0)
         for store in stores:
             assert {record.key for record in store.everything()} == all_keys
 

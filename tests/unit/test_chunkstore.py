@@ -106,10 +106,12 @@ def test_p2_a_corrupt_chunk_is_fetched_again(store, tmp_path):
         def ensure(self, image_id, manifest, names, reading=None):
             requested.extend(names)
             session = store.session()
-            found, _ = good.view([IMAGE], manifest).load(names)
+            loaded, _ = good.view([IMAGE], manifest).load(names)
             for name in session.unknown(names):
                 session.put(
-                    name, *compression.compress(found[name]), len(found[name])
+                    name,
+                    *compression.compress(loaded[name]),
+                    len(loaded[name]),
                 )
             session.commit((image_id, manifest, 'copy'))
 
@@ -289,11 +291,13 @@ def test_reader_with_missing_chunks_reads_ahead(store, tmp_path):
         def ensure(self, image_id, manifest, names, reading=None):
             requested.append(len(names))
             store.add_replica(image_id, manifest, '')
-            found, _ = good.view([IMAGE], manifest).load(names)
+            loaded, _ = good.view([IMAGE], manifest).load(names)
             session = store.session()
             for name in session.unknown(names):
                 session.put(
-                    name, *compression.compress(found[name]), len(found[name])
+                    name,
+                    *compression.compress(loaded[name]),
+                    len(loaded[name]),
                 )
             session.commit()
 

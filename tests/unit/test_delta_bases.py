@@ -28,7 +28,7 @@ DATA = random.Random(7).randbytes(4_000_000)
 
 def stored(store, image, data, project=''):
     """Store an image, mark it complete and return its manifest."""
-    found = upload(
+    result = upload(
         store,
         image,
         '0' * 16,
@@ -37,8 +37,8 @@ def stored(store, image, data, project=''):
         'sha512',
         project=project,
     )
-    assert store.count([image], found.manifest)[0]
-    return found.manifest
+    assert store.count([image], result.manifest)[0]
+    return result.manifest
 
 
 def with_other(part, seed):
@@ -75,7 +75,7 @@ def holders():
     return Holders()
 
 
-def found(store, holders, manifest, project=''):
+def find_bases(store, holders, manifest, project=''):
     finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     return [
         base.replica.image for base in finder.find('wanted', manifest, project)
@@ -87,9 +87,13 @@ def test_most_similar_images_come_first(store, holders):
     for part in (5, 1, 3):
         stored(store, f'other-{part}', with_other(part / 10, part))
     wanted = stored(store, 'wanted', DATA)
-    assert found(store, holders, wanted) == ['other-1', 'other-3', 'other-5']
+    assert find_bases(store, holders, wanted) == [
+        'other-1',
+        'other-3',
+        'other-5',
+    ]
     holders.deleted.add('other-1')
-    assert found(store, holders, wanted) == ['other-3', 'other-5']
+    assert find_bases(store, holders, wanted) == ['other-3', 'other-5']
 
 
 def test_concurrent_searches_sketch_each_image_once(
@@ -121,9 +125,9 @@ def test_search_is_repeated_until_a_base_is_found():
     looked, available, now = threading.Semaphore(0), [], [0.0]
 
     def find():
-        found = list(available)
+        snapshot = list(available)
         looked.release()
-        return found
+        return snapshot
 
     bases = DeltaBaseSelector(find, lambda copy: copy, lambda: now[0])
     assert bases.for_node('paris') == [] and looked.acquire(timeout=10)
@@ -157,9 +161,9 @@ def test_p7_images_of_other_projects_are_not_bases(store, holders):
     stored(store, 'foreign', with_other(0.2, 2), 'two')
     stored(store, 'public', with_other(0.3, 3))
     wanted = stored(store, 'wanted', DATA, 'one')
-    assert found(store, holders, wanted, 'one') == ['own', 'public']
+    assert find_bases(store, holders, wanted, 'one') == ['own', 'public']
     # Any user can observe the transfer speed of a public image.
-    assert found(store, holders, wanted, '') == ['public']
+    assert find_bases(store, holders, wanted, '') == ['public']
 
 
 def test_p7_project_isolation_holds_with_shared_chunks(store, holders):
@@ -167,6 +171,6 @@ def test_p7_project_isolation_holds_with_shared_chunks(store, holders):
         stored(store, image, with_other(number / 10, number))
     wanted = stored(store, 'wanted', DATA)
     holders.tenants = {'own': 'one', 'foreign': 'two', 'wanted': 'one'}
-    assert found(store, holders, wanted) == ['own', 'public']
+    assert find_bases(store, holders, wanted) == ['own', 'public']
     del holders.tenants['wanted']
-    assert found(store, holders, wanted) == ['public']
+    assert find_bases(store, holders, wanted) == ['public']

@@ -55,10 +55,10 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
 ):
     stores = sites(rng, 3, 150)
     create_markers(stores[0], 3 * STRETCH)
-    all_keys = {found.key for found in stores[0].all_states()}
+    all_keys = {result.key for result in stores[0].all_states()}
     new = RecordStore(open_backend(engines.url(engine, str(tmp_path))), 'lyon')
     progress_steps, link = [], FlakyLink(stores[0], rng)
-    found = bootstrap.run(
+    result = bootstrap.run(
         new, link, progress=lambda *step: progress_steps.append(step)
     )
     assert link.cuts > 3
@@ -67,7 +67,7 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     assert link.came - link.again <= 2 * len(all_keys)
     assert link.again <= link.cuts * (STRETCH + 1)
     assert new.digests() == stores[0].digests()
-    assert (found.merged, found.dropped, found.lacking) == (0, 0, [])
+    assert (result.merged, result.dropped, result.lacking) == (0, 0, [])
     for phase in ('fetch', 'load'):
         steps = [step[1:] for step in progress_steps if step[0] == phase]
         assert steps == sorted(steps), 'neither goes back'
@@ -142,16 +142,16 @@ def test_p4_both_kinds_of_marker_are_paged(ends, rng):
         for record, token in list(paris.tombstones(10)):
             assert paris.compact_tombstone(record, token)
         assert paris.backend.scan(index_terms.MARKERS_UNTIL)
-    expected = sorted(found.key for found in paris.markers())
+    expected = sorted(item.key for item in paris.markers())
     cursor, received = b'', []
     while cursor is not None:
         page = paris.newer_page({}, STRETCH, cursor)
-        found = [record.key for record in page.records]
-        assert len(found) <= STRETCH + 1
+        item = [record.key for record in page.records]
+        assert len(item) <= STRETCH + 1
         received += (
-            found
+            item
             if page.marker_cursor is not None
-            else [key for key in found if key in expected]
+            else [key for key in item if key in expected]
         )
         cursor = page.marker_cursor
     assert sorted(received) == expected

@@ -130,7 +130,7 @@ def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
     frame = FRAMES[name]
     peer_vector = {**origin.vector(), 'lyon.1': 9}
     origin.advance(peer_vector)
-    bad = Peer(origin, lambda found: [*found[:1], frame, *found[1:]])
+    bad = Peer(origin, lambda frames: [*frames[:1], frame, *frames[1:]])
     for _ in range(3):  # repeated, but quarantined only once
         pull(local, bad)
         assert {record.id for record in local.list('image')} == {
@@ -168,7 +168,7 @@ def test_p4_valid_record_from_another_peer_clears_the_quarantine(origin):
     third.merge(good)
     third.advance({'lyon.1': 3})
     origin.advance({'lyon.1': 3})
-    bad = Peer(origin, lambda found: [*found, FRAMES['a visibility']])
+    bad = Peer(origin, lambda frames: [*frames, FRAMES['a visibility']])
     pull(local, bad)
     assert local.vector().get('lyon.1', 0) < 3
     pull(local, Peer(third))
@@ -187,9 +187,9 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
         local,
         Peer(
             origin,
-            lambda found: [
+            lambda frames: [
                 *(b'\1%d' % number for number in range(50)),
-                *found,
+                *frames,
             ],
         ),
     )
@@ -243,9 +243,9 @@ def test_p4_every_data_api_write_passes_validation(tmp_path):
         ADMIN, {'name': 't', 'protected': False}
     )
     data_api.image_destroy(ADMIN, image['id'])
-    found = list(data_api.records.everything())
-    assert len(found) >= 4
-    for record in found:
+    records = list(data_api.records.everything())
+    assert len(records) >= 4
+    for record in records:
         validation.check_record(record)
         list(index_terms.of(record))
     data_api.close()
@@ -307,9 +307,9 @@ def test_p4_write_during_a_pull_is_not_a_rollback(origin):
     local = RecordStore(MemoryBackend(), 'rennes')
     name = local.incarnation
 
-    def meanwhile(found):
+    def meanwhile(frames):
         local.create('image', 'new', lambda present: {'name': 'x'})
-        return found
+        return frames
 
     peer = Peer(origin, meanwhile)
     vector = origin.vector()
@@ -328,10 +328,10 @@ def test_p4_round_cannot_claim_unwritten_local_writes(origin):
         entered=frozenset((origin.site, 'nantes')),
         least={origin.incarnation: 1000},
     )
-    found = origin.join_round(lie, 'nantes')
-    assert found.id == (10, origin.site), 'it did not enter that one'
-    assert found.floor == 10, 'what was found before counts no more'
-    assert found.least == origin.vector()
+    joined = origin.join_round(lie, 'nantes')
+    assert joined.id == (10, origin.site), 'it did not enter that one'
+    assert joined.floor == 10, 'what was found before counts no more'
+    assert joined.least == origin.vector()
 
 
 VECTORS = (
@@ -374,8 +374,8 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
         with pytest.raises(errors.PeerMisbehaved):
             validation.parse_indexes(invalid)
     request = {'index': 'kind/image', 'after': b'', 'until': None}
-    found = peer.digest(request)
-    validation.parse_range_digest(found)
+    response = peer.digest(request)
+    validation.parse_range_digest(response)
     for change in (
         {'digest': None},
         {'digest': b'x'},
@@ -384,7 +384,7 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
         {'count': 1 << 63},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_range_digest({**found, **change})
+            validation.parse_range_digest({**response, **change})
     for change in (
         {'index': None},
         {'index': 7},
@@ -445,7 +445,9 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
 
 def test_p4_audit_accepts_only_requested_records(origin):
     local = RecordStore(MemoryBackend(), 'rennes')
-    peer = Peer(origin, lambda found: [codec.encode(image(name='x')), *found])
+    peer = Peer(
+        origin, lambda frames: [codec.encode(image(name='x')), *frames]
+    )
     anti_entropy.audit(local, peer)
     assert local.get('image', 'bad') is None
     assert resolved_values(local.get('image', 'last')) == {'name': 'x'}

@@ -33,15 +33,15 @@ BEFORE, AFTER = ('paris', 'rennes'), ('paris', 'nantes')
 
 def _some_chunks():
     """Return one chunk for each possible assignment of a chunk to sites."""
-    found = {}
+    by_assignment = {}
     for first in range(256):
         name = bytes([first])
         ways = [
             tuple(sites_for_chunk(name, sites, copies))
             for sites, copies in ((SITES, 2), (BEFORE, 1), (AFTER, 1))
         ]
-        found.setdefault(tuple(ways), name)
-    return frozenset(found.values())
+        by_assignment.setdefault(tuple(ways), name)
+    return frozenset(by_assignment.values())
 
 
 CHUNKS = _some_chunks()
@@ -133,9 +133,9 @@ class Node:
         """Receive the later decision and fetch the shard that it assigns."""
         self.log.heard = 1
         step()
-        found = shards.read_shard_set(self.log, self.world.bits)
-        shard = Shard(self.site, found.sites, found.chunk_replicas)
-        if self.site not in found.sites:
+        shard_set = shards.read_shard_set(self.log, self.world.bits)
+        shard = Shard(self.site, shard_set.sites, shard_set.chunk_replicas)
+        if self.site not in shard_set.sites:
             return
         for node in self.world.nodes.values():
             self.store.chunks |= set(filter(shard.has, node.store.chunks))

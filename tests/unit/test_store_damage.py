@@ -37,9 +37,9 @@ def test_p2_check_finds_every_flipped_bit_of_the_data(store, rng):
     stored = put(store, data_of(1_000_000, holes=False))
     path, entry = entry_at(store, rng.randrange(10))
     flip(path, entry.offset + rng.randrange(entry.stored))
-    found = problems(store, sample_fraction=1.0)
-    assert [kind for kind, _ in found] == ['chunk', 'image']
-    assert 'was quarantined' in found[0][1] and '1 of' in found[1][1]
+    reported = problems(store, sample_fraction=1.0)
+    assert [kind for kind, _ in reported] == ['chunk', 'image']
+    assert 'was quarantined' in reported[0][1] and '1 of' in reported[1][1]
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
 
@@ -49,8 +49,8 @@ def test_p2_check_finds_missing_and_truncated_packs(store):
     (path,) = store.pack_files()
     with open(path, 'r+b') as file:
         file.truncate(200_000)
-    found = problems(store)
-    assert found[0][0] == 'pack' and 'is truncated' in found[0][1]
+    reported = problems(store)
+    assert reported[0][0] == 'pack' and 'is truncated' in reported[0][1]
     put(store, data_of(100_000, 2, holes=False), OTHER)
     for item in store.pack_files():
         item.unlink()
@@ -319,12 +319,12 @@ def test_a_rebuild_goes_past_damaged_headers(store):
         == 1
     )
     again = ChunkStore(store.path)
-    found, missing = again.view([IMAGE], stored.manifest).load(
+    loaded, missing = again.view([IMAGE], stored.manifest).load(
         [e.name for e in packs.entries(path)]
     )
     assert not missing
     assert [t for k, t in problems(again) if k == 'image'] == [
-        f'1 of {len(found)} chunks are missing'
+        f'1 of {len(loaded)} chunks are missing'
     ]
 
 
