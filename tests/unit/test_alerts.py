@@ -16,7 +16,8 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCS, RULES = ROOT / 'doc' / 'source', ROOT / 'etc' / 'prometheus'
 (GROUP,) = yaml.safe_load((RULES / 'alerts.yml').read_text())['groups']
 LABELS = {
-    its.full_name: {'site', *its.labels} for its in metric_families.ALL
+    family.full_name: {'site', *family.labels}
+    for family in metric_families.ALL
 } | {
     sample.name: set()
     for metric in ProcessCollector('glance_geo', registry=None).collect()

@@ -7,7 +7,9 @@ from hypothesis import strategies as st
 from glance_geo.core.records import families
 
 FAMILIES = [
-    its for its in vars(families).values() if isinstance(its, families.Family)
+    value
+    for value in vars(families).values()
+    if isinstance(value, families.Family)
 ]
 
 

@@ -22,7 +22,7 @@ def sites(monkeypatch):
 
 
 def clear_orphans(sites):
-    """Run the cleaner at every site and count the decisions that it cleared."""
+    """Run the cleaner at every site and count the cleared decisions."""
     cleared = 0
     for name, records in sites.stores.items():
         cleaner = OrphanedPlacementCleaner(coordinator(name, records))

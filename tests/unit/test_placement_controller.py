@@ -31,13 +31,13 @@ class World:
     def __init__(self, **free):
         self.log = RecordStore(MemoryBackend(), 'paris')
         self.sites = list(free)
-        for site, its in free.items():
+        for site, free_bytes in free.items():
             site_info = {'name': site, 'node': f'{site}/{site}', 'zone': 'eu'}
             self.log.update(
                 'site',
                 site,
-                lambda _, site_info=site_info, its=its: {
-                    'site': {**site_info, 'reads': 1, 'free': its}
+                lambda _, site_info=site_info, free_bytes=free_bytes: {
+                    'site': {**site_info, 'reads': 1, 'free': free_bytes}
                 },
             )
 
@@ -91,7 +91,7 @@ def test_p9_space_of_deleted_images_is_available_again():
         world.follow(placer)
         assert world.chosen(image).sites == ('paris', 'rennes')
         deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-        world.log.update('image', image, lambda _, its=deletion: its)
+        world.log.update('image', image, lambda _, change=deletion: change)
         world.follow(placer)
         assert world.chosen(image) is None
 

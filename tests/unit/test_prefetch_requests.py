@@ -166,7 +166,7 @@ def test_p4_clock_skew_does_not_resurrect_requests():
     ahead, behind = store(), store('rennes')
     for records, hours in ((ahead, 1), (behind, -1)):
         records.clock = HybridClock(
-            lambda scheduler=hours: wall_ms() + scheduler * 3_600_000
+            lambda skew=hours: wall_ms() + skew * 3_600_000
         )
     create(ahead)
     behind.merge(ahead.get('image', ID))
@@ -226,10 +226,10 @@ def test_request_round_trips_through_its_document(until, by):
 )
 def test_p7_invalid_requests_are_rejected(site, value):
     dot = 'evil.1', 1
-    said = {PREFETCHES.field(site): {dot: Sibling(1, value)}}
+    fields = {PREFETCHES.field(site): {dot: Sibling(1, value)}}
     with pytest.raises(errors.RecordInvalid):
         validation.check_record(
-            Record('placement', ID, None, dict([dot]), said)
+            Record('placement', ID, None, dict([dot]), fields)
         )
 
 
@@ -333,7 +333,7 @@ def test_thousands_of_requests_are_processed_quickly():
             PrefetchRequest(LATER.until, NOW + number)
         )
         records.update(
-            'placement', image, lambda _, scheduler=value: {field: scheduler}
+            'placement', image, lambda _, value=value: {field: value}
         )
     began = time.process_time()
     for entry in records.newer({}):

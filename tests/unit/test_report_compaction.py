@@ -397,12 +397,12 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
         node.telling.publish(make_report(number))
     node.gather()
     other = ReplicaReporter(node.log, 'paris/second')
-    other.tell({**make_report(1), 'node': 'paris/second'})
+    other.publish({**make_report(1), 'node': 'paris/second'})
     second = ReportCompactor(node.log, 'paris/second')
     second._round = 0
     for record in list(node.log.list('holding')):
-        list(second.told(record))
-    second.gather(node.log.vector())
+        list(second.process_record(record))
+    second.compact(node.log.vector())
     node.telling.withdraw(image(1))
     image_info = ImageInfo(
         image(1),
@@ -426,7 +426,7 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
         node.log, [image_info], node.log.list('holding')
     )
     assert replica_map.complete_at(image(1)) == {'paris'}
-    other.end(image(1))
+    other.withdraw(image(1))
     replica_map = replicas.ReplicaMap(
         node.log, [image_info], node.log.list('holding')
     )

@@ -208,13 +208,13 @@ def decided(each, *decisions):
     views = []
     for sites in decisions:
         records = RecordStore(MemoryBackend(), 'paris')
-        its = {'geo_policy': 'spread', 'geo_replicas': str(each)}
-        uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **its)
-        found = replica_set.to_document(
+        properties = {'geo_policy': 'spread', 'geo_replicas': str(each)}
+        uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)
+        document = replica_set.to_document(
             ReplicaSet(sites, 'so it is', each, 0, each)
         )
         records.update(
-            'placement', IMAGE, lambda _, its=found: {'decision': its}
+            'placement', IMAGE, lambda _, value=document: {'decision': value}
         )
         views.append(Known(records))
     return views

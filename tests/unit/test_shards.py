@@ -102,8 +102,8 @@ def test_p8_nothing_is_freed_while_chunks_are_under_replicated(
     asked, is_enough
 ):
     records = RecordStore(MemoryBackend(), 'paris')
-    its = {'geo_policy': 'spread', **asked}
-    uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **its)
+    properties = {'geo_policy': 'spread', **asked}
+    uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)
     image_info = read_image_info(records.get('image', IMAGE))
     with (
         contextlib.nullcontext()
@@ -166,8 +166,8 @@ def test_p8_spread_image_survives_a_site_loss_if_others_have_all_shards():
 
 def test_prefetch_at_a_shard_site_fetches_the_whole_image():
     records = RecordStore(MemoryBackend(), 'paris')
-    its = {'geo_policy': 'spread'}
-    uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **its)
+    properties = {'geo_policy': 'spread'}
+    uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)
     document = replica_set.to_document(
         ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
     )
@@ -180,8 +180,8 @@ def test_prefetch_at_a_shard_site_fetches_the_whole_image():
         ['nantes'],
         PrefetchRequest(1 << 52),
     )
-    its = decisions.decide(records, image_info, 'nantes')
-    assert its.required and its.shard is None
+    decision = decisions.decide(records, image_info, 'nantes')
+    assert decision.required and decision.shard is None
     assert decisions.decide(
         records, image_info, 'nantes', include_prefetch=False
     ).shard
