@@ -116,7 +116,7 @@ def test_p9_progress_is_reported_in_bytes_until_complete(site):
     wait(lambda: reported_progress(records, pinner).retry_seconds is not None)
     assert 'next' in pinner.current_reports(IMAGE)[0]['pull']
     node.gives = SIZE
-    pinner.hurry()
+    pinner.retry_now()
     wait(lambda: reported_progress(records, pinner).state is State.COMPLETE)
     assert not pinner.attempts.states()
 

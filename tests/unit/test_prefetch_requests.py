@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prefetch requests merge, apply until they expire, and leave nothing behind."""
+"""Prefetch requests merge, apply until they expire, and leave no trace."""
 
 import time
 from types import SimpleNamespace
@@ -267,7 +267,7 @@ def follow(records, scheduler):
             scheduler.record_changed(entry)
     for entry in records.list('image'):
         scheduler.image_changed(entry, read_image_info(entry))
-    return scheduler.once()
+    return scheduler.run_once()
 
 
 def test_expired_requests_are_removed():
@@ -340,5 +340,5 @@ def test_thousands_of_requests_are_processed_quickly():
         if entry.kind == 'placement':
             scheduler.record_changed(entry)
     assert [*scheduler.first()] == images
-    assert scheduler.once() == 0
+    assert scheduler.run_once() == 0
     assert time.process_time() - began < 2

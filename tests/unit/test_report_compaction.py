@@ -369,7 +369,7 @@ def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
 
 
 def test_a_hundred_thousand_images_are_few_records():
-    """Each image takes about 15 bytes. A long test repeats this with an agent."""
+    """About 15 bytes per image. A long test repeats this with an agent."""
     parts = {}
     for number in range(100_000):
         fingerprint = replica_index.fingerprint(image(number), MANIFEST)

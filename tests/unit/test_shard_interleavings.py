@@ -88,7 +88,7 @@ class Known:
 
 
 class Records:
-    """The records of one site, with the latest decision that it has received."""
+    """The records of one site, with the latest decision it received."""
 
     def __init__(self, record_stores):
         self._logs = record_stores
@@ -241,7 +241,7 @@ def test_p8_concurrent_trimming_leaves_two_replicas_of_each_chunk():
 
 
 def test_p8_nothing_is_lost_while_the_decision_changes():
-    """Two sites free chunks under different decisions, with one replica each."""
+    """Two sites free single-replica chunks under different decisions."""
     record_stores = decided(1, BEFORE, AFTER)
     chunks_by_site = {
         'paris': CHUNKS,

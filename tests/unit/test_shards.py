@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: a site keeps its shard of a spread image, whoever requests an eviction."""
+"""P8: a site keeps its shard of a spread image, even under eviction."""
 
 import contextlib
 
@@ -67,7 +67,7 @@ def test_p8_draining_site_grants_no_shard_lease():
 
 
 def test_p8_draining_site_waits_for_leases_on_all_shards():
-    """The report of rennes is for the previous decision, and it lacks chunks."""
+    """Rennes reported under the previous decision and lacks chunks."""
     cluster = world(TWO, ('rennes', 'nantes'))
     paris, rennes, nantes = cluster.nodes.values()
     for node in cluster.nodes.values():
