@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P6, P7: sites relay signed attestations of writes and reject invalid ones."""
+"""P6, P7: sites relay attestations of writes and reject invalid ones."""
 
 import pytest
 

@@ -178,7 +178,7 @@ def hide(rng, backend):
 
 
 def test_p8_unindexed_record_is_not_treated_as_absent(rng, each_way):
-    """Missing postings at either site neither delete nor refetch any record."""
+    """Missing postings at either site neither delete nor refetch records."""
     for _ in range(6):
         stores = sites(rng, 2)
         all_keys = {record.key for record in stores[0].everything()}

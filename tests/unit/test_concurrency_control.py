@@ -36,7 +36,7 @@ def test_lossy_link_gets_more_connections():
 
 
 def test_useless_connections_are_closed_one_by_one():
-    """Otherwise a few slow connections would take over the whole load at once."""
+    """Otherwise a few slow connections would take over the whole load."""
     counts = run(ConcurrencyControl(), full, 50)
     assert max(counts) == 2 * FIRST
     assert counts[-1] == FIRST

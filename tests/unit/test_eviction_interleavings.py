@@ -166,7 +166,7 @@ def log():
 
 
 def evicting(log, having, least, sites, change=lambda node: None):
-    """Evict concurrently and return the replica counts of all interleavings."""
+    """Evict concurrently and return the replica count of each order."""
 
     records = Records(log)
 
@@ -222,7 +222,7 @@ def test_p8_evictions_keep_the_required_replica_count(log, having, least):
 
 
 def test_lease_granted_during_eviction_is_detected(log):
-    """Checks the test itself: without the lease rule, both replicas are lost."""
+    """A self-check: without the lease rule, both replicas are lost."""
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10)
 
     class Forgetful(set):

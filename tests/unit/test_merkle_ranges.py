@@ -75,7 +75,7 @@ def test_p4_an_audit_of_equal_sites_reads_no_record(rng, monkeypatch):
 def test_p4_differences_among_100_000_records_are_found_cheaply(
     rng, monkeypatch
 ):
-    """The limits cover requests and responses, but not the repaired records."""
+    """The limits cover requests and responses, not the repaired records."""
     # the production value
     monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', 1000)
     paris, rennes = (RecordStore(Counting(), name) for name in ('paris', 'b'))
@@ -226,7 +226,7 @@ def test_p7_invalid_range_response_is_rejected(what, rng):
 
 @pytest.mark.parametrize('how', ['all', 'one at a time', 'records'])
 def test_p7_endless_range_responses_are_rejected(how, rng, monkeypatch):
-    """The peer sends digests that never match, or records that do not exist."""
+    """The peer sends digests that never match, or nonexistent records."""
     monkeypatch.setattr(merkle_ranges, '_BASE_REQUEST_LIMIT', 20)
     paris, rennes = sites(rng, 2)
     link, asked = Ranged(paris), 0
@@ -290,7 +290,7 @@ def as_read(store):
 
 
 def test_digests_follow_every_change(rng):
-    """This covers writes, merges, deletions and tombstone GC by any process."""
+    """This covers writes, merges, deletions and GC by any process."""
     paris, rennes = sites(rng, 2)
     own = audits.digests_of(rennes)
     glance = RecordStore(rennes.backend, 'rennes')

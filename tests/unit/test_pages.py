@@ -256,7 +256,7 @@ def test_p7_paging_terminates_for_a_dot_in_many_records():
 
 
 def connect(site, new):
-    """Return a list of the requested paths and a client for a site's server."""
+    """Return the requested paths and a client for a site's server."""
     server = PeerServer(
         site.site,
         site,

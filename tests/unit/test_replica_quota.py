@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replica quotas limit the images of a project, and errors give the figures."""
+"""Replica quotas limit each project, and errors give the figures."""
 
 import pytest
 import webob.exc
@@ -135,7 +135,7 @@ def test_p9_over_quota_policy_is_suspended_with_a_reason(cloud):
 
 
 def test_p8_over_quota_image_needs_only_one_replica(cloud):
-    """Otherwise a replica cached by a read at another site is never evicted."""
+    """Otherwise a replica cached at another site is never evicted."""
     image = cloud.create(1, geo_policy='replicas', geo_replicas='3')
     cloud.upload(image, 9 * GIB)
     assert not cloud.decision(image, 'lyon').required

@@ -17,7 +17,7 @@ def connected():
 
 
 def send(tuner, now, rate, seconds):
-    """Send at ``rate`` bytes per second and return the resulting buffer size."""
+    """Send at ``rate`` bytes per second and return the buffer size."""
     until = now[0] + seconds
     tuner.begin()
     while now[0] < until:

@@ -61,7 +61,7 @@ def test_p1_aborted_writer_removes_only_its_own_data(store):
 
 
 def test_p1_pack_with_unindexed_entries_is_not_appended_to(store):
-    """Appending would hide that the pack holds entries missing from the index."""
+    """Appending would hide that the pack holds unindexed entries."""
     put(store, data_of(SMALL))
     with store.index.transaction() as connection:  # restore an older index
         for table in ('refs', 'chunks', 'packs'):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opening, scopes, garbage collection, compaction and limits of a chunk store."""
+"""Opening, scopes, GC, compaction and limits of a chunk store."""
 
 import errno
 import os
@@ -260,7 +260,7 @@ def test_a_store_at_its_limit_takes_no_more(tmp_path):
 def test_disk_full_error_is_reported_although_cleanup_fails(
     store, monkeypatch
 ):
-    """The file system turns read-only after the error that must be reported."""
+    """The file system turns read-only after the original error."""
 
     def refuse(path, *arguments, **options):
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(path))
