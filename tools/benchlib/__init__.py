@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``tools/bench`` runs."""
+"""The benchmarks that ``tools/bench`` runs."""
 
 
 class Unavailable(Exception):
-    """What a measurement needs is not on this machine."""
+    """A program or resource that a benchmark needs is not available."""

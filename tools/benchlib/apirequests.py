@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every kind of request of Glance's API that touches metadata."""
+"""Timed requests for every Glance API operation that touches metadata."""
 
 import http.client
 import json
@@ -30,33 +30,34 @@ class Client:
         headers = {'Content-Type': content}
         if user is not None:
             headers['X-Auth-Token'] = f'u:{user}:member'
-        began = time.perf_counter_ns()
+        started = time.perf_counter_ns()
         self._connection.request(method, path, body, headers)
-        answer = self._connection.getresponse()
-        text = answer.read()
-        took = time.perf_counter_ns() - began
-        if answer.status >= 300:
+        response = self._connection.getresponse()
+        text = response.read()
+        elapsed = time.perf_counter_ns() - started
+        if response.status >= 300:
             raise RuntimeError(
-                f'{method} {path}: {answer.status} {text[:300]!r}'
+                f'{method} {path}: {response.status} {text[:300]!r}'
             )
-        return took, json.loads(text) if text else None
+        return elapsed, json.loads(text) if text else None
 
 
 PATCH = 'application/openstack-images-v2.1-json-patch'
 
 
 def requests(client, number, images, seed):
-    """Yield (kind, nanoseconds) of one round of requests.
+    """Yield (kind, nanoseconds) for one round of requests.
 
-    :param number: of the round: every backend makes the same requests
-    :param images: how many images there are
+    :param number: the round number; it selects the same requests on every
+        backend
+    :param images: the number of existing images
     """
     rng = random.Random(f'{seed}/{number}')
-    known = population.image_id(rng.randrange(images))
+    existing_id = population.image_id(rng.randrange(images))
     project = rng.choice(population.PROJECTS)
-    path = f'/v2/images/{known}'
+    path = f'/v2/images/{existing_id}'
 
-    took, made = client(
+    elapsed, created = client(
         'POST',
         '/v2/images',
         {
@@ -67,14 +68,14 @@ def requests(client, number, images, seed):
             'os_distro': 'new',
         },
     )
-    yield 'image create', took
-    fresh = f'/v2/images/{made["id"]}'
+    yield 'image create', elapsed
+    new_image_path = f'/v2/images/{created["id"]}'
     yield 'image show', client('GET', path)[0]
     yield (
         'image update',
         client(
             'PATCH',
-            fresh,
+            new_image_path,
             [
                 {'op': 'replace', 'path': '/name', 'value': f'newer-{number}'},
                 {'op': 'add', 'path': '/note', 'value': 'x'},
@@ -82,31 +83,37 @@ def requests(client, number, images, seed):
             content=PATCH,
         )[0],
     )
-    yield 'tag add', client('PUT', f'{fresh}/tags/t')[0]
-    yield 'tag delete', client('DELETE', f'{fresh}/tags/t')[0]
+    yield 'tag add', client('PUT', f'{new_image_path}/tags/t')[0]
+    yield 'tag delete', client('DELETE', f'{new_image_path}/tags/t')[0]
     yield (
         'member add',
-        client('POST', f'{fresh}/members', {'member': project})[0],
+        client('POST', f'{new_image_path}/members', {'member': project})[0],
     )
-    yield 'member show', client('GET', f'{fresh}/members/{project}')[0]
-    yield 'member list', client('GET', f'{fresh}/members')[0]
+    yield (
+        'member show',
+        client('GET', f'{new_image_path}/members/{project}')[0],
+    )
+    yield 'member list', client('GET', f'{new_image_path}/members')[0]
     yield (
         'member update',
         client(
             'PUT',
-            f'{fresh}/members/{project}',
+            f'{new_image_path}/members/{project}',
             {'status': 'accepted'},
             user=project,
         )[0],
     )
-    yield 'member delete', client('DELETE', f'{fresh}/members/{project}')[0]
-    yield 'image delete', client('DELETE', fresh)[0]
+    yield (
+        'member delete',
+        client('DELETE', f'{new_image_path}/members/{project}')[0],
+    )
+    yield 'image delete', client('DELETE', new_image_path)[0]
 
     lists = {
         'list': '',
         'list by name, sorted': '&sort=name:asc',
         'list by size, descending': '&sort=size:desc',
-        'list next page': f'&marker={known}',
+        'list next page': f'&marker={existing_id}',
         'list, name =': f'&name=image-{rng.randrange(images)}',
         'list, property =': f'&os_distro={rng.choice(population.DISTROS)}',
         'list, tag =': f'&tag=tag-{rng.randrange(200)}',

@@ -26,25 +26,27 @@ worst of all ways of serving and numbers of clients:
 
 def parser():
     """Return the parser of all benchmarks."""
-    made = argparse.ArgumentParser(
-        prog='tools/bench', description='Benchmarks, each beside its baseline.'
+    root = argparse.ArgumentParser(
+        prog='tools/bench',
+        description='Run a benchmark and compare the result with its '
+        'baseline.',
     )
-    which = made.add_subparsers(dest='which', required=True)
-    metadata = which.add_parser(
+    commands = root.add_subparsers(dest='which', required=True)
+    metadata = commands.add_parser(
         'metadata',
-        help='every kind of request, on embedded and Redis '
-        "metadata and on Glance's SQL",
+        help='time every kind of request on the SQLite and Redis metadata '
+        "backends and on Glance's SQL database",
     )
     metadata.add_argument(
         '--quick',
         action='store_true',
-        help='1,000 images and few rounds: under a minute',
+        help='use 1,000 images and few rounds; takes under a minute',
     )
     metadata.add_argument(
         '--images',
         default='1000,100000',
         metavar='N,N',
-        help='how many images there are (default: %(default)s)',
+        help='numbers of existing images to test with (default: %(default)s)',
     )
     metadata.add_argument(
         '--rounds',
@@ -56,8 +58,8 @@ def parser():
     metadata.add_argument(
         '--riak',
         action='store_true',
-        help='also on the Riak of GLANCE_GEO_TEST_RIAK, or '
-        "on the tests' model of one",
+        help='also measure the Riak cluster in GLANCE_GEO_TEST_RIAK, or the '
+        "tests' Riak simulator if the variable is not set",
     )
     metadata.add_argument(
         '-f', '--format', choices=('table', 'json'), default='table'
@@ -66,194 +68,227 @@ def parser():
         '--out',
         type=Path,
         metavar='DIR',
-        help='folder for the results as JSON, the table and the plot',
+        help='directory for the JSON results, the table and the plot',
     )
-    store = which.add_parser(
+    store = commands.add_parser(
         'store',
-        help="the geo store beside Glance's file store, borg, "
-        'restic and desync',
+        help="compare the geo store with Glance's file store, borg, restic "
+        'and desync',
     )
     store.add_argument(
         '--quick',
         action='store_true',
-        help="few rounds on an image of this machine's own "
-        'files: under a minute',
+        help="run few rounds on an image built from this machine's files; "
+        'takes under a minute',
     )
     store.add_argument(
         '--images',
         type=Path,
         metavar='DIR',
         default=Path('.cache/bench-images'),
-        help='Debian images, made there with '
-        'tools/make-images if need be (default: '
-        '%(default)s)',
+        help='directory of Debian images; missing images are built with '
+        'tools/make-images (default: %(default)s)',
     )
     store.add_argument(
-        '--rounds', type=int, help='of each (default: 9; with --quick 3)'
+        '--rounds',
+        type=int,
+        help='rounds of each measurement (default: 9; with --quick 3)',
     )
     store.add_argument(
         '--no-http',
         action='store_true',
-        help='without the rounds through glance-api',
+        help='skip the rounds through glance-api',
     )
     store.add_argument('--seed', type=int, default=1)
-    table = which.add_parser(
+    table = commands.add_parser(
         'index',
-        help="the chunk store's index at the size that an amount "
-        'of images makes, with made-up chunks',
+        help="measure the size and speed of the chunk store's index, using "
+        'synthetic chunks',
     )
     table.add_argument(
         '--logical',
         default='1TiB',
         metavar='SIZE',
-        help='such as 1TiB or 50GiB (default: %(default)s)',
+        help='total image size to simulate, such as 1TiB or 50GiB (default: '
+        '%(default)s)',
     )
-    upkeep = which.add_parser(
+    upkeep = commands.add_parser(
         'upkeep',
-        help='what a node pays each period, and a peer for each '
-        'request, with made-up images and records',
+        help='measure the CPU cost of periodic maintenance and of peer '
+        'requests, using synthetic images and records',
     )
-    for name, many, what in (
-        ('images', 100_000, 'that are held'),
-        ('records', 250_000, "with the images'"),
-        ('chunks', 500_000, 'of an image on its way'),
+    for name, default, help_text in (
+        ('images', 100_000, 'number of images that the node holds'),
+        (
+            'records',
+            250_000,
+            'number of records, including those of the images',
+        ),
+        (
+            'chunks',
+            500_000,
+            'number of chunks in an image that is being downloaded',
+        ),
         ('packs', 4000, ''),
     ):
         upkeep.add_argument(
             f'--{name}',
             type=int,
-            default=many,
-            help=f'{what} (default: %(default)s)'.strip(),
+            default=default,
+            help=f'{help_text} (default: %(default)s)'.strip(),
         )
     upkeep.add_argument(
         '--made',
         type=Path,
         metavar='DIR',
-        help='keep the made-up records there for next time',
+        help='directory that caches the synthetic records between runs',
     )
-    swarm = which.add_parser(
+    swarm = commands.add_parser(
         'ipfs',
-        help='images in IPFS, in the geo store, and in the geo store '
-        'over IPFS blocks: two sites on links of one shape, and '
-        'a crowd',
+        help='compare the IPFS store, the geo store, and the geo store over '
+        'IPFS blocks, between two sites and with many concurrent readers',
     )
     swarm.add_argument(
         '--quick',
         action='store_true',
-        help='a small image, one round, three sites, links '
-        'that are not shaped',
+        help='use a small image, one round, three sites and unshaped links',
     )
     swarm.add_argument(
         '--images',
         metavar='DIR',
-        help='Debian images, made there with '
-        'tools/make-images if need be (default: files of '
-        'this machine)',
+        help='directory of Debian images; missing images are built with '
+        "tools/make-images (default: build an image from this machine's "
+        'files)',
     )
     swarm.add_argument(
         '--rounds',
         type=int,
         default=5,
-        help='between two sites (default: %(default)s)',
+        help='rounds of the two-site test (default: %(default)s)',
     )
     swarm.add_argument(
         '--crowd',
         type=int,
         default=10,
         metavar='SITES',
-        help='sites of the crowd; 0: none (default: %(default)s)',
+        help='number of sites in the concurrent download test; 0 skips it '
+        '(default: %(default)s)',
     )
     swarm.add_argument(
-        '--crowd-rounds', type=int, default=3, help='(default: %(default)s)'
+        '--crowd-rounds',
+        type=int,
+        default=3,
+        help='rounds of the concurrent download test (default: %(default)s)',
     )
-    node = which.add_parser(
+    node = commands.add_parser(
         'ipfs-node',
-        help='how fast a node of IPFS gives a file through its '
-        'RPC, and what its limit of bytes on their way does',
+        help='measure how fast an IPFS node serves a file through its RPC '
+        'API, and the effect of its limit on outstanding bytes',
     )
     node.add_argument(
-        '--mib', type=int, default=64, help='of a file (default: %(default)s)'
+        '--mib',
+        type=int,
+        default=64,
+        help='file size in MiB (default: %(default)s)',
     )
     node.add_argument(
-        '--rounds', type=int, default=3, help='(default: %(default)s)'
+        '--rounds',
+        type=int,
+        default=3,
+        help='number of rounds (default: %(default)s)',
     )
-    for each in (swarm, node):
-        each.add_argument(
+    for subparser in (swarm, node):
+        subparser.add_argument(
             '--wan',
             default='delay=25ms,rate=100mbit',
             metavar='SHAPE',
-            help='of the link between two '
-            'sites (needs root); empty: not shaped (default: '
-            '%(default)s)',
+            help='shape of the link between the two sites (needs root); an '
+            'empty value disables shaping (default: %(default)s)',
         )
-        each.add_argument('--seed', type=int, default=1)
-    load = which.add_parser(
+        subparser.add_argument('--seed', type=int, default=1)
+    load = commands.add_parser(
         'load',
-        help='many clients at once on embedded and Redis metadata '
-        "and on Glance's SQL",
+        help='run concurrent clients against the SQLite and Redis metadata '
+        "backends and Glance's SQL database",
         description=_LOAD,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     load.add_argument(
         '--quick',
         action='store_true',
-        help='8 clients, gunicorn alone, writes and lists: under two minutes',
+        help='use 8 clients, only gunicorn, and only writes and lists; '
+        'takes under two minutes',
     )
     load.add_argument(
         '--serving',
         default='uwsgi:8x1,gunicorn:2x4',
         metavar='PROGRAM:PROCESSESxTHREADS,…',
-        help='without uWSGI gunicorn takes its place (default: %(default)s)',
+        help='WSGI server configurations; gunicorn is used if uWSGI is not '
+        'installed (default: %(default)s)',
     )
     load.add_argument(
         '--clients',
         default='1,8,16,32',
         metavar='N,N',
-        help='(default: %(default)s)',
+        help='numbers of concurrent clients (default: %(default)s)',
     )
     load.add_argument(
         '--loads',
         default='writes,shows,lists,mixed,small',
         metavar='LOAD,LOAD',
-        help='(default: %(default)s)',
+        help='workloads to run (default: %(default)s)',
     )
     load.add_argument(
         '--seconds',
         type=float,
         default=2.0,
-        help='of each load on each backend in each round '
-        '(default: %(default)s)',
+        help='seconds per workload, backend and round (default: %(default)s)',
     )
     load.add_argument(
-        '--rounds', type=int, default=3, help='(default: %(default)s)'
+        '--rounds',
+        type=int,
+        default=3,
+        help='number of rounds (default: %(default)s)',
     )
     load.add_argument('--seed', type=int, default=1)
-    writers = which.add_parser(
+    writers = commands.add_parser(
         'writers',
-        help='processes that all create images through the data '
-        'API at once: rates, waits, and who gets how much',
+        help='measure throughput, latency and fairness of processes that '
+        'create images concurrently through the data API',
     )
     writers.add_argument(
         '--processes',
         default='1,8,16',
         metavar='N,N',
-        help='(default: %(default)s)',
+        help='numbers of concurrent processes (default: %(default)s)',
     )
     writers.add_argument(
         '--seconds',
         type=float,
         default=4.0,
-        help='of each backend in each round (default: %(default)s)',
+        help='seconds per backend and round (default: %(default)s)',
     )
     writers.add_argument(
-        '--rounds', type=int, default=3, help='(default: %(default)s)'
+        '--rounds',
+        type=int,
+        default=3,
+        help='number of rounds (default: %(default)s)',
     )
-    others = [its.add(which) for its in (wancli, placement, cutoff)]
-    for each in (store, table, upkeep, swarm, node, load, writers, *others):
-        each.add_argument(
+    others = [module.add(commands) for module in (wancli, placement, cutoff)]
+    for subparser in (
+        store,
+        table,
+        upkeep,
+        swarm,
+        node,
+        load,
+        writers,
+        *others,
+    ):
+        subparser.add_argument(
             '-f', '--format', choices=('table', 'json'), default='table'
         )
-        each.add_argument(
-            '--out', type=Path, metavar='DIR', help='folder for the results'
+        subparser.add_argument(
+            '--out', type=Path, metavar='DIR', help='directory for the results'
         )
-    return made
+    return root

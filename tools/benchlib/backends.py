@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The servers that are compared, each durable, each in a folder of its own."""
+"""The metadata backends under test, each durable and in its own directory."""
 
 import glob
 import os
@@ -24,23 +24,23 @@ _ONE_PROCESS = Serving('gunicorn', 1, 4)
 
 
 def free_port():
-    with socket.socket() as one:
-        one.bind(('127.0.0.1', 0))
-        return one.getsockname()[1]
+    with socket.socket() as probe:
+        probe.bind(('127.0.0.1', 0))
+        return probe.getsockname()[1]
 
 
 def program(name, *patterns):
-    found = shutil.which(name)
+    path = shutil.which(name)
     for pattern in patterns:
-        found = found or next(iter(sorted(glob.glob(pattern))[::-1]), None)
-    if found is None:
+        path = path or next(iter(sorted(glob.glob(pattern))[::-1]), None)
+    if path is None:
         raise Unavailable(f'{name} is not installed')
-    return found
+    return path
 
 
-def until(true, seconds, what):
+def until(condition, seconds, what):
     deadline = time.monotonic() + seconds
-    while not true():
+    while not condition():
         if time.monotonic() > deadline:
             raise Unavailable(f'{what} did not start')
         time.sleep(0.05)
@@ -55,11 +55,11 @@ def listens(port):
 
 
 class Backend:
-    """A place for metadata, and a glance-api on it.
+    """A metadata backend and a glance-api that uses it.
 
-    :ivar url: of the engine or the SQL database
-    :cvar store: the kind of store that takes uploads, and its option for a
-        folder
+    :ivar url: URL of the metadata backend or the SQL database
+    :cvar store: the type of store that receives uploads, and the name of its
+        directory option
     """
 
     store = 'file', 'filesystem_store_datadir'
@@ -109,7 +109,7 @@ class Backend:
         return '', f'[database]\nconnection = {self.url}\n'
 
     def serve(self, serving=_ONE_PROCESS):
-        """Start glance-api, in place of the one before; set ``endpoint``."""
+        """Start glance-api, replacing any running one; set ``endpoint``."""
         if self._serving:
             self._stop_last()
         self._serving = serving
@@ -147,7 +147,7 @@ config_file = {etc}/glance-api-paste.ini
         )
 
     def wait(self):
-        """Return when all workers of glance-api serve."""
+        """Wait until all workers of glance-api are ready."""
         serving = self._serving
         assert serving is not None
         until(
@@ -203,8 +203,11 @@ class GeoRedis(GeoSQLite):
 
 
 class GeoRiak(GeoSQLite):
-    """The cluster of ``GLANCE_GEO_TEST_RIAK``, or else the tests' model of
-    one, which is no measure of Riak itself."""
+    """The Riak cluster in ``GLANCE_GEO_TEST_RIAK``, or else the tests'
+    simulator.
+
+    The simulator does not indicate the performance of real Riak.
+    """
 
     def start(self):
         nodes = os.environ.get('GLANCE_GEO_TEST_RIAK')
@@ -217,7 +220,7 @@ class GeoRiak(GeoSQLite):
             {**apart.environment(), 'PYTHONPATH': str(root)},
         )
         log = self.folder / 'log'
-        until(lambda: log.read_text().endswith('\n'), 30, 'the model of Riak')
+        until(lambda: log.read_text().endswith('\n'), 30, 'the Riak simulator')
         self.url = log.read_text().split()[-1]
 
 
@@ -226,7 +229,7 @@ class PostgreSQL(Backend):
         pattern = '/usr/lib/postgresql/*/bin/'
         initdb = program('initdb', f'{pattern}initdb')
         postgres = program('postgres', f'{pattern}postgres')
-        # It refuses to run as root.
+        # PostgreSQL refuses to run as root.
         user = 'postgres' if os.getuid() == 0 else None
         data = self.folder / 'data'
         data.mkdir()
@@ -323,28 +326,28 @@ RIAK = {'geo-riak': GeoRiak}
 
 
 def start(folder, kinds):
-    """Return a backend of each kind that is installed.
+    """Start and return a backend of each kind that is installed.
 
-    :param folder: where each makes its own
+    :param folder: parent of the backends' directories
     :param kinds: {name: class}
-    :raises Unavailable: ours, or SQL, is not among them
+    :raises Unavailable: no glance_geo backend or no SQL backend is available
     """
-    made, missing = [], []
+    running, missing = [], []
     with ThreadPoolExecutor(4) as pool:
         starts = {
             name: pool.submit(kind, name, folder)
             for name, kind in kinds.items()
         }
-    for name, begun in starts.items():
+    for name, future in starts.items():
         try:
-            made.append(begun.result())
+            running.append(future.result())
         except Unavailable as error:
             missing.append(f'{name}: {error}')
     for line in missing:
-        print(f'bench: left out {line}', file=sys.stderr)
-    names = [backend.name for backend in made]
+        print(f'bench: skipped {line}', file=sys.stderr)
+    names = [backend.name for backend in running]
     if not set(names) & set(SQL) or not set(names) & set(GEO):
-        for backend in made:
+        for backend in running:
             backend.stop()
         raise Unavailable('nothing to compare with: ' + '; '.join(missing))
-    return made
+    return running

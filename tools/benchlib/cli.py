@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the benchmark that ``tools/bench`` is asked for, and shows it."""
+"""Run the benchmark selected on the command line and print its results."""
 
 import json
 import sys
@@ -31,7 +31,7 @@ def main(argv=None):
         return 1
 
 
-def _tell(results, text, options, name):
+def _print_results(results, text, options, name):
     _progress('')
     if options.out:
         options.out.mkdir(parents=True, exist_ok=True)
@@ -63,7 +63,9 @@ def _store(options):
     )
     if options.out:
         storereport.plot(results, options.out)
-    return _tell(results, storereport.table(results), options, 'store')
+    return _print_results(
+        results, storereport.table(results), options, 'store'
+    )
 
 
 def _ipfs(options):
@@ -85,7 +87,7 @@ def _ipfs(options):
             options.crowd_rounds,
             _progress,
         )
-    return _tell(results, bench.table(results), options, 'ipfs')
+    return _print_results(results, bench.table(results), options, 'ipfs')
 
 
 def _ipfs_node(options):
@@ -100,7 +102,7 @@ def _ipfs_node(options):
             options.seed,
             _progress,
         )
-    return _tell(results, bench.table(results), options, 'ipfs-node')
+    return _print_results(results, bench.table(results), options, 'ipfs-node')
 
 
 def _wan(options):
@@ -113,19 +115,21 @@ def _wan(options):
         return 1
     if options.out:
         wanreport.plot(results, options.out)
-    return _tell(results, wanreport.table(results), options, 'wan')
+    return _print_results(results, wanreport.table(results), options, 'wan')
 
 
 def _placement(options):
     results = placement.run(
         options.quick, options.copies, options.filled, options.seed, _progress
     )
-    return _tell(results, placement.table(results), options, 'placement')
+    return _print_results(
+        results, placement.table(results), options, 'placement'
+    )
 
 
 def _cutoff(options):
     results = cutoff.run(options.rounds, options.seed, _progress)
-    return _tell(results, cutoff.table(results), options, 'cutoff')
+    return _print_results(results, cutoff.table(results), options, 'cutoff')
 
 
 def _index(options):
@@ -136,7 +140,7 @@ def _index(options):
     except ValueError as error:
         print(f'bench: --logical: {error}', file=sys.stderr)
         return 1
-    return _tell(results, indexsize.table(results), options, 'index')
+    return _print_results(results, indexsize.table(results), options, 'index')
 
 
 def _upkeep(options):
@@ -150,7 +154,7 @@ def _upkeep(options):
         options.made,
         _progress,
     )
-    return _tell(results, upkeep.table(results), options, 'upkeep')
+    return _print_results(results, upkeep.table(results), options, 'upkeep')
 
 
 def _load(options):
@@ -166,7 +170,7 @@ def _load(options):
         if not set(loads) <= set(bench.LOADS):
             raise ValueError(f'--loads: one of {", ".join(bench.LOADS)}')
         results = bench.run(
-            [Serving.parse(one) for one in options.serving.split(',')],
+            [Serving.parse(spec) for spec in options.serving.split(',')],
             loads,
             [int(n) for n in options.clients.split(',')],
             options.seconds,
@@ -177,7 +181,7 @@ def _load(options):
     except ValueError as error:
         print(f'bench: {error}', file=sys.stderr)
         return 1
-    return _tell(results, loadreport.table(results), options, 'load')
+    return _print_results(results, loadreport.table(results), options, 'load')
 
 
 def _writers(options):
@@ -189,7 +193,7 @@ def _writers(options):
         options.rounds,
         _progress,
     )
-    return _tell(results, bench.table(results), options, 'writers')
+    return _print_results(results, bench.table(results), options, 'writers')
 
 
 def _metadata(options):

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Processes that all create images through the data API at once: who gets how
-much done, and how long each waits.
+"""Measure processes that create images concurrently through the data API.
 
-``python -m benchlib.creators geo|sql URL`` answers each line on standard
-input, [processes, seconds], with a list per process: what each call took, in
-milliseconds. The processes are forked for that, and open the metadata anew.
+``python -m benchlib.creators geo|sql URL`` reads lines of [processes, seconds]
+from standard input. For each line it prints one list per process with the
+latency of each call, in milliseconds. The processes are forked for each line
+and open their own backend connections.
 """
 
 import json
@@ -18,10 +18,10 @@ from benchlib.worker import Caller, load
 _FORK = multiprocessing.get_context('fork')
 
 
-def _create(kind, url, begin, seconds, found):
+def _create(kind, url, barrier, seconds, results):
     data_api, caller = load(kind, url), Caller()
-    took = []
-    begin.wait()
+    latencies = []
+    barrier.wait()
     now = time.perf_counter()
     end = now + seconds
     while now < end:
@@ -39,27 +39,29 @@ def _create(kind, url, begin, seconds, found):
             },
         )
         before, now = now, time.perf_counter()
-        took.append((now - before) * 1000)
-    found.put(took)
+        latencies.append((now - before) * 1000)
+    results.put(latencies)
 
 
 def at_once(kind, url, processes, seconds):
-    """Return [[ms, …], …] of processes that create images side by side."""
-    begin, found = _FORK.Barrier(processes), _FORK.SimpleQueue()
+    """Run concurrent creators; return each process's latencies in ms."""
+    barrier, results = _FORK.Barrier(processes), _FORK.SimpleQueue()
     started = [
-        _FORK.Process(target=_create, args=(kind, url, begin, seconds, found))
+        _FORK.Process(
+            target=_create, args=(kind, url, barrier, seconds, results)
+        )
         for _ in range(processes)
     ]
     for process in started:
         process.start()
-    took = [found.get() for _ in started]
+    latencies = [results.get() for _ in started]
     for process in started:
         process.join()
-    return took
+    return latencies
 
 
 def main(kind, url):
-    # What is imported here is not imported by each of them.
+    # Import before forking, so that the children do not have to.
     if kind == 'geo':
         import glance_geo.db.api  # noqa: F401
     else:

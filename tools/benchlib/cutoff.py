@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench cutoff``: how fast a site without links answers (P3).
+"""``tools/bench cutoff``: request latency at a disconnected site (P3).
 
-One site of three is cut off and healed in turns, and is asked the same each
-time, so that what else the machine does weighs on both sides alike.
+One of three sites is alternately disconnected and reconnected. It receives the
+same requests in both states, so background load affects both equally.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ from glance_geo.replication.rpc.local import LocalAgent
 _SITE, _HOME = 'nantes', 'paris'
 _IMAGES = 50
 _REQUESTS = 20
-_PATIENCE = 300
+_TIMEOUT = 300
 _NEW = {'disk_format': 'raw', 'container_format': 'bare'}
 _KINDS = ('show', 'list', 'create', 'delete')
 
@@ -27,10 +27,14 @@ _KINDS = ('show', 'list', 'create', 'delete')
 def add(which):
     """Add the command; return its parser."""
     parser = which.add_parser(
-        'cutoff', help='requests at a site without links, and with them'
+        'cutoff',
+        help='compare request latency at a site with and without its links',
     )
     parser.add_argument(
-        '--rounds', type=int, default=10, help='(default: %(default)s)'
+        '--rounds',
+        type=int,
+        default=10,
+        help='number of rounds (default: %(default)s)',
     )
     parser.add_argument('--seed', type=int, default=1)
     return parser
@@ -48,24 +52,27 @@ def run(rounds, seed, progress):
             home('POST', '/v2/images', _NEW)[1]['id'] for _ in range(_IMAGES)
         ]
         _agent(lab).call('/sync', {})
-        list(_requests(lab, images, rng))  # The first ones load modules.
+        list(_requests(lab, images, rng))  # Warm up: load modules.
         with measuring.measured(lab) as measured:
             for number in range(rounds):
                 for state in rng.sample(['linked', 'cut off'], 2):
                     progress(f'round {number + 1} of {rounds}, {state}')
                     _set_links(lab, state == 'linked')
-                    for kind, took in _requests(lab, images, rng):
-                        times[kind][state].append(took / 1e6)
+                    for kind, elapsed in _requests(lab, images, rng):
+                        times[kind][state].append(elapsed / 1e6)
     kinds = {
         kind: {
-            state: {'minimum': min(its), 'median': statistics.median(its)}
-            for state, its in states.items()
+            state: {
+                'minimum': min(samples),
+                'median': statistics.median(samples),
+            }
+            for state, samples in states.items()
         }
         for kind, states in times.items()
     }
     summary = {
-        kind: its['cut off']['median'] / its['linked']['median']
-        for kind, its in kinds.items()
+        kind: samples['cut off']['median'] / samples['linked']['median']
+        for kind, samples in kinds.items()
     }
     return {'summary': summary, 'kinds': kinds, **measured.document()}
 
@@ -91,22 +98,27 @@ def _set_links(lab, are_up):
 
     def has_noticed():
         peers = _agent(lab).call('/status', {})['peers']
-        return all(its['reachable'] is are_up for its in peers)
+        return all(peer['reachable'] is are_up for peer in peers)
 
-    processes.wait_for(has_noticed, f'{_SITE} noticed nothing', _PATIENCE)
+    processes.wait_for(
+        has_noticed, f'{_SITE} did not detect the link change', _TIMEOUT
+    )
 
 
 def _requests(lab, images, rng):
-    """Yield (kind, nanoseconds). Reads come first: the other sites, which
-    share the processors, work on each write while they hear of it."""
+    """Yield (kind, nanoseconds) for a batch of requests.
+
+    Reads come first, because the other sites share the CPUs and use them to
+    apply each replicated write.
+    """
     client = Client(lab.sites[_SITE]['endpoint'])
     for image in rng.sample(images, _REQUESTS):
         yield 'show', client('GET', f'/v2/images/{image}')[0]
         yield 'list', client('GET', '/v2/images?limit=25')[0]
     for _ in range(_REQUESTS):
-        took, made = client('POST', '/v2/images', _NEW)
-        yield 'create', took
-        yield 'delete', client('DELETE', f'/v2/images/{made["id"]}')[0]
+        elapsed, created = client('POST', '/v2/images', _NEW)
+        yield 'create', elapsed
+        yield 'delete', client('DELETE', f'/v2/images/{created["id"]}')[0]
 
 
 def table(results):
@@ -117,8 +129,8 @@ def table(results):
     ]
     for kind, states in results['kinds'].items():
         cells = ''.join(
-            f'{its["median"]:.1f} ({its["minimum"]:.1f})'.rjust(16)
-            for its in states.values()
+            f'{stats["median"]:.1f} ({stats["minimum"]:.1f})'.rjust(16)
+            for stats in states.values()
         )
         lines.append(f'{kind:8}{cells}{results["summary"][kind]:8.2f}')
     void = ': void' if results['void'] else ''

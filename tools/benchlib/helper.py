@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process of ours that answers lines of JSON."""
+"""A child process that handles one JSON request per line."""
 
 import json
 import subprocess
@@ -11,10 +11,10 @@ from benchlib import Unavailable
 
 
 class Helper:
-    """Runs a module of this package; it says "ready" when it is.
+    """Runs a module of this package, which prints "ready" after start-up.
 
-    :param log: where its errors go
-    :raises Unavailable: it ended before that
+    :param log: file for the process's standard error
+    :raises Unavailable: from ``wait``, if the process exits before it is ready
     """
 
     def __init__(self, module: str, *arguments: str, log: Path):

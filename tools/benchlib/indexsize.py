@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench index``: the index of a large store, with made-up chunks.
+"""``tools/bench index``: the index of a large store of synthetic chunks.
 
-The chunks' bytes do not exist; the index, and the manifests that a collection
-reads, are real.
+The chunk data does not exist. The index, and the manifests that garbage
+collection reads, are real.
 """
 
 import os
@@ -19,14 +19,14 @@ from pathlib import Path
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
 
 _UNITS = {'GiB': 1 << 30, 'TiB': 1 << 40}
-_AVERAGE = 36_000  # bytes of image in a chunk, as measured
+_AVERAGE = 36_000  # measured mean chunk size in bytes
 _BATCH = 500_000
 _LOOK_UPS = 200_000
 _IMAGE = 10 << 30
 
 
 def parse(text):
-    """Return the bytes that a text such as 1TiB says."""
+    """Parse a size such as 1TiB; return it in bytes."""
     match = re.fullmatch(r'(\d+)(GiB|TiB)', text)
     if match is None:
         raise ValueError(f'{text!r} is no size such as 1TiB')
@@ -34,10 +34,10 @@ def parse(text):
 
 
 def _fill(store, chunks, seed, progress):
-    """Enter made-up chunks in the order of their names, and images of them.
+    """Insert synthetic chunks in name order, and images that use them.
 
-    The images' manifests are real, and their names are all over the range,
-    as hashes are: each takes every so-manieth name.
+    The manifests are real. Each of n images takes every nth chunk, so its
+    chunk names span the whole range, as hashes do.
     """
     rng, step = random.Random(seed), 2**256 // chunks
     index, session = store.index, store.session()
@@ -50,8 +50,8 @@ def _fill(store, chunks, seed, progress):
     builders = [ManifestBuilder() for _ in range(images)]
     for start in range(0, chunks, _BATCH):
         rows = []
-        for place in range(start, min(chunks, start + _BATCH)):
-            name = (place * step + rng.randrange(step)).to_bytes(32, 'big')
+        for position in range(start, min(chunks, start + _BATCH)):
+            name = (position * step + rng.randrange(step)).to_bytes(32, 'big')
             raw = rng.randrange(8192, 131072)
             rows.append(
                 (
@@ -65,7 +65,7 @@ def _fill(store, chunks, seed, progress):
                     0,
                 )
             )
-            for part in builders[place % images].add(Extent(raw, name)):
+            for part in builders[position % images].add(Extent(raw, name)):
                 session.put_blob(part)
         with index.transaction(durable=False) as connection:
             connection.executemany(
@@ -90,7 +90,7 @@ def _resident():
 
 
 def _use(folder, seed):
-    """In a process of its own: what a store of that size costs one."""
+    """Measure lookup and GC time and memory; runs in a separate process."""
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
     store, rng = ChunkStore(folder), random.Random(seed)
@@ -102,30 +102,30 @@ def _use(folder, seed):
         )
     ]
     before = _resident()['VmRSS']
-    began = time.perf_counter()
+    started = time.perf_counter()
     for _ in range(_LOOK_UPS // 64):
-        # Like an upload's: half known, half not, a block at a time.
+        # Imitate an upload: batches in which half the chunks exist.
         store.index.protect_existing(
             1,
             0,
             rng.sample(names, 32) + [rng.randbytes(32) for _ in range(32)],
         )
-    took = (time.perf_counter() - began) / _LOOK_UPS
-    looked = _resident()['VmHWM']
-    began = time.perf_counter()
+    lookup_seconds = (time.perf_counter() - started) / _LOOK_UPS
+    lookup_peak = _resident()['VmHWM']
+    started = time.perf_counter()
     removed = store.collect().chunks
     return {
         'before': before,
-        'look_ups': looked,
-        'look_up_us': took * 1e6,
+        'look_ups': lookup_peak,
+        'look_up_us': lookup_seconds * 1e6,
         'collection': _resident()['VmHWM'],
-        'collection_seconds': time.perf_counter() - began,
+        'collection_seconds': time.perf_counter() - started,
         'removed': removed,
     }
 
 
 def run(logical, progress):
-    """Return what an index for so many bytes of images takes."""
+    """Measure the index for ``logical`` bytes of images; return the results."""
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
     folder = Path(
@@ -136,8 +136,8 @@ def run(logical, progress):
         store = ChunkStore(folder)
         _fill(store, chunks, 1, progress)
         store.index.query('PRAGMA wal_checkpoint(TRUNCATE)')
-        progress('look-ups and a collection')
-        done = subprocess.run(
+        progress('lookups and garbage collection')
+        result = subprocess.run(
             [
                 sys.executable,
                 '-c',
@@ -151,9 +151,11 @@ def run(logical, progress):
         )
         import json
 
-        found = json.loads(done.stdout)
-        if found['removed']:
-            raise AssertionError('a collection took what images refer to')
+        usage = json.loads(result.stdout)
+        if usage['removed']:
+            raise AssertionError(
+                'garbage collection deleted chunks that images refer to'
+            )
         stored = store.index.query('SELECT sum(stored) FROM chunks')[0][0]
         size = (folder / 'index.db').stat().st_size
         return {
@@ -163,10 +165,10 @@ def run(logical, progress):
                 'index_bytes': size,
                 'bytes_per_chunk': round(size / chunks, 1),
                 'index_share': round(size / stored, 4),
-                'resident_bytes': found['look_ups'],
-                'resident_bytes_collecting': found['collection'],
-                'look_up_microseconds': round(found['look_up_us'], 2),
-                'collection_seconds': round(found['collection_seconds'], 1),
+                'resident_bytes': usage['look_ups'],
+                'resident_bytes_collecting': usage['collection'],
+                'look_up_microseconds': round(usage['look_up_us'], 2),
+                'collection_seconds': round(usage['collection_seconds'], 1),
             }
         }
     finally:

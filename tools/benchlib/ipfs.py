@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images in IPFS, in the geo store, and in the geo store over IPFS blocks.
+"""Compare the IPFS store, the geo store, and the geo store over IPFS blocks.
 
-Real sites with real clients. What two sites do is measured in three labs at
-once, on links of one shape (``--wan``), in turn; the crowd, one lab after
-the other, over links that are not shaped, where bytes are what counts.
+The benchmark uses real sites and clients. The two-site test alternates between
+three running labs with identically shaped links (``--wan``). The concurrent
+download test ("crowd") runs one lab at a time on unshaped links, because it
+mainly measures bytes.
 """
 
 import json
@@ -37,13 +38,13 @@ _SITES = ('paris', 'rennes')
 
 
 def needed():
-    """Raise ``Unavailable`` where there is no Kubo."""
+    """Raise ``Unavailable`` if Kubo is not installed."""
     if kubo.binary() is None:
         raise Unavailable('no Kubo: run "make kubo", or set GLANCE_GEO_IPFS')
 
 
 class Site:
-    """A user of one site, who measures."""
+    """A client of one site that times its requests."""
 
     def __init__(self, lab, name):
         self.lab, self.name = lab, name
@@ -52,12 +53,12 @@ class Site:
             timeout=1800,
             trust_env=False,
             headers={'X-Auth-Token': 'bench:bench:admin'},
-            # Less than Gunicorn waits before it closes what is idle.
+            # Shorter than Gunicorn's timeout for idle connections.
             limits=httpx.Limits(keepalive_expiry=1.0),
         )
 
     def put(self, path):
-        """Upload a file; return its image and the seconds."""
+        """Upload a file; return (image ID, seconds)."""
         image = (
             self.http.post(
                 '/v2/images',
@@ -76,26 +77,26 @@ class Site:
                 while block := file.read(_BLOCK):
                     yield block
 
-        began = time.monotonic()
+        started = time.monotonic()
         self.http.put(
             f'/v2/images/{image}/file',
             content=blocks(),
             headers={'Content-Type': 'application/octet-stream'},
         ).raise_for_status()
-        return image, time.monotonic() - began
+        return image, time.monotonic() - started
 
     def get(self, image, size, **headers):
-        """Read an image, or a range; return the seconds."""
-        began, got = time.monotonic(), 0
+        """Download an image or a range; return the duration in seconds."""
+        started, received = time.monotonic(), 0
         with self.http.stream(
             'GET', f'/v2/images/{image}/file', headers=headers
-        ) as answer:
-            answer.raise_for_status()
-            for piece in answer.iter_raw(_BLOCK):
-                got += len(piece)
-        if got != size:
-            raise LabError(f'{self.name}: {got} bytes of {size}')
-        return time.monotonic() - began
+        ) as response:
+            response.raise_for_status()
+            for piece in response.iter_raw(_BLOCK):
+                received += len(piece)
+        if received != size:
+            raise LabError(f'{self.name}: {received} bytes of {size}')
+        return time.monotonic() - started
 
     def command(self, *words):
         argv, environment = self.lab.command(self.name, ['glance-geo', *words])
@@ -108,8 +109,8 @@ class Site:
 
     def wait_active(self, image):
         def status():
-            answer = self.http.get(f'/v2/images/{image}')
-            return answer.status_code == 200 and answer.json()['status']
+            response = self.http.get(f'/v2/images/{image}')
+            return response.status_code == 200 and response.json()['status']
 
         _wait(lambda: status() == 'active', f'{image} at {self.name}')
 
@@ -130,20 +131,20 @@ def _wait(condition, what, seconds=600):
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
-            raise LabError(f'{what}: not in time')
+            raise LabError(f'{what}: timed out')
         time.sleep(0.05)
 
 
-def _settled(kind, site, image):
-    """Wait until an upload is offered to other sites; return the seconds."""
-    began = time.monotonic()
+def _wait_published(kind, site, image):
+    """Wait until an upload is available to other sites; return the seconds."""
+    started = time.monotonic()
     if kind == 'geo over IPFS':
         _wait(lambda: site.published(image), 'publication')
-    return time.monotonic() - began
+    return time.monotonic() - started
 
 
-def _forget(kind, sites, images):
-    """Delete images everywhere, bits too, so that the next round is alike."""
+def _delete_everywhere(kind, sites, images):
+    """Delete images and their data at all sites, to reset for a new round."""
     for image in images:
         sites[0].http.delete(f'/v2/images/{image}').raise_for_status()
     for site in sites:
@@ -167,7 +168,7 @@ def _forget(kind, sites, images):
 
 
 def _round(kind, lab, files):
-    """Return {what: seconds} and {what: bytes over the link}."""
+    """Return {operation: seconds} and {operation: bytes over the link}."""
     paris, rennes = (Site(lab, name) for name in _SITES)
     raw, updated = files
     seconds, moved = {}, {}
@@ -178,7 +179,7 @@ def _round(kind, lab, files):
         moved[what] = sum(lab.bytes().values()) - before
 
     image, seconds['add'] = paris.put(raw)
-    seconds['offered after'] = _settled(kind, paris, image)
+    seconds['offered after'] = _wait_published(kind, paris, image)
     seconds['local read'] = paris.get(image, raw.stat().st_size)
     rennes.wait_active(image)
     far(
@@ -190,30 +191,30 @@ def _round(kind, lab, files):
     far('remote read', image, raw.stat().st_size)
     seconds['read again'] = rennes.get(image, raw.stat().st_size)
     second, seconds['add updated'] = paris.put(updated)
-    _settled(kind, paris, second)
+    _wait_published(kind, paris, second)
     rennes.wait_active(second)
     far('remote read updated', second, updated.stat().st_size)
-    _forget(kind, (paris, rennes), (image, second))
+    _delete_everywhere(kind, (paris, rennes), (image, second))
     return seconds, moved
 
 
 def _crowd(kind, folder, count, path, rounds, progress):
-    """All other sites read one image at once; return seconds and bytes."""
+    """Download one image at all other sites at once; return seconds and bytes."""
     lab = Lab(folder)
     names = ['paris', *(f'site{number}' for number in range(1, count))]
     lab.up(names, stores=KINDS[kind])
-    found = []
+    samples = []
     try:
         sites = [Site(lab, name) for name in names]
         size = path.stat().st_size
         for turn in range(rounds):
             progress(f'{kind}: crowd of {count}, round {turn + 1}')
             image, _ = sites[0].put(path)
-            _settled(kind, sites[0], image)
+            _wait_published(kind, sites[0], image)
             for site in sites[1:]:
                 site.wait_active(image)
             before = lab.bytes()
-            began = time.monotonic()
+            started = time.monotonic()
             with ThreadPoolExecutor(count) as pool:
                 list(
                     pool.map(
@@ -223,12 +224,12 @@ def _crowd(kind, folder, count, path, rounds, progress):
                         [size] * (count - 1),
                     )
                 )
-            took = time.monotonic() - began
+            elapsed = time.monotonic() - started
             after = lab.bytes()
             by_link = {link: after[link] - before[link] for link in after}
-            found.append(
+            samples.append(
                 {
-                    'seconds': took,
+                    'seconds': elapsed,
                     'bytes': sum(by_link.values()),
                     'from_origin': sum(
                         value
@@ -237,22 +238,22 @@ def _crowd(kind, folder, count, path, rounds, progress):
                     ),
                 }
             )
-            _forget(kind, sites, [image])
+            _delete_everywhere(kind, sites, [image])
     finally:
         lab.down()
-    return found
+    return samples
 
 
 def run(files, work, rounds, wan, count, crowd_rounds, progress):
-    """Return the results.
+    """Run the benchmark; return its results.
 
-    :param files: (an image, the same updated)
-    :param wan: shape of the links; None: not shaped
-    :raises Unavailable: no Kubo
+    :param files: (an image, its updated version)
+    :param wan: shape of the links; None disables shaping
+    :raises Unavailable: Kubo is not installed, or a two-site lab failed
     """
     needed()
     labs = {}
-    two: dict[str, list] = {kind: [] for kind in KINDS}
+    two_site_rounds: dict[str, list] = {kind: [] for kind in KINDS}
     try:
         for kind, stores in KINDS.items():
             progress(f'{kind}: two sites')
@@ -262,7 +263,7 @@ def run(files, work, rounds, wan, count, crowd_rounds, progress):
             order = list(KINDS)[turn % 3 :] + list(KINDS)[: turn % 3]
             for kind in order:
                 progress(f'{kind}: round {turn + 1} of {rounds}')
-                two[kind].append(_round(kind, labs[kind], files))
+                two_site_rounds[kind].append(_round(kind, labs[kind], files))
     except LabError as error:
         raise Unavailable(str(error)) from error
     finally:
@@ -283,7 +284,7 @@ def run(files, work, rounds, wan, count, crowd_rounds, progress):
         if count
         else {}
     )
-    return _results(two, crowd, files, wan, count, rounds)
+    return _results(two_site_rounds, crowd, files, wan, count, rounds)
 
 
 def spread(values):
@@ -294,26 +295,27 @@ def spread(values):
     }
 
 
-def _results(two, crowd, files, wan, count, rounds):
-    first = next(iter(two.values()))[0]
+def _results(two_site_rounds, crowd, files, wan, count, rounds):
+    first = next(iter(two_site_rounds.values()))[0]
     return {
         'seconds': {
             what: {
                 kind: spread([r[0][what] for r in done])
-                for kind, done in two.items()
+                for kind, done in two_site_rounds.items()
             }
             for what in first[0]
         },
         'bytes': {
             what: {
                 kind: spread([r[1][what] for r in done])
-                for kind, done in two.items()
+                for kind, done in two_site_rounds.items()
             }
             for what in first[1]
         },
         'crowd': {
             kind: {
-                what: spread([each[what] for each in done]) for what in done[0]
+                what: spread([sample[what] for sample in done])
+                for what in done[0]
             }
             for kind, done in crowd.items()
         },
@@ -347,9 +349,9 @@ def table(results):
         lines.extend([head, '-' * len(head)])
         for what, by in values.items():
             cells = (
-                f'{its["median"] * scale:.2f} '
-                f'({its["min"] * scale:.2f}–{its["max"] * scale:.2f})'
-                for its in map(by.get, kinds)
+                f'{stats["median"] * scale:.2f} '
+                f'({stats["min"] * scale:.2f}–{stats["max"] * scale:.2f})'
+                for stats in map(by.get, kinds)
             )
             lines.append(
                 f'{what:26}' + ''.join(f'{cell:>24}' for cell in cells)
@@ -361,7 +363,7 @@ def table(results):
     if results['crowd']:
         by = {
             f'{what}, {results["sites"]} sites': {
-                kind: its[what] for kind, its in results['crowd'].items()
+                kind: stats[what] for kind, stats in results['crowd'].items()
             }
             for what in ('seconds', 'bytes', 'from_origin')
         }
@@ -381,18 +383,18 @@ def table(results):
 
 
 def inputs(images, work, quick, seed):
-    """Return (an image, the same updated).
+    """Return the paths of an image and of its updated version.
 
-    :param images: folder with Debian images of tools/make-images, or None
-    :raises Unavailable: they can't be made
+    :param images: directory of Debian images from tools/make-images, or None
+    :raises Unavailable: the images cannot be built
     """
     from benchlib import storeinputs
 
     try:
         if images is not None and not quick:
-            found = storeinputs.debian(Path(images), work, seed)
-            return found.first, found.updated
-        found = storeinputs.local(work, 8 if quick else 64, seed)
+            files = storeinputs.debian(Path(images), work, seed)
+            return files.first, files.updated
+        files = storeinputs.local(work, 8 if quick else 64, seed)
     except storeinputs.Unavailable as error:
         raise Unavailable(str(error)) from error
-    return found.raw, found.updated
+    return files.raw, files.updated

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How fast a node of IPFS (Kubo) gives a file through its RPC.
+"""Measure how fast an IPFS node (Kubo) serves a file through its RPC API.
 
-What ``store/ipfs/reading.py`` chooses between: one stream, leaves by their
-names, and a pin; of what is at the node, and of what another one has, as Kubo
-is configured by itself and as ``glance-geo ipfs init`` does it. Every reading
-is of new random bytes.
+Compares the read methods available to the IPFS store: one stream, leaf blocks
+by CID, and a pin. It reads both local and remote files, with Kubo's default
+settings and with those of ``glance-geo ipfs init``. Every read uses new random
+data.
 """
 
 import json
@@ -66,7 +66,7 @@ def _configuration(lab, site):
 
 
 def _configure(lab, limit):
-    """Start the nodes again with a limit; None: Kubo's own."""
+    """Restart the nodes with a Bitswap limit; None uses Kubo's default."""
     for site in _SITES:
         lab.kill(site, kubo.ROLE)
         path, config = _configuration(lab, site)
@@ -85,50 +85,52 @@ def _configure(lab, limit):
         time.sleep(0.1)
 
 
-def _rate(way, reader, giver, size, seed):
-    """Return the bytes in a second at which a new file is read."""
+def _rate(method, reader, provider, size, seed):
+    """Return the rate in bytes per second at which a new file is read."""
     source = random.Random(seed)
-    cid = giver.add(
+    cid = provider.add(
         (source.randbytes(_MIB) for _ in range(size // _MIB)), 'bench'
     )
-    began = time.monotonic()
-    got = WAYS[way](reader, cid)
-    took = time.monotonic() - began
-    if got is not None and got != size:
-        raise LabError(f'{way}: {got} bytes of {size}')
-    for node in {reader, giver}:
+    started = time.monotonic()
+    received = WAYS[method](reader, cid)
+    elapsed = time.monotonic() - started
+    if received is not None and received != size:
+        raise LabError(f'{method}: {received} bytes of {size}')
+    for node in {reader, provider}:
         node.unpin(cid)
         node.collect()
-    return size / took
+    return size / elapsed
 
 
 def run(work, size, rounds, wan, seed, progress):
-    """Return the results: bytes in a second.
+    """Run the benchmark; return its results in bytes per second.
 
-    :param wan: shape of the link; None: not shaped
-    :raises Unavailable: no Kubo, or no link of this shape
+    :param wan: shape of the link; None disables shaping
+    :raises Unavailable: Kubo is not installed, or the lab failed
     """
     needed()
     lab, seeds = Lab(work / 'lab'), random.Random(seed)
-    found: dict[str, dict[str, list]] = {
-        _HERE: {way: [] for way in WAYS if way != 'pin'},
-        **{where: {way: [] for way in WAYS} for where in (_OWN, _SET)},
+    samples: dict[str, dict[str, list]] = {
+        _HERE: {method: [] for method in WAYS if method != 'pin'},
+        **{where: {method: [] for method in WAYS} for where in (_OWN, _SET)},
     }
     try:
         lab.up(_SITES, stores=Stores(('swarm',)), wan=wan)
-        giver, reader = (_node(lab, site) for site in _SITES)
+        provider, reader = (_node(lab, site) for site in _SITES)
         limit = _configuration(lab, 'paris')[1]['Internal']['Bitswap'][_LIMIT]
         for turn in range(rounds):
-            for where, ways in found.items():
+            for where, methods in samples.items():
                 if where != _HERE:
                     _configure(lab, None if where == _OWN else limit)
-                for way, rates in ways.items():
-                    progress(f'{where}: {way}, round {turn + 1} of {rounds}')
+                for method, rates in methods.items():
+                    progress(
+                        f'{where}: {method}, round {turn + 1} of {rounds}'
+                    )
                     rates.append(
                         _rate(
-                            way,
-                            giver if where == _HERE else reader,
-                            giver,
+                            method,
+                            provider if where == _HERE else reader,
+                            provider,
                             size,
                             seeds.getrandbits(32),
                         )
@@ -139,8 +141,8 @@ def run(work, size, rounds, wan, seed, progress):
         lab.down()
     return {
         'rates': {
-            where: {way: spread(rates) for way, rates in ways.items()}
-            for where, ways in found.items()
+            where: {method: spread(rates) for method, rates in methods.items()}
+            for where, methods in samples.items()
         },
         'wan': wan,
         'bytes': size,
@@ -156,19 +158,19 @@ def table(results):
         + ''.join(f'{where:>26}' for where in results['rates'])
     ]
     lines.append('-' * len(lines[0]))
-    for way in WAYS:
+    for method in WAYS:
         cells = []
-        for ways in results['rates'].values():
+        for methods in results['rates'].values():
             rate = {
                 what: value * 8 / 1e6
-                for what, value in ways.get(way, {}).items()
+                for what, value in methods.get(method, {}).items()
             }
             cells.append(
                 f'{rate["median"]:.1f} ({rate["min"]:.1f}–{rate["max"]:.1f})'
                 if rate
                 else ''
             )
-        lines.append(f'{way:30}' + ''.join(f'{cell:>26}' for cell in cells))
+        lines.append(f'{method:30}' + ''.join(f'{cell:>26}' for cell in cells))
     return '\n'.join(
         [
             *lines,

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Many clients at once against a real glance-api, on every backend in turn.
+"""Run concurrent clients against a real glance-api on each backend.
 
-For each load and number of clients the backends take turns, in spans of a few
-seconds, so that whatever else the machine does meets them all alike; the next
-round begins with another backend. All are durable, as in ``tools/bench
-metadata``. Image bits go to the geo store with ours, and with SQL to Glance's
-file store, which does not wait for the disk.
+For each workload and client count, the backends alternate in intervals of a
+few seconds, so background load affects them equally. Each round starts with a
+different backend. All backends are durable, as in ``tools/bench metadata``.
+With glance_geo, image data is written to the geo store. With SQL, it is
+written to Glance's file store, which does not call fsync.
 """
 
 import platform
@@ -37,22 +37,28 @@ def _latencies(seconds):
 
 
 class Figures:
-    """Of one load with one number of clients on one backend, all rounds."""
+    """Accumulates the rounds of one workload, client count and backend."""
 
     def __init__(self):
         self._rates, self._slowest, self._kinds = [], [], {}
 
     def add(self, done, took):
-        """Take in what each client did in one span of so many seconds."""
-        counts = [len(one) for one in done]
+        """Add an interval: each client's [(kind, seconds)], and its duration."""
+        counts = [len(client_samples) for client_samples in done]
         self._rates.append(sum(counts) / took)
         self._slowest.append(min(counts) / statistics.mean(counts))
-        for kind, seconds in (each for one in done for each in one):
+        for kind, seconds in (
+            sample for client_samples in done for sample in client_samples
+        ):
             self._kinds.setdefault(kind, []).append(seconds)
 
     def result(self):
-        """Return requests a second (the median round's), latencies in ms,
-        of all requests and by kind, and the slowest client's share."""
+        """Return the statistics of all rounds.
+
+        They are the median round's requests per second, latencies in ms
+        overall and by kind, and the slowest client's request count relative to
+        the mean.
+        """
         return {
             'rate': statistics.median(self._rates),
             **_latencies(
@@ -65,24 +71,26 @@ class Figures:
         }
 
 
-def _measure(made, images, loads, counts, seconds, rounds, seed, progress):
-    """Return {load: {clients: {backend: figures}}} and the greatest share of
-    the processors that the clients took."""
-    found = {
+def _measure(running, images, loads, counts, seconds, rounds, seed, progress):
+    """Return {load: {clients: {backend: figures}}} and the clients' peak CPU
+    share.
+    """
+    collected = {
         load: {
-            str(count): {b.name: Figures() for b in made} for count in counts
+            str(count): {b.name: Figures() for b in running}
+            for count in counts
         }
         for load in loads
     }
-    busiest = 0.0
+    peak_cpu_share = 0.0
     for number in range(rounds):
-        turn = number % len(made)
+        turn = number % len(running)
         for count in counts:
             for load in loads:
                 progress(
                     f'round {number + 1} of {rounds}, {count} clients, {load}'
                 )
-                for backend in made[turn:] + made[:turn]:
+                for backend in running[turn:] + running[:turn]:
                     done, took, share = loadclients.span(
                         backend,
                         images[backend.name],
@@ -91,72 +99,74 @@ def _measure(made, images, loads, counts, seconds, rounds, seed, progress):
                         seconds,
                         f'{seed}/{number}/{count}/{load}',
                     )
-                    found[load][str(count)][backend.name].add(done, took)
-                    busiest = max(busiest, share)
+                    collected[load][str(count)][backend.name].add(done, took)
+                    peak_cpu_share = max(peak_cpu_share, share)
     return {
         load: {
-            count: {name: figures.result() for name, figures in by.items()}
-            for count, by in counts.items()
+            count: {
+                name: figures.result() for name, figures in by_backend.items()
+            }
+            for count, by_backend in counts.items()
         }
-        for load, counts in found.items()
-    }, busiest
+        for load, counts in collected.items()
+    }, peak_cpu_share
 
 
 def summary(results):
-    """Return the figures that the goals name; ``tools/bench load -h`` says
-    what each is."""
+    """Return the summary figures, which ``tools/bench load -h`` explains."""
 
-    def against_sql(load, what, worst):
+    def against_sql(load, metric, worst):
         ratios = [
-            by[_OURS][what] / best(by[sql][what] for sql in SQL if sql in by)
+            by_backend[_OURS][metric]
+            / best(by_backend[sql][metric] for sql in SQL if sql in by_backend)
             for loads in results.values()
-            for by in loads.get(load, {}).values()
+            for by_backend in loads.get(load, {}).values()
         ]
         return round(worst(ratios), 3) if ratios else None
 
     def shares():
         for loads in results.values():
             for counts in loads.values():
-                for by in counts.values():
-                    yield by[_OURS]['slowest']
+                for by_backend in counts.values():
+                    yield by_backend[_OURS]['slowest']
 
-    found = {}
-    for load, what in (
+    figures = {}
+    for load, metric in (
         ('create', 'p99'),
         ('delete', 'p99'),
         ('create', 'rate'),
         ('show', 'rate'),
         ('list', 'rate'),
     ):
-        best, worst = (min, max) if what == 'p99' else (max, min)
-        found[f'{load}_{what}_vs_sql'] = against_sql(load, what, worst)
-    return {**found, 'fairness': round(min(shares()), 3)}
+        best, worst = (min, max) if metric == 'p99' else (max, min)
+        figures[f'{load}_{metric}_vs_sql'] = against_sql(load, metric, worst)
+    return {**figures, 'fairness': round(min(shares()), 3)}
 
 
 def run(servings, loads, counts, seconds, rounds, seed, progress):
     """Run the benchmark; return its results.
 
-    :param servings: ways to serve glance-api, one after the other
-    :param loads: of ``loadclients.LOADS``
-    :param counts: of clients
-    :param seconds: of each span
-    :raises Unavailable: what it compares with is not installed
+    :param servings: WSGI server configurations, measured in order
+    :param loads: keys of ``loadclients.LOADS``
+    :param counts: numbers of concurrent clients
+    :param seconds: duration of each interval
+    :raises Unavailable: no baseline is installed
     """
     folder = Path(tempfile.mkdtemp(prefix='geo-bench-'))
     folder.chmod(0o755)
     progress('databases')
-    made = backends.start(folder, backends.KINDS)
-    results, busiest = {}, 0.0
+    running = backends.start(folder, backends.KINDS)
+    results, peak_cpu_share = {}, 0.0
     try:
-        population.fill(made, 0, _IMAGES, seed)
-        images = {b.name: loadclients.Images(_IMAGES) for b in made}
+        population.fill(running, 0, _IMAGES, seed)
+        images = {b.name: loadclients.Images(_IMAGES) for b in running}
         for serving in servings:
             progress(f'{serving}')
-            for backend in made:
+            for backend in running:
                 backend.serve(serving)
-            for backend in made:
+            for backend in running:
                 backend.wait()
-            for backend in made:
+            for backend in running:
                 loadclients.span(
                     backend,
                     images[backend.name],
@@ -166,7 +176,7 @@ def run(servings, loads, counts, seconds, rounds, seed, progress):
                     f'{seed}/{serving}',
                 )
             results[str(serving)], share = _measure(
-                made,
+                running,
                 images,
                 [part for load in loads for part in LOADS[load]],
                 counts,
@@ -175,17 +185,17 @@ def run(servings, loads, counts, seconds, rounds, seed, progress):
                 f'{seed}/{serving}',
                 progress,
             )
-            busiest = max(busiest, share)
+            peak_cpu_share = max(peak_cpu_share, share)
         return {
             'summary': summary(results),
             'results': results,
-            'clients_share_of_processors': round(busiest, 3),
+            'clients_share_of_processors': round(peak_cpu_share, 3),
             'seconds': seconds,
             'rounds': rounds,
             'seed': seed,
             'machine': platform.platform(),
         }
     finally:
-        for backend in made:
+        for backend in running:
             backend.stop()
         shutil.rmtree(folder, ignore_errors=True)

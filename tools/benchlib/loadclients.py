@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Many clients at once, each a thread with a connection of its own.
+"""Concurrent HTTP clients, each a thread with its own connection.
 
-They are threads of one process, which write prepared requests to a socket and
-look at no more of an answer than its status and its length: some 0.1 ms of
-processor time for a request, of which glance-api takes several. The results
-say which share of the machine's processors the clients had.
+The threads write prepared requests to a socket and parse only the status and
+length of each response. That costs about 0.1 ms of CPU time per request,
+compared with several ms in glance-api. The results include the clients' share
+of the machine's CPU time.
 """
 
 import json
@@ -24,11 +24,11 @@ from benchlib.apirequests import PATCH
 
 _SMALL = 256 << 10
 _JSON = 'application/json'
-_BITS = 'application/octet-stream'
+_OCTET_STREAM = 'application/octet-stream'
 
 
 class Connection:
-    """To one glance-api; opened anew when the server has closed it."""
+    """A connection to glance-api that reconnects after the server closes it."""
 
     def __init__(self, endpoint):
         at = urlsplit(endpoint)
@@ -37,16 +37,16 @@ class Connection:
         self._socket = None
 
     def __call__(self, method, path, body=b'', content=_JSON):
-        """Return how many seconds a request took until all was read.
+        """Send a request; return the seconds until the whole response is read.
 
-        :raises RuntimeError: the answer is an error
+        :raises RuntimeError: the response status is 300 or above
         """
         head = (
             f'{method} {path} HTTP/1.1\r\nHost: {self._host}\r\n'
             f'Content-Type: {content}\r\n'
             f'Content-Length: {len(body)}\r\n\r\n'
         )
-        began = time.perf_counter()
+        started = time.perf_counter()
         if self._socket is None:
             self._socket = socket.create_connection(self._address, 120)
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -66,12 +66,12 @@ class Connection:
             length -= len(parts[-1])
         if b'\r\nconnection: close' in head:
             self.close()
-        took = time.perf_counter() - began
+        elapsed = time.perf_counter() - started
         if status >= 300:
             raise RuntimeError(
                 f'{method} {path}: {status} {b"".join(parts)[:300]!r}'
             )
-        return took
+        return elapsed
 
     def _head(self):
         text = b''
@@ -94,8 +94,12 @@ class Connection:
 
 
 class Images:
-    """Those of one backend: how many were there, and the ids of those that
-    its clients have made and not deleted. Who works on one takes it out."""
+    """The images of one backend.
+
+    ``known`` is the initial number of images. ``made`` holds the IDs of images
+    that clients created and have not deleted. A client removes an ID while it
+    works on that image.
+    """
 
     def __init__(self, known):
         self.known = known
@@ -103,10 +107,10 @@ class Images:
 
 
 class Client:
-    """One of those that make requests at once.
+    """One of the concurrent clients.
 
-    Each call of one of its methods is a turn, and yields (kind of request,
-    seconds). ``IndexError``: there is no image left to do it to.
+    Each workload method runs one iteration and yields (kind of request,
+    seconds). It raises ``IndexError`` if no image is left to work on.
     """
 
     def __init__(self, endpoint, images, rng):
@@ -189,7 +193,9 @@ class Client:
         file = f'/v2/images/{image}/file'
         yield (
             'put',
-            self._send('PUT', file, self._rng.randbytes(_SMALL), _BITS),
+            self._send(
+                'PUT', file, self._rng.randbytes(_SMALL), _OCTET_STREAM
+            ),
         )
         yield 'get', self._send('GET', file)
         yield 'delete', self._send('DELETE', f'/v2/images/{image}')
@@ -206,14 +212,14 @@ LOADS = {
 
 
 def span(backend, images, load, clients, seconds, seed):
-    """Let clients make requests at once.
+    """Run concurrent clients for one interval.
 
-    :param load: a method of ``Client``
-    :param seconds: after which no client begins another turn; deleting goes
-        on until nothing is left that they have made
-    :param seed: gives every backend the same requests
-    :return: what each client did, [[(kind, seconds)]]; how long all of them
-        took, and the share that this process had of the processors, 0 to 1
+    :param load: name of a method of ``Client``
+    :param seconds: time after which no client starts another iteration;
+        ``delete`` continues until all created images are deleted
+    :param seed: random seed, which gives every backend the same requests
+    :return: ([[(kind, seconds)] per client], total seconds, this process's
+        share of the machine's CPU time from 0 to 1)
     """
     barrier = threading.Barrier(clients + 1)
     if load == 'delete':
@@ -223,26 +229,26 @@ def span(backend, images, load, clients, seconds, seed):
         client = Client(
             backend.endpoint, images, random.Random(f'{seed}/{number}')
         )
-        done = []
+        samples = []
         barrier.wait()
         end = time.perf_counter() + seconds
         try:
             while time.perf_counter() < end:
-                done.extend(getattr(client, load)())
+                samples.extend(getattr(client, load)())
         except IndexError:
             pass
         finally:
             client.close()
-        return done
+        return samples
 
     with ThreadPoolExecutor(clients) as pool:
-        working = [pool.submit(work, number) for number in range(clients)]
+        futures = [pool.submit(work, number) for number in range(clients)]
         barrier.wait()
-        began, used = time.perf_counter(), time.process_time()
-        done = [one.result() for one in working]
-        took = time.perf_counter() - began
+        started, used = time.perf_counter(), time.process_time()
+        samples = [future.result() for future in futures]
+        elapsed = time.perf_counter() - started
     return (
-        done,
-        took,
-        (time.process_time() - used) / took / (os.cpu_count() or 1),
+        samples,
+        elapsed,
+        (time.process_time() - used) / elapsed / (os.cpu_count() or 1),
     )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What ``tools/bench load`` found, as a table."""
+"""Format the results of ``tools/bench load`` as a table."""
 
 _LOADS = {
     'create': 'the metadata of an image',
@@ -16,30 +16,33 @@ _LOADS = {
 _TIMES = ('p50', 'p95', 'p99', 'max')
 
 
-def _row(count, name, found):
-    times = [found[what] for what in _TIMES]
-    each = [its['p99'] for its in found['kinds'].values()]
+def _row(count, name, stats):
+    times = [stats[metric] for metric in _TIMES]
+    p99_by_kind = [kind_stats['p99'] for kind_stats in stats['kinds'].values()]
     return (
-        f'{count:>3} {name:14}{found["rate"]:9.1f}'
+        f'{count:>3} {name:14}{stats["rate"]:9.1f}'
         + ''.join(f'{ms:7.1f}' for ms in times)
-        + f'{found["slowest"]:8.2f}'
-        + ''.join(f'{ms:7.0f}' for ms in each if len(each) > 1)
+        + f'{stats["slowest"]:8.2f}'
+        + ''.join(f'{ms:7.0f}' for ms in p99_by_kind if len(p99_by_kind) > 1)
     )
 
 
-def _head(by):
-    kinds = next(iter(by.values()))['kinds']
+def _head(by_backend):
+    kinds = next(iter(by_backend.values()))['kinds']
     return (
         f'{"clients":18}{"a second":>9}'
-        + ''.join(f'{what:>7}' for what in _TIMES)
+        + ''.join(f'{metric:>7}' for metric in _TIMES)
         + f'{"slowest":>8}'
         + ''.join(f'{kind:>7}' for kind in kinds if len(kinds) > 1)
     )
 
 
 def table(results):
-    """Return the results as text: requests a second, latencies in ms, and
-    the requests of the slowest client as a share of the mean client's."""
+    """Return the results as text.
+
+    The columns are requests per second, latencies in ms, and the slowest
+    client's request count relative to the mean.
+    """
     lines = []
     for serving, loads in results['results'].items():
         for load, counts in loads.items():
@@ -49,9 +52,9 @@ def table(results):
                 f'{load}: {_LOADS[load]}',
                 _head(next(iter(counts.values()))),
             ]
-            for count, by in counts.items():
-                for number, (name, found) in enumerate(by.items()):
-                    lines.append(_row('' if number else count, name, found))
+            for count, by_backend in counts.items():
+                for number, (name, stats) in enumerate(by_backend.items()):
+                    lines.append(_row('' if number else count, name, stats))
     share = results['clients_share_of_processors']
     lines += ['', f'The clients took at most {share:.0%} of the processors.']
     lines += [f'{name}: {value}' for name, value in results['summary'].items()]

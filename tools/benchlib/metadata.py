@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench metadata``: every kind of request on every backend, in turn.
+"""``tools/bench metadata``: time every kind of request on every backend.
 
-The backends take turns with each round, so that whatever else the machine
-does meets them all alike. All are durable: PostgreSQL and MariaDB with their
-defaults (``fsync``, ``innodb_flush_log_at_trx_commit=1``), Redis with
-``appendfsync always``, SQLite with ``synchronous=FULL``.
+The backends alternate in each round, so background load affects them equally.
+All are durable: PostgreSQL and MariaDB with their defaults (``fsync``,
+``innodb_flush_log_at_trx_commit=1``), Redis with ``appendfsync always``, and
+SQLite with ``synchronous=FULL``.
 """
 
 import platform
@@ -37,26 +37,26 @@ class Worker(Helper):
         return self.ask(arguments)
 
 
-def _measure(made, clients, workers, images, rounds, seed, began):
+def _measure(running, clients, workers, images, rounds, seed, first_round):
     """Return {level: {kind: {backend: [ms]}}}."""
-    found: dict[str, dict] = {'http': {}, 'api': {}}
+    timings: dict[str, dict] = {'http': {}, 'api': {}}
     for number in range(-_WARM_UP, rounds):
-        # Whoever is first in a round is first in none of the next ones.
-        turn = number % len(made)
-        for backend in made[turn:] + made[:turn]:
-            at = began + number + _WARM_UP
+        # Rotate the order, so that no backend is always first.
+        turn = number % len(running)
+        for backend in running[turn:] + running[:turn]:
+            at = first_round + number + _WARM_UP
             taken = {
                 'http': requests(clients[backend.name], at, images, seed),
                 'api': workers[backend.name].round(at, images, seed),
             }
             for level, results in taken.items():
-                for kind, took in results:
+                for kind, elapsed in results:
                     if number >= 0:
-                        found[level].setdefault(kind, {}).setdefault(
+                        timings[level].setdefault(kind, {}).setdefault(
                             backend.name, []
-                        ).append(took / 1e6)
+                        ).append(elapsed / 1e6)
         _progress(number, rounds)
-    return found
+    return timings
 
 
 def _progress(number, rounds):
@@ -78,18 +78,21 @@ def _quantiles(samples):
 
 
 def summary(results):
-    """Return the figures that the goals name."""
+    """Return the summary figures that are compared with the goals."""
     cells, worst, worst_cell = [], 0.0, None
     at_api: dict[str, list] = {}
     for size, levels in results.items():
         for level, kinds in levels.items():
-            for kind, by in kinds.items():
+            for kind, by_backend in kinds.items():
                 for geo in GEO:
                     for sql in SQL:
-                        if geo not in by or sql not in by:
+                        if geo not in by_backend or sql not in by_backend:
                             continue
-                        ratio = by[geo]['p50'] / by[sql]['p50']
-                        faster = ratio < 1 and by[geo]['p95'] < by[sql]['p95']
+                        ratio = by_backend[geo]['p50'] / by_backend[sql]['p50']
+                        faster = (
+                            ratio < 1
+                            and by_backend[geo]['p95'] < by_backend[sql]['p95']
+                        )
                         if level == 'http':
                             cells.append(faster)
                             if ratio > worst:
@@ -104,9 +107,12 @@ def summary(results):
         'worst_p50_ratio': round(worst, 3),
         'worst': worst_cell,
         **{
-            f'api_{name}_times_faster_{what}': round(take(values), 2)
+            f'api_{name}_times_faster_{statistic}': round(take(values), 2)
             for name, values in at_api.items()
-            for what, take in (('min', min), ('median', statistics.median))
+            for statistic, take in (
+                ('min', min),
+                ('median', statistics.median),
+            )
         },
     }
 
@@ -114,37 +120,39 @@ def summary(results):
 def run(sizes, rounds, seed, with_riak=False):
     """Run the benchmark; return its results.
 
-    :raises Unavailable: what it compares with is not installed
+    :raises Unavailable: no baseline is installed
     """
     folder = Path(tempfile.mkdtemp(prefix='geo-bench-'))
     folder.chmod(0o755)
-    made = backends.start(
+    running = backends.start(
         folder, backends.KINDS | (backends.RIAK if with_riak else {})
     )
-    results, filled, began = {}, 0, 0
+    results, filled, first_round = {}, 0, 0
     try:
         for size in sizes:
-            population.fill(made, filled, size, seed)
+            population.fill(running, filled, size, seed)
             if not filled:
-                for backend in made:
+                for backend in running:
                     backend.serve()
-                workers = {b.name: Worker(b) for b in made}
-                for backend in made:
+                workers = {b.name: Worker(b) for b in running}
+                for backend in running:
                     backend.wait()
                     workers[backend.name].wait()
-                clients = {b.name: Client(b.endpoint) for b in made}
+                clients = {b.name: Client(b.endpoint) for b in running}
             filled = size
-            found = _measure(made, clients, workers, size, rounds, seed, began)
-            began += rounds + _WARM_UP
+            timings = _measure(
+                running, clients, workers, size, rounds, seed, first_round
+            )
+            first_round += rounds + _WARM_UP
             results[str(size)] = {
                 level: {
                     kind: {
                         name: _quantiles(samples)
-                        for name, samples in by.items()
+                        for name, samples in by_backend.items()
                     }
-                    for kind, by in kinds.items()
+                    for kind, by_backend in kinds.items()
                 }
-                for level, kinds in found.items()
+                for level, kinds in timings.items()
             }
         for worker in workers.values():
             worker.stop()
@@ -156,6 +164,6 @@ def run(sizes, rounds, seed, with_riak=False):
             'machine': platform.platform(),
         }
     finally:
-        for backend in made:
+        for backend in running:
             backend.stop()
         shutil.rmtree(folder, ignore_errors=True)

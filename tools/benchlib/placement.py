@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench placement``: how near planned copies are to all sites, beside
-other ways to place them, and what moves when sites come and go.
+"""``tools/bench placement``: compare the replica planner with other
+strategies.
 
-Retrieval time stands for the round trip from a site to the next copy: the time
-of a transfer grows with it.
+It measures the distance from all sites to their nearest replica, and the
+replicas that move when sites leave and return. The round-trip time to the
+nearest replica represents retrieval time, which grows with it.
 """
 
 import argparse
@@ -26,25 +27,27 @@ from glance_geo.core.placement.planner import (
 from glance_geo.core.placement.rules import PlacementRule
 
 MEANINGS = {
-    'worst_vs_random': 'the same with as many copies at random sites: the '
-    "farthest site's time for any image, ours / the mean of some draws",
-    'worst_vs_best_fit': 'the same with copies where there is most room',
-    'worst_vs_optimum': 'one image, room everywhere, to 40 sites: ours / that '
-    'of the best of all choices',
-    'moved_vs_needed': 'one site with copies after the other goes and comes '
-    'back: copies that move / those that were lost',
+    'worst_vs_random': 'round-trip time from the farthest site to any '
+    'image: planner / mean of random placements with the same number of '
+    'replicas',
+    'worst_vs_best_fit': 'the same: planner / placement at the sites with '
+    'most free space',
+    'worst_vs_optimum': 'one image, no space limits, up to 40 sites: '
+    'planner / optimal placement',
+    'moved_vs_needed': 'sites with replicas leave and return one at a time: '
+    'replicas moved / replicas lost',
 }
 _GIB = 1 << 30
 _IMAGES = 200
 _DRAWS = 5
-# Sites that go and come back: one where there are hundreds, for all that then
-# has to be worked out anew.
+# Number of sites that leave and return. Networks with hundreds of sites use
+# only one, because replanning is expensive.
 _CHANGES = 5
 _CHANGED = 200
 _EXACT = 40
 
 Places = Sequence[int]
-_Found = Sequence[tuple[PlannerImage, tuple[str, ...]]]
+_Placements = Sequence[tuple[PlannerImage, tuple[str, ...]]]
 
 
 def _image(number: int, size: int, copies: int) -> PlannerImage:
@@ -57,8 +60,8 @@ def add(which: Any) -> argparse.ArgumentParser:
     """Add the command; return its parser."""
     parser: argparse.ArgumentParser = which.add_parser(
         'placement',
-        help='where plans put copies, on all networks of topohub and made-up '
-        'ones: beside random sites, best fit, and the best choice',
+        help='compare the replica planner with random, best-fit and optimal '
+        "placement on topohub's networks and on synthetic ones",
         description='The summary, each the median of all networks:\n'
         + '\n'.join(f'  {name}  {text}' for name, text in MEANINGS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -66,18 +69,22 @@ def add(which: Any) -> argparse.ArgumentParser:
     parser.add_argument(
         '--quick',
         action='store_true',
-        help='every tenth network of up to 60 sites: under a minute',
+        help='use every tenth network with up to 60 sites; takes under a '
+        'minute',
     )
     parser.add_argument(
         '--filled',
         type=float,
         default=0.25,
         metavar='SHARE',
-        help='of the room for copies that is taken in the end (default: '
-        '%(default)s)',
+        help='fraction of the replica capacity that is used at the end '
+        '(default: %(default)s)',
     )
     parser.add_argument(
-        '--copies', type=int, default=3, help='(default: %(default)s)'
+        '--copies',
+        type=int,
+        default=3,
+        help='replicas per image (default: %(default)s)',
     )
     parser.add_argument('--seed', type=int, default=1)
     return parser
@@ -127,7 +134,7 @@ def _networks(quick: bool, seed: int) -> Iterator[Topology]:
 
 
 class _Trial:
-    """Ways to place copies in one network, at sites of uneven room."""
+    """Compares placement strategies in one network with uneven capacities."""
 
     def __init__(
         self, network: Topology, copies: int, filled: float, seed: int
@@ -144,14 +151,17 @@ class _Trial:
             ),
             reverse=True,
         )
-        each = sum(self._sizes) * copies / len(self._all) / filled
+        mean_capacity = sum(self._sizes) * copies / len(self._all) / filled
         self._images = [
             _image(number, size, copies)
             for number, size in enumerate(self._sizes)
         ]
-        # Where there are few sites, an image is large beside their room.
+        # With few sites, one image is large relative to a site's capacity.
         self._room = [
-            int(max(self._sizes) + each * self._chance.uniform(0.5, 1.5))
+            int(
+                max(self._sizes)
+                + mean_capacity * self._chance.uniform(0.5, 1.5)
+            )
             for _ in self._all
         ]
 
@@ -179,7 +189,7 @@ class _Trial:
         }
 
     def _far(self, places: Places) -> float:
-        """Return the milliseconds from the farthest site to a copy."""
+        """Return the RTT in ms from the farthest site to its nearest replica."""
         return max(map(min, *(self._rtt[site] for site in places)))
 
     def _worst(self, plans: list[Places]) -> float:
@@ -190,35 +200,39 @@ class _Trial:
             map(self._far, itertools.combinations(self._all, self._copies))
         )
 
-    # -- others -----------------------------------------------------------
+    # -- baselines --------------------------------------------------------
     def _placed(
-        self, way: Callable[[list[int], list[int]], Places]
+        self, strategy: Callable[[list[int], list[int]], Places]
     ) -> list[Places]:
-        """Place all images in some way, the largest first."""
-        room, plans = self._room.copy(), []
+        """Place all images with a strategy, the largest first."""
+        free_space, plans = self._room.copy(), []
         for size in self._sizes:
-            places = way([n for n in self._all if room[n] >= size], room)
+            places = strategy(
+                [n for n in self._all if free_space[n] >= size], free_space
+            )
             for site in places:
-                room[site] -= size
+                free_space[site] -= size
             plans.append(places)
         return plans
 
-    def _drawn(self, fitting: list[int], room: list[int]) -> Places:
+    def _drawn(self, fitting: list[int], free_space: list[int]) -> Places:
         return self._chance.sample(fitting, self._copies)
 
-    def _fit(self, fitting: list[int], room: list[int]) -> Places:
-        return sorted(fitting, key=lambda site: -room[site])[: self._copies]
+    def _fit(self, fitting: list[int], free_space: list[int]) -> Places:
+        return sorted(fitting, key=lambda site: -free_space[site])[
+            : self._copies
+        ]
 
-    # -- ours -------------------------------------------------------------
+    # -- the planner ------------------------------------------------------
     def _planner(
-        self, found: _Found = (), without: str | None = None
+        self, placements: _Placements = (), without: str | None = None
     ) -> Planner:
-        """Return the planner of all sites but one.
+        """Return a planner for all sites except ``without``.
 
-        :param found: images that are there, and where
+        :param placements: existing images and the sites of their replicas
         """
         taken = collections.Counter[str]()
-        for image, sites in found:
+        for image, sites in placements:
             taken.update(dict.fromkeys(sites, image.size))
         return Planner(
             [
@@ -242,19 +256,21 @@ class _Trial:
         return [self._names[name] for name in plan.sites]
 
     def _changes(self) -> dict[str, Any]:
-        """Let some sites go and come back, and count the copies that move."""
-        found: _Found = [
+        """Remove and restore some sites, and count the replicas that move."""
+        placements: _Placements = [
             (image, plan.sites)
             for image, plan in self._planner().plan_all(self._images)
         ]
         lost = gone = back = 0
         count = min(_CHANGES, max(1, _CHANGED // len(self._all)))
-        some = sorted({name for _, sites in found for name in sites})
+        some = sorted({name for _, sites in placements for name in sites})
         for name in self._chance.sample(some, min(count, len(some))):
-            lost += sum(name in sites for _, sites in found)
-            found, moved = _again(self._planner(found, name), found)
+            lost += sum(name in sites for _, sites in placements)
+            placements, moved = _replan(
+                self._planner(placements, name), placements
+            )
             gone += moved
-            found, moved = _again(self._planner(found), found)
+            placements, moved = _replan(self._planner(placements), placements)
             back += moved
         return {
             'lost': lost,
@@ -264,33 +280,36 @@ class _Trial:
         }
 
 
-def _again(planner: Planner, found: _Found) -> tuple[_Found, int]:
-    """Plan anew for images that are where they should be; return how many
-    copies move, too."""
-    then = {image.id: frozenset(sites) for image, sites in found}
+def _replan(
+    planner: Planner, placements: _Placements
+) -> tuple[_Placements, int]:
+    """Replan fully replicated images; return (placements, replicas moved)."""
+    previous = {image.id: frozenset(sites) for image, sites in placements}
     after = [
         (image, plan.sites)
         for image, plan in planner.plan_all(
             dataclasses.replace(
                 image, complete_at=frozenset(sites), decided=sites
             )
-            for image, sites in found
+            for image, sites in placements
         )
     ]
-    return after, sum(len({*sites} - then[its.id]) for its, sites in after)
+    return after, sum(
+        len({*sites} - previous[planned.id]) for planned, sites in after
+    )
 
 
 def _speed(copies: int, filled: float, seed: int) -> dict[str, float]:
-    """Return how long plans take at 500 sites, in seconds of a processor."""
+    """Measure the CPU time of planning for 500 sites."""
     network = topologies.generated(500, seed)
-    chance, names = random.Random(seed), [f'{site:03}' for site in range(500)]
+    rng, names = random.Random(seed), [f'{site:03}' for site in range(500)]
     images = [
-        _image(number, chance.randrange(_GIB // 4, 8 * _GIB), copies)
+        _image(number, rng.randrange(_GIB // 4, 8 * _GIB), copies)
         for number in range(10_000)
     ]
-    each = sum(image.size for image in images) * copies / 500 / filled
+    mean_capacity = sum(image.size for image in images) * copies / 500 / filled
     sites = [
-        PlannerSite(name, free=int(each * chance.uniform(0.5, 1.5)))
+        PlannerSite(name, free=int(mean_capacity * rng.uniform(0.5, 1.5)))
         for name in names
     ]
 
@@ -298,14 +317,14 @@ def _speed(copies: int, filled: float, seed: int) -> dict[str, float]:
         return network.rtt[int(one)][int(other)] / 1000
 
     def took(work: Callable[[], Any]) -> float:
-        began = time.process_time()
+        started = time.process_time()
         work()
-        return time.process_time() - began
+        return time.process_time() - started
 
     together = took(lambda: list(Planner(sites, distance).plan_all(images)))
-    # One by one is harder where the best sites have no room.
+    # Planning single images is harder when the best sites are full.
     half = [
-        dataclasses.replace(site, free=site.free * chance.randrange(2))
+        dataclasses.replace(site, free=site.free * rng.randrange(2))
         for site in sites
     ]
     planner = Planner(half, distance)

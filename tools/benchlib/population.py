@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The images that are there before anything is measured: the same ones on
-every backend."""
+"""Populate every backend with the same images before a benchmark."""
 
 import datetime
 import random
@@ -73,7 +72,7 @@ def _rows(numbers, seed):
 
 
 def fill_sql(url, first, last, seed):
-    """Insert images into Glance's tables, making them if need be."""
+    """Insert images into Glance's tables, creating the tables if necessary."""
     engine = sa.create_engine(url)
     if first == 0:
         models.BASE.metadata.create_all(engine)
@@ -87,7 +86,8 @@ def fill_sql(url, first, last, seed):
                 strict=True,
             ):
                 connection.execute(sa.insert(model.__table__), rows)
-    with engine.connect() as connection:  # as its own upkeep would do
+    # update statistics, as the server would
+    with engine.connect() as connection:
         connection = connection.execution_options(isolation_level='AUTOCOMMIT')
         for table in ('images', 'image_properties', 'image_tags'):
             connection.execute(
@@ -99,7 +99,7 @@ def fill_sql(url, first, last, seed):
 
 
 def fill_geo(backend, sql_url):
-    """Copy the images of an SQL database, without waiting for the disk."""
+    """Copy the images of an SQL database to a backend, with fsync disabled."""
     from glance_geo.db.backends import open_backend
     from glance_geo.db.glance_sql.source import SQLSource
     from glance_geo.db.migration.copy import GlanceSource
@@ -110,34 +110,34 @@ def fill_geo(backend, sql_url):
         if backend.url.startswith('redis')
         else ''
     )
-    engine = open_backend(f'{backend.url}{fast}')
-    redis = getattr(engine, '_client', None)
+    geo_backend = open_backend(f'{backend.url}{fast}')
+    redis = getattr(geo_backend, '_client', None)
     if backend.url.startswith('sqlite'):
-        # Its one connection.
-        engine._query('PRAGMA synchronous=OFF')  # type: ignore
+        # The backend has only this connection.
+        geo_backend._query('PRAGMA synchronous=OFF')  # type: ignore
     elif redis is not None:
         redis.server().config_set('appendfsync', 'no')
     source = GlanceSource(SQLSource(sql_url))
-    source.copy_to(RecordStore(engine, 'bench'), lambda: None)
-    source.close()  # or PostgreSQL waits for it when it is to stop
+    source.copy_to(RecordStore(geo_backend, 'bench'), lambda: None)
+    source.close()  # an open connection blocks PostgreSQL's shutdown
     if redis is not None:
         redis.server().config_set('appendfsync', 'always')
-    engine.close()
+    geo_backend.close()
 
 
-def fill(made, first, last, seed):
-    """Put images into all backends.
+def fill(running, first, last, seed):
+    """Add images to all backends.
 
-    :param first: how many there are
-    :param last: how many there are to be
+    :param first: the current number of images
+    :param last: the required number of images
     """
-    sql = [b for b in made if b.name in SQL]
+    sql = [b for b in running if b.name in SQL]
     for backend in sql:
         fill_sql(backend.url, first, last, seed)
     with ThreadPoolExecutor(2) as pool:
         list(
             pool.map(
                 lambda b: fill_geo(b, sql[0].url),
-                [b for b in made if b.name not in SQL],
+                [b for b in running if b.name not in SQL],
             )
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Results as a table and as a plot."""
+"""Format the results of ``tools/bench metadata`` as a table and a plot."""
 
 import json
 
@@ -9,12 +9,19 @@ _LEVELS = {'http': 'through the HTTP API', 'api': 'data-API calls'}
 
 
 def _names(kinds):
-    return list(dict.fromkeys(name for by in kinds.values() for name in by))
+    return list(
+        dict.fromkeys(
+            name for by_backend in kinds.values() for name in by_backend
+        )
+    )
 
 
 def table(results):
-    """Return the results as text: p50 and p95 in ms, and the ratio of the
-    slower of ours to the faster of SQL."""
+    """Return the results as text.
+
+    The table shows p50 and p95 in ms, and the ratio of the slowest glance_geo
+    backend to the fastest SQL backend.
+    """
     lines = []
     for size, levels in results['results'].items():
         for level, kinds in levels.items():
@@ -26,15 +33,16 @@ def table(results):
             ]
             head = f'{"":28}' + ''.join(f'{name:>18}' for name in names)
             lines += [head + f'{"ratio":>8}', '-' * (len(head) + 8)]
-            for kind, by in kinds.items():
+            for kind, by_backend in kinds.items():
                 cells = ''.join(
-                    f'{by[n]["p50"]:9.2f} /{by[n]["p95"]:7.2f}' for n in names
+                    f'{by_backend[n]["p50"]:9.2f} /{by_backend[n]["p95"]:7.2f}'
+                    for n in names
                 )
-                ours = max(by[n]['p50'] for n in names if n in GEO)
-                theirs = min(
-                    by[n]['p50'] for n in names if n.startswith('sql')
+                geo_p50 = max(by_backend[n]['p50'] for n in names if n in GEO)
+                sql_p50 = min(
+                    by_backend[n]['p50'] for n in names if n.startswith('sql')
                 )
-                lines.append(f'{kind:28}{cells}{ours / theirs:8.2f}')
+                lines.append(f'{kind:28}{cells}{geo_p50 / sql_p50:8.2f}')
     lines += ['', 'ratio: the slower of ours to the faster of SQL, at p50']
     lines += [f'{name}: {value}' for name, value in results['summary'].items()]
     return '\n'.join(lines)
@@ -67,8 +75,8 @@ def plot(results, path):
                 row + (place - len(names) / 2 + 0.5) * height
                 for row in range(len(kinds))
             ]
-            p50 = [by[name]['p50'] for by in kinds.values()]
-            p95 = [by[name]['p95'] for by in kinds.values()]
+            p50 = [by_backend[name]['p50'] for by_backend in kinds.values()]
+            p95 = [by_backend[name]['p95'] for by_backend in kinds.values()]
             panel.barh(at, p50, height, label=name, color=colours[name])
             panel.hlines(at, p50, p95, color='#444444', linewidth=1)
         panel.set_yticks(range(len(kinds)), list(kinds))
@@ -93,7 +101,7 @@ def plot(results, path):
 
 
 def write(results, folder):
-    """Write the results, the table and the plot into a folder."""
+    """Write the JSON results, the table and the plot to a directory."""
     folder.mkdir(parents=True, exist_ok=True)
     (folder / 'metadata.json').write_text(json.dumps(results, indent=1))
     (folder / 'metadata.txt').write_text(table(results) + '\n')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ways to serve one glance-api."""
+"""WSGI server configurations for glance-api."""
 
 import dataclasses
 import re
@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 _BIN = Path(sys.executable).parent
-# As in the operator's guide, but for the numbers.
+# As in the operator's guide, except for the process and thread counts.
 _UWSGI = """\
 [uwsgi]
 module = glance.wsgi.api:application
@@ -24,7 +24,7 @@ http-chunked-input = true
 add-header = Connection: close
 die-on-term = true
 """
-_READY = 'WSGI app 0'  # what uWSGI's workers say
+_READY = 'WSGI app 0'  # logged by each uWSGI worker when it is ready
 _GUNICORN = f"""\
 import sys
 
@@ -40,11 +40,11 @@ def _uwsgi():
 
 @dataclasses.dataclass(frozen=True)
 class Serving:
-    """A server's program, and how many requests it works on at once.
+    """A WSGI server and its concurrency.
 
     :ivar program: gunicorn or uwsgi
-    :ivar threads: of each process
-    :ivar stands_in: for uWSGI, which is not installed
+    :ivar threads: threads per process
+    :ivar stands_in: gunicorn replaces uWSGI, which is not installed
     """
 
     program: str
@@ -54,18 +54,19 @@ class Serving:
 
     @classmethod
     def parse(cls, text):
-        """Return what is meant by, say, ``uwsgi:8x1``; gunicorn with the same
-        numbers where uWSGI is not installed.
+        """Parse a value such as ``uwsgi:8x1``.
 
-        :raises ValueError: it means nothing
+        If uWSGI is not installed, gunicorn is used with the same numbers.
+
+        :raises ValueError: the value is invalid
         """
-        found = re.fullmatch(r'(uwsgi|gunicorn):([1-9]\d*)x([1-9]\d*)', text)
-        if found is None:
+        match = re.fullmatch(r'(uwsgi|gunicorn):([1-9]\d*)x([1-9]\d*)', text)
+        if match is None:
             raise ValueError(
                 f'{text}: not uwsgi:PROCESSESxTHREADS or '
                 f'gunicorn:PROCESSESxTHREADS'
             )
-        program, processes, threads = found.groups()
+        program, processes, threads = match.groups()
         stands_in = program == 'uwsgi' and _uwsgi() is None
         return cls(
             'gunicorn' if stands_in else program,
@@ -81,10 +82,10 @@ class Serving:
         )
 
     def command(self, address, folder):
-        """Return what to start.
+        """Write the server's configuration; return the command that starts it.
 
-        :param address: host:port to serve on
-        :param folder: for the server's own configuration
+        :param address: host:port to listen on
+        :param folder: directory for the configuration file
         """
         if self.program == 'uwsgi':
             (folder / 'uwsgi.ini').write_text(
@@ -115,6 +116,8 @@ class Serving:
         ]
 
     def is_ready(self, log):
-        """Return whether all workers have said in their log that they can
-        serve: they listen long before."""
+        """Return whether all workers have logged that they are ready.
+
+        The port is open long before that.
+        """
         return log.read_text(errors='replace').count(_READY) >= self.processes

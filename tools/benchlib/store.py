@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench store``: the geo store beside Glance's file store.
+"""``tools/bench store``: compare the geo store with Glance's file store.
 
-Both through glance_store's drivers, in turn, on the same disk, each PUT made
-durable (the file store's by an fsync of the file and its folder, which its
-driver leaves out). Reads go through a TCP socket to another process.
+Both run alternately through their glance_store drivers, on the same disk.
+Every PUT is durable: the benchmark calls fsync on the file store's file and
+directory, which its driver omits. Data that is read is sent to another process
+through a TCP socket.
 """
 
 import contextlib
@@ -40,7 +41,7 @@ while True:
 
 
 class Drain:
-    """A process that takes whatever is sent to it."""
+    """A process that discards all data that it receives."""
 
     def __init__(self):
         self._process = subprocess.Popen(
@@ -50,11 +51,11 @@ class Drain:
         self._port = int(self._process.stdout.readline())
 
     def send(self, pieces):
-        with socket.create_connection(('127.0.0.1', self._port)) as one:
+        with socket.create_connection(('127.0.0.1', self._port)) as connection:
             for piece in pieces:
-                one.sendall(piece)
-            one.shutdown(socket.SHUT_WR)
-            one.recv(1)
+                connection.sendall(piece)
+            connection.shutdown(socket.SHUT_WR)
+            connection.recv(1)
 
     def close(self):
         self._process.kill()
@@ -118,22 +119,22 @@ location_keys_file = {folder}/keys
                 os.close(descriptor)
         return self._location(uri, name)
 
-    def get(self, name, where, start=0, length=None):
-        return self._drivers[name].get(where, offset=start, chunk_size=length)[
-            0
-        ]
+    def get(self, name, location_of, start=0, length=None):
+        return self._drivers[name].get(
+            location_of, offset=start, chunk_size=length
+        )[0]
 
-    def forget(self, name, where):
-        """Remove an image and what only it used."""
+    def forget(self, name, location_of):
+        """Remove an image and the chunks that only this image used."""
         if name == 'file':
-            self._drivers[name].delete(where)
+            self._drivers[name].delete(location_of)
             return
-        geo = where.store_location.parsed
+        geo = location_of.store_location.parsed
         self.chunks.refs.drop(geo.image, geo.manifest, geo.nonce)
         self.chunks.collect()
 
     def cool(self):
-        """Let the page cache forget what both have written."""
+        """Evict the files of both stores from the page cache."""
         os.sync()
         for path in [
             *(self.folder / 'files').iterdir(),
@@ -151,16 +152,16 @@ def _warm(*paths):
 
 
 class Rounds:
-    """Times, by what was measured and by store."""
+    """Collects durations by operation and by store."""
 
     def __init__(self):
         self.times = {}
 
     def take(self, what, name, call):
-        began = time.perf_counter()
+        started = time.perf_counter()
         result = call()
         self.times.setdefault(what, {}).setdefault(name, []).append(
-            time.perf_counter() - began
+            time.perf_counter() - started
         )
         return result
 
@@ -169,17 +170,17 @@ def _input(stores, rounds, what, path, turn, drain, rng, more):
     """One round of one input on both stores."""
     _warm(path)
     size = path.stat().st_size
-    where = {}
+    location_of = {}
     names = ['file', 'geo'][:: 1 if turn % 2 else -1]
     for name in names:
-        where[name] = rounds.take(
+        location_of[name] = rounds.take(
             f'put_{what}', name, lambda n=name: stores.put(n, path)
         )
     for name in names:
         rounds.take(
             f'get_{what}',
             name,
-            lambda n=name: drain.send(stores.get(n, where[n])),
+            lambda n=name: drain.send(stores.get(n, location_of[n])),
         )
     if more:
         starts = [rng.randrange(max(1, size - _RANGE)) for _ in range(_RANGES)]
@@ -190,7 +191,7 @@ def _input(stores, rounds, what, path, turn, drain, rng, more):
                 lambda n=name: drain.send(
                     piece
                     for start in starts
-                    for piece in stores.get(n, where[n], start, _RANGE)
+                    for piece in stores.get(n, location_of[n], start, _RANGE)
                 ),
             )
         for name in names:
@@ -198,10 +199,10 @@ def _input(stores, rounds, what, path, turn, drain, rng, more):
             rounds.take(
                 'get_cold',
                 name,
-                lambda n=name: drain.send(stores.get(n, where[n])),
+                lambda n=name: drain.send(stores.get(n, location_of[n])),
             )
     for name in names:
-        stores.forget(name, where[name])
+        stores.forget(name, location_of[name])
 
 
 def _measure(stores, inputs, count, seed, progress):
@@ -232,12 +233,12 @@ def _measure(stores, inputs, count, seed, progress):
 
 
 def _stored(stores, inputs, folder, progress):
-    """Return the bytes that the set takes in each."""
+    """Return the bytes that the image set occupies in each store and tool."""
     progress('stored bytes: geo')
     for path in inputs.all:
         stores.put('geo', path)
     stores.chunks.index.query('PRAGMA wal_checkpoint(TRUNCATE)')
-    found = {
+    sizes = {
         'geo': stores.chunks.used_bytes(),
         'file': sum(path.stat().st_size for path in inputs.all),
     }
@@ -250,34 +251,37 @@ def _stored(stores, inputs, folder, progress):
             rival.start()
             for path in inputs.all:
                 rival.store(path)
-            found[kind.program] = rival.bytes()
-    return {'bytes': found, 'index': index, 'chunks': chunks}
+            sizes[kind.program] = rival.bytes()
+    return {'bytes': sizes, 'index': index, 'chunks': chunks}
 
 
 def _ratios(times):
-    """Return {what: file's time / geo's}: above 1, geo is faster.
+    """Return {operation: file store time / geo store time}.
 
-    Of each round, since both meet what else the machine does alike; the
-    median over the rounds, and their least and greatest.
+    A ratio above 1 means that the geo store is faster. Ratios are computed per
+    round, so background load affects both stores equally. The result has their
+    median, minimum and maximum.
     """
-    found = {}
-    for what, by in times.items():
-        each = [
-            one / other
-            for one, other in zip(by['file'], by['geo'], strict=True)
+    ratios = {}
+    for what, by_store in times.items():
+        per_round = [
+            file_time / geo_time
+            for file_time, geo_time in zip(
+                by_store['file'], by_store['geo'], strict=True
+            )
         ]
-        found[what] = {
-            'median': round(statistics.median(each), 3),
-            'min': round(min(each), 3),
-            'max': round(max(each), 3),
+        ratios[what] = {
+            'median': round(statistics.median(per_round), 3),
+            'min': round(min(per_round), 3),
+            'max': round(max(per_round), 3),
         }
-    return found
+    return ratios
 
 
 def run(images, rounds, seed, quick, http, progress):
     """Run the benchmark; return its results.
 
-    :raises Unavailable: naming what is missing
+    :raises Unavailable: a required program is missing
     """
     work = Path(
         tempfile.mkdtemp(prefix='geo-bench-', dir=os.environ.get('TMPDIR'))
@@ -289,15 +293,17 @@ def run(images, rounds, seed, quick, http, progress):
         stores = Stores(work / 'stores')
         times = _measure(stores, inputs, rounds, seed, progress)
         stored = _stored(stores, inputs, work, progress)
-        through = storehttp.run(inputs, rounds, work, progress) if http else {}
-        ratios = _ratios({**times, **through})
+        http_times = (
+            storehttp.run(inputs, rounds, work, progress) if http else {}
+        )
+        ratios = _ratios({**times, **http_times})
         rivals = {
             name: size
             for name, size in stored['bytes'].items()
             if name not in ('geo', 'file')
         }
         geo = stored['bytes']['geo'] + stored['index']
-        summary = {what: found['median'] for what, found in ratios.items()}
+        summary = {what: ratio['median'] for what, ratio in ratios.items()}
         summary['index_share'] = round(
             stored['index'] / stored['bytes']['geo'], 4
         )
@@ -311,9 +317,9 @@ def run(images, rounds, seed, quick, http, progress):
             'seconds': {
                 what: {
                     name: [round(t, 4) for t in values]
-                    for name, values in by.items()
+                    for name, values in by_store.items()
                 }
-                for what, by in {**times, **through}.items()
+                for what, by_store in {**times, **http_times}.items()
             },
             'inputs': {
                 name: [str(path.name), path.stat().st_size]

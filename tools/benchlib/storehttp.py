@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The same two stores through a real glance-api, over HTTP.
+"""Compare the geo store and the file store through a real glance-api.
 
-One glance-api with both stores, so that only the store differs. Glance does
-not sync what its file store writes: here the file store has that advantage.
+One glance-api serves both stores, so only the store differs. Glance does not
+call fsync for its file store, which gives the file store an advantage.
 """
 
 import random
@@ -12,7 +12,7 @@ from geolab.lab import Lab
 from geolab.layout import Stores
 
 _BLOCK = 1 << 20
-# So many of 256 KiB, one after the other: what a request costs beside bytes.
+# A series of small images measures the overhead per request.
 _SMALL = 256 << 10
 _MANY = 20
 
@@ -50,43 +50,47 @@ def _put(client, image, content, store):
 
 
 def _get(client, image):
-    with client.stream('GET', f'/v2/images/{image}/file') as answer:
-        answer.raise_for_status()
-        for _ in answer.iter_raw(_BLOCK):
+    with client.stream('GET', f'/v2/images/{image}/file') as response:
+        response.raise_for_status()
+        for _ in response.iter_raw(_BLOCK):
             pass
 
 
-def _round(client, what, contents, names, found):
+def _round(client, what, contents, names, timings):
     """Time the PUTs, then the GETs, of some images on each store.
 
-    :param contents: a function for each image, which gives its body
+    :param contents: one function per image that returns its data
     """
-    made = {name: [_create(client) for _ in contents] for name in names}
+    image_ids = {name: [_create(client) for _ in contents] for name in names}
     for name in names:
-        found.take(
+        timings.take(
             f'http_put_{what}',
             name,
             lambda name=name: [
                 _put(client, image, content(), name)
-                for image, content in zip(made[name], contents, strict=True)
+                for image, content in zip(
+                    image_ids[name], contents, strict=True
+                )
             ],
         )
     for name in names:
-        found.take(
+        timings.take(
             f'http_get_{what}',
             name,
-            lambda name=name: [_get(client, image) for image in made[name]],
+            lambda name=name: [
+                _get(client, image) for image in image_ids[name]
+            ],
         )
-    for images in made.values():
+    for images in image_ids.values():
         for image in images:
             client.delete(f'/v2/images/{image}').raise_for_status()
 
 
 def run(inputs, rounds, work, progress):
-    """Return {what: {store: [seconds]}}."""
+    """Run the benchmark; return {operation: {store: [seconds]}}."""
     from benchlib.store import Rounds
 
-    lab, found, rng = Lab(work / 'lab'), Rounds(), random.Random(1)
+    lab, timings, rng = Lab(work / 'lab'), Rounds(), random.Random(1)
     progress('glance-api')
     lab.up(['bench'], stores=Stores(('geo', 'file')))
     try:
@@ -95,7 +99,7 @@ def run(inputs, rounds, work, progress):
             timeout=600,
             trust_env=False,
             headers={'X-Auth-Token': 'bench:bench:admin'},
-            # Less than Gunicorn waits before it closes one.
+            # Shorter than Gunicorn's timeout for idle connections.
             limits=httpx.Limits(keepalive_expiry=1.0),
         ) as client:
             for turn in range(rounds):
@@ -107,15 +111,15 @@ def run(inputs, rounds, work, progress):
                     ('dense', [lambda: _blocks(inputs.dense)]),
                     ('small', [lambda its=its: its for its in small]),
                 ):
-                    _round(client, what, contents, names, found)
+                    _round(client, what, contents, names, timings)
                     lab_collect(lab)
     finally:
         lab.down()
-    return found.times
+    return timings.times
 
 
 def lab_collect(lab):
-    """Let the next round begin with an empty store."""
+    """Run garbage collection, so the next round starts with an empty store."""
     import subprocess
 
     argv, environment = lab.command('bench', ['glance-geo', 'store', 'gc'])

@@ -16,17 +16,17 @@ _ZEROS = bytes(_BLOCK)
 _TOOLS = Path(__file__).resolve().parents[1]
 _NAMES = ('minimal', 'python', 'web', 'web-updated')
 _COMPRESSED = 'python-qcow2-compressed'
-# MiB free in each, so that a quarter of an image is not zero: as in the cloud
+# Free MiB per image, so that a quarter of it is non-zero, as in the cloud
 # images that distributions publish.
 _FREE = 448
 
 
 @dataclasses.dataclass(frozen=True)
 class Inputs:
-    """Files, by what they stand for.
+    """The input files of the store benchmark.
 
-    :ivar first: on top of which ``updated`` is written
-    :ivar all: the set whose stored bytes are compared
+    :ivar first: the image that is stored before ``updated``
+    :ivar all: the set of images whose stored sizes are compared
     """
 
     raw: Path
@@ -38,7 +38,7 @@ class Inputs:
 
 
 def not_zero(path):
-    """Return a file's bytes that are not in runs of zeros."""
+    """Return the number of bytes in a file's non-zero blocks."""
     total = 0
     with open(path, 'rb') as file:
         while block := file.read(_BLOCK):
@@ -47,7 +47,7 @@ def not_zero(path):
 
 
 def _dense(source, path, seed):
-    """Write the data of an image without its zeros, a quarter random."""
+    """Write an image's non-zero blocks, mixed with 25 % random blocks."""
     rng = random.Random(seed)
     with open(source, 'rb') as file, open(path, 'wb') as out:
         number = 0
@@ -60,11 +60,11 @@ def _dense(source, path, seed):
 
 
 def make(folder, names):
-    """Return the paths of images of tools/make-images; make what is missing.
+    """Return the paths of tools/make-images images, building missing ones.
 
-    :raises Unavailable: they can't be made here
+    :raises Unavailable: the images cannot be built on this machine
     """
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             str(_TOOLS / 'make-images'),
@@ -77,8 +77,8 @@ def make(folder, names):
         capture_output=True,
         text=True,
     )
-    if done.returncode:
-        raise Unavailable(done.stderr.strip().splitlines()[-1])
+    if result.returncode:
+        raise Unavailable(result.stderr.strip().splitlines()[-1])
     return [
         folder / f'{name}.{"qcow2" if "qcow2" in name else "raw"}'
         for name in names
@@ -86,23 +86,23 @@ def make(folder, names):
 
 
 def debian(folder, work, seed):
-    """Return the images that tools/make-images made, or makes now.
+    """Return Debian input images, building them if necessary.
 
-    :raises Unavailable: they can't be made here
+    :raises Unavailable: the images cannot be built on this machine
     """
-    found = make(folder, (*_NAMES, _COMPRESSED))
-    web, updated = (found[_NAMES.index(n)] for n in ('web', 'web-updated'))
+    paths = make(folder, (*_NAMES, _COMPRESSED))
+    web, updated = (paths[_NAMES.index(n)] for n in ('web', 'web-updated'))
     dense = work / 'dense.raw'
     _dense(web, dense, seed)
-    return Inputs(web, web, updated, dense, found[-1], found)
+    return Inputs(web, web, updated, dense, paths[-1], paths)
 
 
 def own_files(most, largest=1 << 40):
-    """Return this machine's own files, up to so many bytes together.
+    """Return system files of this machine with up to ``most`` bytes in total.
 
-    :param largest: bytes of the largest that is taken
+    :param largest: maximum size of one file, in bytes
     """
-    found, taken = [], 0
+    paths, total = [], 0
     for path in sorted(Path('/usr/bin').iterdir()) + sorted(
         Path('/usr/lib/python3').rglob('*')
     ):
@@ -112,17 +112,17 @@ def own_files(most, largest=1 << 40):
             and os.access(path, os.R_OK)
             and path.stat().st_size <= largest
         ):
-            taken += path.stat().st_size
-            if taken > most:
+            total += path.stat().st_size
+            if total > most:
                 break
-            found.append(path)
-    return found
+            paths.append(path)
+    return paths
 
 
 def file_system(tree, path, mib):
-    """Make an ext4 image of a folder.
+    """Build an ext4 image of a directory.
 
-    :raises Unavailable: no e2fsprogs
+    :raises Unavailable: e2fsprogs is not installed
     """
     mke2fs = shutil.which(
         'mke2fs', path=f'{os.environ["PATH"]}:/sbin:/usr/sbin'
@@ -137,9 +137,9 @@ def file_system(tree, path, mib):
 
 
 def local(work, mib, seed):
-    """Return an ext4 image of this machine's own files, and a changed one.
+    """Return inputs built from this machine's files.
 
-    :raises Unavailable: no e2fsprogs
+    :raises Unavailable: e2fsprogs is not installed
     """
     tree, raw = work / 'tree', work / 'local.raw'
     tree.mkdir()

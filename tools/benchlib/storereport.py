@@ -32,15 +32,15 @@ def table(results):
         f'{"file s":>9}{"geo s":>9}'
     )
     lines += [head, '-' * len(head)]
-    for what, ratio in results['ratios'].items():
-        by = results['seconds'][what]
+    for operation, ratio in results['ratios'].items():
+        by_store = results['seconds'][operation]
         middle = {
             name: sorted(values)[len(values) // 2]
-            for name, values in by.items()
+            for name, values in by_store.items()
         }
         lines.append(
-            f'{what:16}{ratio["median"]:8.2f}{ratio["min"]:8.2f}'
-            f'{ratio["max"]:8.2f}{GOALS.get(what, ""):>6}'
+            f'{operation:16}{ratio["median"]:8.2f}{ratio["min"]:8.2f}'
+            f'{ratio["max"]:8.2f}{GOALS.get(operation, ""):>6}'
             f'{middle["file"]:9.3f}{middle["geo"]:9.3f}'
         )
     lines += ['', 'Stored bytes of the set', '']
@@ -91,18 +91,20 @@ def plot(results, folder):
         'times as fast as the file store: median, least to '
         'most; upright: the goal'
     )
-    taken = {
+    stored_mib = {
         name: value / 1048576
         for name, value in results['stored']['bytes'].items()
         if name != 'file'
     }
     size.barh(
-        range(len(taken)),
-        list(taken.values()),
+        range(len(stored_mib)),
+        list(stored_mib.values()),
         height=0.6,
-        color=['#1b7837' if name == 'geo' else '#af8dc3' for name in taken],
+        color=[
+            '#1b7837' if name == 'geo' else '#af8dc3' for name in stored_mib
+        ],
     )
-    size.set_yticks(range(len(taken)), list(taken))
+    size.set_yticks(range(len(stored_mib)), list(stored_mib))
     size.invert_yaxis()
     size.set_xlabel('MiB stored for the set of images')
     figure.tight_layout()

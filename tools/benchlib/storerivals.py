@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Backup tools that deduplicate: what the same images take in them."""
+"""Deduplicating backup tools, as baselines for the stored size of images."""
 
 import os
 import shutil
@@ -16,9 +16,9 @@ def disk_bytes(folder):
 
 
 class Rival:
-    """A tool with a repository.
+    """A backup tool and its repository.
 
-    :ivar program: what must be on PATH
+    :ivar program: the command, which must be on PATH
     """
 
     program = ''
@@ -42,10 +42,10 @@ class Rival:
         )
 
     def start(self):
-        """Make the repository."""
+        """Create the repository."""
 
     def store(self, path):
-        """Store an image; durable as far as the tool makes it."""
+        """Store an image with the tool's default durability."""
         raise NotImplementedError
 
     def bytes(self):

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites, and how far they are from each other: real networks and made-up ones.
+"""Real and synthetic network topologies, as round-trip time matrices.
 
-The real ones are all graphs of topohub (P. Jurkiewicz: "TopoHub: A repository
+The real ones are the graphs of topohub (P. Jurkiewicz: "TopoHub: A repository
 of reference Gabriel graph and real-world topologies for networking research",
-SoftwareX 24, 2023): nodes with places, links with their length.
+SoftwareX 24, 2023), which give node positions and link lengths.
 """
 
 import heapq
@@ -16,17 +16,17 @@ from typing import Any, NamedTuple
 
 from benchlib import Unavailable
 
-# Light in glass goes there and back over 100 km in a millisecond; a router
-# takes a part of one.
+# A round trip over 100 km of fibre takes 1 ms, and each router adds a fraction
+# of that.
 _KM_PER_MS = 100.0
 _HOP_MS = 0.2
-_MOST = 500
+_MAX_SITES = 500
 
 
 class Topology(NamedTuple):
-    """Some sites.
+    """A network of sites.
 
-    :ivar rtt: milliseconds of a round trip from each to each
+    :ivar rtt: round-trip time in ms between each pair of sites
     """
 
     name: str
@@ -34,10 +34,9 @@ class Topology(NamedTuple):
 
 
 def real(most: int | None = None) -> Iterator[Topology]:
-    """Yield the graphs of topohub; of larger ones than 500 nodes, so many of
-    them are sites.
+    """Yield topohub's graphs, sampling 500 sites from larger ones.
 
-    :param most: nodes that a graph may have; None: any number
+    :param most: skip graphs with more nodes than this; None means no limit
     :raises Unavailable: topohub is not installed
     """
     try:
@@ -47,18 +46,18 @@ def real(most: int | None = None) -> Iterator[Topology]:
             'topohub is not installed: pip install -r '
             'tools/bench-requirements.txt'
         )
-    for name, found in _files(folder, ''):
-        graph = json.loads(found.read_text())
+    for name, path in _files(folder, ''):
+        graph = json.loads(path.read_text())
         if most is None or len(graph['nodes']) <= most:
             yield Topology(name, _round_trips(graph))
 
 
-def _files(folder: Any, above: str) -> Iterator[tuple[str, Any]]:
-    for each in sorted(folder.iterdir(), key=lambda its: its.name):
-        if each.is_dir():
-            yield from _files(each, f'{above}{each.name}/')
-        elif each.name.endswith('.json'):
-            yield above + each.name.removesuffix('.json'), each
+def _files(folder: Any, prefix: str) -> Iterator[tuple[str, Any]]:
+    for entry in sorted(folder.iterdir(), key=lambda its: its.name):
+        if entry.is_dir():
+            yield from _files(entry, f'{prefix}{entry.name}/')
+        elif entry.name.endswith('.json'):
+            yield prefix + entry.name.removesuffix('.json'), entry
 
 
 def _round_trips(graph: dict[str, Any]) -> list[list[float]]:
@@ -72,57 +71,65 @@ def _round_trips(graph: dict[str, Any]) -> list[list[float]]:
             (edge['target'], edge['source']),
         ):
             links[one][other] = min(took, links[one].get(other, math.inf))
-    # Some graphs are in parts: the largest one counts.
+    # Some graphs are disconnected: use the largest component.
     left, nodes = dict.fromkeys(links), list[Any]()
     while left:
-        part = list(_from(next(iter(left)), links))
+        part = list(_shortest_rtts(next(iter(left)), links))
         nodes = max(nodes, part, key=len)
         for node in part:
             del left[node]
-    if len(nodes) > _MOST:
-        nodes = random.Random(1).sample(nodes, _MOST)
-    rows = (_from(node, links) for node in nodes)
+    if len(nodes) > _MAX_SITES:
+        nodes = random.Random(1).sample(nodes, _MAX_SITES)
+    rows = (_shortest_rtts(node, links) for node in nodes)
     return [[row[node] for node in nodes] for row in rows]
 
 
-def _from(node: Any, links: dict[Any, dict[Any, float]]) -> dict[Any, float]:
-    """Return the milliseconds from one node to all that it reaches."""
-    found, waiting, number = dict[Any, float](), [(0.0, 0, node)], 0
-    while waiting:
-        far, _, node = heapq.heappop(waiting)
-        if node in found:
+def _shortest_rtts(
+    node: Any, links: dict[Any, dict[Any, float]]
+) -> dict[Any, float]:
+    """Return the RTT in ms to each reachable node (Dijkstra's algorithm)."""
+    distances, queue, number = dict[Any, float](), [(0.0, 0, node)], 0
+    while queue:
+        distance, _, node = heapq.heappop(queue)
+        if node in distances:
             continue
-        found[node] = far
-        for other, took in links[node].items():
-            if other not in found:
-                number += 1  # nodes of one graph may not compare
-                heapq.heappush(waiting, (far + took, number, other))
-    return found
+        distances[node] = distance
+        for other, link_rtt in links[node].items():
+            if other not in distances:
+                number += 1  # tie-breaker: node IDs may not be comparable
+                heapq.heappush(queue, (distance + link_rtt, number, other))
+    return distances
 
 
 def generated(sites: int, seed: int) -> Topology:
-    """Return sites in and around towns, most of them in the larger ones. Each
-    has its own link, and one in fifty that of a satellite."""
-    chance = random.Random(f'{sites} {seed}')
+    """Return a synthetic topology of sites clustered around towns.
+
+    Larger towns have more sites. Each site has its own access link, and one in
+    fifty is a satellite link.
+    """
+    rng = random.Random(f'{sites} {seed}')
     towns = [
-        (chance.uniform(0, 20), chance.uniform(0, 15))
+        (rng.uniform(0, 20), rng.uniform(0, 15))
         for _ in range(max(3, sites // 8))
     ]
     places = []
     for number in range(sites):
-        x, y = towns[int(len(towns) * chance.random() ** 2)]
-        link = 250.0 if number % 50 == 49 else chance.uniform(0.2, 4)
-        places.append((x + chance.gauss(0, 1), y + chance.gauss(0, 1), link))
+        x, y = towns[int(len(towns) * rng.random() ** 2)]
+        link = 250.0 if number % 50 == 49 else rng.uniform(0.2, 4)
+        places.append((x + rng.gauss(0, 1), y + rng.gauss(0, 1), link))
     return Topology(
         f'generated/{sites}/{seed}',
         [
-            [0.0 if one is other else _way(one, other) for other in places]
+            [
+                0.0 if one is other else _rtt_between(one, other)
+                for other in places
+            ]
             for one in places
         ],
     )
 
 
-def _way(
+def _rtt_between(
     one: tuple[float, float, float], other: tuple[float, float, float]
 ) -> float:
     return math.dist(one[:2], other[:2]) + one[2] + other[2]

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench upkeep``: what a node pays each period, and a peer for each
-request, with made-up images and records.
+"""``tools/bench upkeep``: the cost of maintenance and of peer requests.
 
-The records, references and manifests are as real ones; all images share a
-chunk. CPU seconds, since other work of the machine is none of it.
+The images are synthetic: their records, references and manifests are
+realistic, but they share one chunk. Times are CPU seconds, which excludes
+other load on the machine.
 """
 
 import contextlib
@@ -43,11 +43,11 @@ class Node:
     """One site's node, whose agent is not started."""
 
     def __init__(self, folder, site='paris'):
-        engine = SQLiteBackend(str(folder / f'{site}.db'))
-        self.records = RecordStore(engine, site, fence_dir=str(folder))
+        backend = SQLiteBackend(str(folder / f'{site}.db'))
+        self.records = RecordStore(backend, site, fence_dir=str(folder))
         self.store = ChunkStore(folder / f'{site}-chunks', limit=1 << 50)
         for connections in (
-            engine._connections,
+            backend._connections,
             self.store.index._connections,
         ):
             synthetic.disable_fsync(connections)
@@ -71,28 +71,30 @@ class Node:
 
 
 def _fill(folder, images, others, progress):
-    """Make a node's data.
+    """Create a node's data.
 
-    :param others: records beside those of images
+    :param others: number of records in addition to the image records
     """
     store = ChunkStore(folder / 'paris-chunks', limit=1 << 50)
-    engine = synthetic.BulkSQLiteBackend(str(folder / 'paris.db'))
-    records = RecordStore(engine, 'paris')
-    held = dict(
+    backend = synthetic.BulkSQLiteBackend(str(folder / 'paris.db'))
+    records = RecordStore(backend, 'paris')
+    manifests = dict(
         zip(
             synthetic.ids(images),
             synthetic.manifests(store, images),
             strict=True,
         )
     )
-    for number, (id, manifest) in enumerate(held.items()):
+    for number, (id, manifest) in enumerate(manifests.items()):
         home = 'rennes' if number % 2 else 'paris'
         synthetic.record(records, home, id, number, manifest)
         if number % 1000 == 0:
             progress(f'{number:,} of {images:,} images')
-    synthetic.hold(store, held, copies=list(held)[1::2])
-    synthetic.tell(records, 'paris', held)
-    for number, id in zip(range(others), itertools.cycle(held), strict=False):
+    synthetic.hold(store, manifests, copies=list(manifests)[1::2])
+    synthetic.tell(records, 'paris', manifests)
+    for number, id in zip(
+        range(others), itertools.cycle(manifests), strict=False
+    ):
         node = node_name('paris', f'x{number}')
         synthetic.write(
             records,
@@ -111,14 +113,14 @@ def _fill(folder, images, others, progress):
         )
         if number % 1000 == 0:
             progress(f'{number:,} of {others:,} other records')
-    engine.close()
+    backend.close()
     store.close()
 
 
 class _Peer(PeerClient):
-    """A site's server, asked without a link.
+    """A client that calls a site's peer server in-process.
 
-    :ivar longest: CPU seconds of the longest request
+    :ivar longest: CPU seconds of the slowest request
     """
 
     def __init__(self, here, node):
@@ -148,13 +150,13 @@ class _Peer(PeerClient):
             'notBefore': 'Jan  1 00:00:00 2020 GMT',
             'notAfter': 'Jan  1 00:00:00 2120 GMT',
         }
-        began = time.process_time()
-        answer = request.get_response(self._server)
-        pieces = list(filter(None, answer.app_iter))
-        self.longest = max(self.longest, time.process_time() - began)
+        started = time.process_time()
+        response = request.get_response(self._server)
+        pieces = list(filter(None, response.app_iter))
+        self.longest = max(self.longest, time.process_time() - started)
         self.requests += 1
-        if answer.status_int >= 400:
-            raise errors.Unreachable(f'{answer.status} {pieces}')
+        if response.status_int >= 400:
+            raise errors.Unreachable(f'{response.status} {pieces}')
         yield _Answer(pieces)
 
     @contextlib.contextmanager
@@ -188,38 +190,38 @@ class _Answer:
         return iter(self._pieces)
 
 
-def _timed(act):
-    began = time.process_time()
-    result = act()
-    return time.process_time() - began, result
+def _timed(action):
+    started = time.process_time()
+    result = action()
+    return time.process_time() - started, result
 
 
-def _holder(node, found):
-    found['first_start'], _ = _timed(node.agent.storage.watcher.run_once)
+def _holder(node, results):
+    results['first_start'], _ = _timed(node.agent.storage.watcher.run_once)
     node.agent.chunks.collector.collect(always=False)
     node.begin()
     holder = node.agent.chunks
-    found['start'], _ = _timed(node.agent.storage.watcher.run_once)
+    results['start'], _ = _timed(node.agent.storage.watcher.run_once)
     collect = functools.partial(holder.collector.collect, always=False)
     collect()
-    found['collection'], _ = _timed(collect)
-    holder.upkeep.compact()  # small packs become one
-    found['compaction'], _ = _timed(holder.upkeep.compact)
+    results['collection'], _ = _timed(collect)
+    holder.upkeep.compact()  # merge the small packs first
+    results['compaction'], _ = _timed(holder.upkeep.compact)
 
 
-def _packs(node, count, found):
+def _packs(node, count, results):
     for number in range(count):
         file = f'{number:032x}'
         node.store.index.register(file)
         (node.store.directory.packs / f'{file}.pack').write_bytes(b'')
-    found['tight'] = (
+    results['tight'] = (
         _timed(lambda: [node.store.has_disk_pressure() for _ in range(100)])[0]
         / 100
     )
 
 
-def _report(node, chunks, found):
-    """A pull's progress, told once."""
+def _report(node, chunks, results):
+    """Measure one progress report of a download."""
     store, id = node.store, str(uuid.UUID(int=0))
     builder, rows, session = ManifestBuilder(), [], store.session()
     rng = random.Random(7)
@@ -250,22 +252,24 @@ def _report(node, chunks, found):
         agent.chunks.inventory.report_touched()
 
     report()
-    found['report'] = _timed(lambda: [report() for _ in range(5)])[0] / 5
+    results['report'] = _timed(lambda: [report() for _ in range(5)])[0] / 5
 
 
-def _peers(node, folder, found):
+def _peers(node, folder, results):
     other = Node(folder, 'lyon')
     peer = _Peer('lyon', node)
     total = sum(1 for _ in node.records.all_states())
-    peer.cut = max(total // 2, framing.PAGE + 1)  # some of it has come by then
-    found['bootstrap'], _ = _timed(lambda: bootstrap.run(other.records, peer))
-    found['bootstrap_request'] = peer.longest
-    found['sent_again'] = peer.frames - total
+    peer.cut = max(total // 2, framing.PAGE + 1)  # after at least one page
+    results['bootstrap'], _ = _timed(
+        lambda: bootstrap.run(other.records, peer)
+    )
+    results['bootstrap_request'] = peer.longest
+    results['sent_again'] = peer.frames - total
     peer = _Peer('lyon', node)
-    found['audit'], done = _timed(
+    results['audit'], done = _timed(
         lambda: anti_entropy.audit(other.records, peer)
     )
-    found['audit_request'], found['audit_requests'] = (
+    results['audit_request'], results['audit_requests'] = (
         peer.longest,
         peer.requests,
     )
@@ -275,31 +279,32 @@ def _peers(node, folder, found):
 
 
 def run(images, records, chunks, packs, directory, progress):
-    """Return what the upkeep of so much costs.
+    """Run the benchmark; return its results.
 
-    :param directory: made-up records are kept here for the next time; None: no
+    :param directory: caches the synthetic records between runs; None disables
+        the cache
     """
     work = Path(
         tempfile.mkdtemp(prefix='geo-upkeep-', dir=os.environ.get('TMPDIR'))
     )
-    made = (directory or work) / f'made-{images}-{records}'
+    cache_dir = (directory or work) / f'made-{images}-{records}'
     try:
-        if not made.exists():
-            (made / 'new').mkdir(parents=True)
-            _fill(made / 'new', images, records - images, progress)
-        shutil.copytree(made / 'new', work / 'node', dirs_exist_ok=True)
-        found: dict[str, Any] = {}
+        if not cache_dir.exists():
+            (cache_dir / 'new').mkdir(parents=True)
+            _fill(cache_dir / 'new', images, records - images, progress)
+        shutil.copytree(cache_dir / 'new', work / 'node', dirs_exist_ok=True)
+        results: dict[str, Any] = {}
         node = Node(work / 'node')
-        for what, act in (
-            ('holder', lambda: _holder(node, found)),
-            ('report', lambda: _report(node, chunks, found)),
-            ('peers', lambda: _peers(node, work, found)),
-            ('packs', lambda: _packs(node, packs, found)),
+        for what, action in (
+            ('holder', lambda: _holder(node, results)),
+            ('report', lambda: _report(node, chunks, results)),
+            ('peers', lambda: _peers(node, work, results)),
+            ('packs', lambda: _packs(node, packs, results)),
         ):
             progress(what)
-            act()
+            action()
         node.close()
-        found['resident'] = (
+        results['resident'] = (
             resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
         )
         return {
@@ -308,7 +313,7 @@ def run(images, records, chunks, packs, directory, progress):
                 'records': records,
                 'chunks': chunks,
                 'packs': packs,
-                **{name: round(value, 5) for name, value in found.items()},
+                **{name: round(value, 5) for name, value in results.items()},
             }
         }
     finally:

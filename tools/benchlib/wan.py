@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images over shaped links: bytes, time, first byte and goodput; and
-``wantrials``.
+"""Measure image transfers over shaped links, and run ``wantrials``.
 
-Sites are agents in a lab with ``--wan``, without glance-api, which adds
-nothing to what crosses a link; the reader is the one that glance-api has. Each
-measurement begins with images that the reading site has nothing of.
+The metrics are bytes, duration, time to first byte and goodput. Sites are
+agents in a lab with ``--wan``. They run no glance-api, which adds no link
+traffic, but use its image reader. Each measurement starts with images of which
+the reading site has no chunks.
 """
 
 import dataclasses
@@ -36,10 +36,10 @@ _data = functools.cache(storeinputs.not_zero)
 
 @dataclasses.dataclass(frozen=True)
 class Cell:
-    """A link, and what is read over it.
+    """One link configuration and the images that are read over it.
 
-    :ivar delay: ms, each way
-    :ivar loss: per cent
+    :ivar delay: one-way delay in ms
+    :ivar loss: packet loss in per cent
     """
 
     delay: float
@@ -50,16 +50,17 @@ class Cell:
 
 @dataclasses.dataclass(frozen=True)
 class Plan:
-    """What is measured.
+    """The measurements of one run.
 
-    :ivar algorithms: congestion controls
-    :ivar crowd: how many sites, the origin too; 0: none
-    :ivar limit: seconds after which a reading is given up
-    :ivar rivals: what else gets images, in the cells that say so
-    :ivar trials: names of functions of ``wantrials``, beside the crowd
-    :ivar made: the folder of ``tools/make-images``
-    :ivar enormous: bytes of the image by which memory is measured
-    :ivar series: names of images, in the order in which they are read
+    :ivar algorithms: TCP congestion control algorithms
+    :ivar crowd: number of sites in the concurrent download trial, including
+        the origin; 0 skips it
+    :ivar limit: timeout of a download, in seconds
+    :ivar rivals: baseline tools, run in the cells that enable them
+    :ivar trials: names of functions in ``wantrials``, other than ``crowd``
+    :ivar made: the output directory of ``tools/make-images``
+    :ivar enormous: size in bytes of the image for the memory trial
+    :ivar series: image names, in the order in which they are read
     """
 
     cells: tuple[Cell, ...]
@@ -76,7 +77,7 @@ class Plan:
 def cells(
     delays: Sequence[float], losses: Sequence[float]
 ) -> tuple[Cell, ...]:
-    """Return the cells of a whole run: every delay with every loss."""
+    """Return the cells of a full run: every delay with every loss rate."""
     return tuple(
         Cell(
             delay,
@@ -84,8 +85,8 @@ def cells(
             (*IMAGES, LONG) if (delay, loss) == GOODPUT_AT else IMAGES,
             (delay, loss) in ((min(delays, default=0), 0), GOODPUT_AT),
         )
-        # From far to near: BBR takes a shorter way for true at once, a longer
-        # one after ten seconds.
+        # Longest delay first: BBR adapts to a shorter RTT at once, but to a
+        # longer one only after ten seconds.
         for delay in sorted(delays, reverse=True)
         for loss in sorted(losses)
     )
@@ -95,32 +96,32 @@ QUICK: tuple[Cell, ...] = (
     Cell(*GOODPUT_AT, (LONG,)),
     Cell(25.0, 0.0, rivals=True),
 )
-"""The cells of a quick run; a node of IPFS would take too long to start."""
+"""The cells of a quick run. IPFS is omitted because it starts slowly."""
 
 
 class Pair:
-    """An origin and a reader on a link that takes one shape after another."""
+    """An origin site and a reading site, whose link is reshaped per cell."""
 
     def __init__(self, lab: Lab, images: Images, limit: float, cc: str):
         self._lab, self._images, self._limit = lab, images, limit
         self._cc = cc
 
     def ours(self, cell: Cell, sites: list[Site], seed: str) -> Iterator[Row]:
-        """Yield what our sites take for a cell's images."""
+        """Yield glance_geo's results for the images of a cell."""
         origin, reader = sites
         names = [
             origin.ask('put', self._images.path(what), seed)
             for what in cell.images
         ]
-        # Connections are kept: what is measured finds them open.
-        opening = origin.ask('put', Path(__file__), seed)
-        for image, _ in (*names, opening):
+        # Warm up the connection pool before measuring.
+        warm_up = origin.ask('put', Path(__file__), seed)
+        for image, _ in (*names, warm_up):
             reader.ask('wait', image)
-        reader.ask('first_read', *opening)
-        given_up = False
+        reader.ask('first_read', *warm_up)
+        aborted = False
         for what, name in zip(cell.images, names, strict=True):
-            if given_up and what != LONG:
-                continue  # it would build on what did not come
+            if aborted and what != LONG:
+                continue  # it depends on an image that did not arrive
             reading = Reading(self._lab, _ORIGIN, self._limit)
             whole = reading.follow(
                 functools.partial(reader.begin, 'read', *name), reader.answered
@@ -133,7 +134,7 @@ class Pair:
                     whole, failure = False, str(error)
             else:
                 reader.leave()
-            given_up = given_up or not whole
+            aborted = aborted or not whole
             size = self._images.path(what).stat().st_size
             rate = goodput(
                 reading.samples, size if whole and what == LONG else None
@@ -147,17 +148,17 @@ class Pair:
             )
 
     def others(self, cell: Cell, kind: type[Rival]) -> Iterator[Row]:
-        """Yield what something else takes for the same images."""
+        """Yield a baseline tool's results for the same images."""
         rival = kind(self._lab, _ORIGIN, self._images.first.parent)
         for what in IMAGES:
             argv, environment = self._lab.command(
                 _READER, rival.command(self._images.path(what))
             )
             log = self._lab.folder / 'run' / f'{kind.name}.log'
-            getting = Command(argv, environment, log)
+            download = Command(argv, environment, log)
             reading = Reading(self._lab, _ORIGIN, self._limit)
-            whole = reading.follow(getting.begin, getting.ended)
-            getting.leave()
+            whole = reading.follow(download.begin, download.ended)
+            download.leave()
             yield self._row(reading, cell, kind.name, what, whole)
             if not whole:
                 return
@@ -184,7 +185,12 @@ class Pair:
 
 
 def _measure(
-    plan: Plan, images: Images, work: Path, seed: int, cc: str, tell: Progress
+    plan: Plan,
+    images: Images,
+    work: Path,
+    seed: int,
+    cc: str,
+    progress: Progress,
 ) -> Iterator[Row]:
     """Yield the results under one congestion control."""
     rivals = [
@@ -203,13 +209,13 @@ def _measure(
             for cell in plan.cells:
                 shape = f'delay={cell.delay}ms,loss={cell.loss}%,rate=100mbit'
                 lab.link(*_ENDS, [shape])
-                tell(f'{cc}, {shape}')
+                progress(f'{cc}, {shape}')
                 if sites:
                     where = f'{seed}/{cc}/{cell.delay}/{cell.loss}'
                     yield from pair.ours(cell, sites, where)
                 for kind in rivals if cell.rivals else ():
                     if kind.stores == stores:
-                        tell(f'{cc}, {shape}, {kind.name}')
+                        progress(f'{cc}, {shape}, {kind.name}')
                         yield from pair.others(cell, kind)
         finally:
             for site in sites:
@@ -220,9 +226,9 @@ def _measure(
 def _trials(
     plan: Plan, images: Images, work: Path, seed: int
 ) -> dict[str, Callable[[], dict[str, Any]]]:
-    """Return what is tried beside the cells, by its name."""
+    """Return {name: function} of the plan's trials."""
     first = images.first
-    every = {
+    all_trials = {
         'ranges': lambda: wantrials.ranges(work, first, seed),
         'cuts': lambda: wantrials.cuts(work, first, seed),
         'series': lambda: wantrials.series(
@@ -230,44 +236,46 @@ def _trials(
         ),
         'memory': lambda: wantrials.memory(work, plan.enormous),
     }
-    found = {name: every[name] for name in plan.trials}
+    selected = {name: all_trials[name] for name in plan.trials}
     if plan.crowd:
-        found['crowd'] = lambda: wantrials.crowd(work, first, seed, plan.crowd)
-    return found
+        selected['crowd'] = lambda: wantrials.crowd(
+            work, first, seed, plan.crowd
+        )
+    return selected
 
 
 def run(
-    plan: Plan, images: Images, work: Path, seed: int, tell: Progress
+    plan: Plan, images: Images, work: Path, seed: int, progress: Progress
 ) -> dict[str, Any]:
-    """Return the results; what fails is named in them.
+    """Run the benchmark; return its results, including any failures.
 
-    :raises Unavailable: nothing can be measured here
+    :raises Unavailable: every measurement failed
     """
     rows: list[Row] = []
-    tried: dict[str, Any] = {}
+    trial_results: dict[str, Any] = {}
     failures: list[str] = []
-    without = [kind.name for kind in plan.rivals if not kind.installed()]
-    known = _ALGORITHMS.read_text().split()
+    not_installed = [kind.name for kind in plan.rivals if not kind.installed()]
+    available = _ALGORITHMS.read_text().split()
     for cc in plan.algorithms if plan.cells else ():
-        if cc not in known:  # modprobe tcp_…, and it is
-            without.append(cc)
+        if cc not in available:  # needs modprobe tcp_NAME
+            not_installed.append(cc)
             continue
         try:
-            for row in _measure(plan, images, work, seed, cc, tell):
+            for row in _measure(plan, images, work, seed, cc, progress):
                 rows.append(row)
         except LabError as error:
             failures.append(f'{cc}: {error}')
     for name, trial in _trials(plan, images, work, seed).items():
-        tell(name)
+        progress(name)
         try:
-            tried[name] = trial()
+            trial_results[name] = trial()
         except (LabError, Unavailable) as error:
             failures.append(f'{name}: {error}')
-    if failures and not (rows or tried):
+    if failures and not (rows or trial_results):
         raise Unavailable('; '.join(failures))
     return {
         'rows': rows,
-        **tried,
+        **trial_results,
         'failures': failures,
         'images': {
             what: {
@@ -276,7 +284,7 @@ def run(
             }
             for what in (*IMAGES, LONG)
         },
-        'not_installed': without,
+        'not_installed': not_installed,
         'limit': plan.limit,
         'cpus': os.cpu_count(),
     }

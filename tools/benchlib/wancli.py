@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The options of ``tools/bench wan``, and what they ask for."""
+"""The command line of ``tools/bench wan``."""
 
 import argparse
 import tempfile
@@ -28,8 +28,8 @@ def add(which: Any) -> argparse.ArgumentParser:
     """Add the command; return its parser."""
     parser: argparse.ArgumentParser = which.add_parser(
         'wan',
-        help='images over shaped links, beside web-download, rsync and IPFS; '
-        'and a crowd of sites (needs root)',
+        help='compare image transfers over shaped links with web-download, '
+        'rsync and IPFS, and measure concurrent downloads (needs root)',
         description=_DESCRIPTION.format(
             meanings='\n'.join(
                 f'  {name:16} {text}'
@@ -41,7 +41,8 @@ def add(which: Any) -> argparse.ArgumentParser:
     parser.add_argument(
         '--quick',
         action='store_true',
-        help='small images, two links, no IPFS: under two minutes',
+        help='use small images, two links and no IPFS; takes under two '
+        'minutes',
     )
     for name, default, metavar, text in (
         ('delays', '0,25,100,300', 'MS,MS', 'each way; "": no such links '),
@@ -58,48 +59,49 @@ def add(which: Any) -> argparse.ArgumentParser:
         '--crowd',
         type=int,
         metavar='SITES',
-        help='0: none (default: 10, quick: 6)',
+        help='number of sites in the concurrent download trial; 0 skips it '
+        '(default: 10, quick: 6)',
     )
     parser.add_argument(
         '--trials',
         metavar='NAME,NAME',
-        help=f'(default: {",".join(_TRIALS)}; quick: none)',
+        help=f'trials to run (default: {",".join(_TRIALS)}; quick: none)',
     )
     parser.add_argument(
         '--series',
         default=','.join(wanimages.SERIES),
         metavar='NAME,NAME',
-        help='images of tools/make-images (default: eight, from bullseye to '
-        'bookworm-upgraded)',
+        help='tools/make-images images for the series trial (default: '
+        'eight, from bullseye to bookworm-upgraded)',
     )
     parser.add_argument(
         '--gigabytes',
         type=float,
         default=20.0,
         metavar='GB',
-        help='of the enormous image; TMPDIR needs room for it twice '
-        '(default: %(default)s)',
+        help='size of the image in the memory trial; TMPDIR needs 2.5 times '
+        'as much free space (default: %(default)s)',
     )
     parser.add_argument(
         '--limit',
         type=float,
         metavar='SECONDS',
-        help='after which a reading is given up (default: 60, quick: 12)',
+        help='timeout of each download (default: 60, quick: 12)',
     )
     parser.add_argument(
         '--beside',
         default='web-download,rsync -z,Kubo',
         metavar='NAME,NAME',
-        help='what else gets the images, where it is installed; "": nothing '
-        '(default: %(default)s)',
+        help='baseline tools to run, if installed; "" runs none (default: '
+        '%(default)s)',
     )
     parser.add_argument(
         '--images',
         type=Path,
         metavar='DIR',
         default=Path('.cache/bench-images'),
-        help='Debian images, made there with tools/make-images if need be '
-        '(default: %(default)s)',
+        help='directory of Debian images; missing images are built with '
+        'tools/make-images (default: %(default)s)',
     )
     parser.add_argument('--seed', type=int, default=1)
     return parser
@@ -115,10 +117,10 @@ def _trials(options: argparse.Namespace) -> tuple[str, ...]:
 
 
 def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
-    """Return the results.
+    """Run the benchmark; return its results.
 
-    :raises ValueError: an option is wrong
-    :raises Unavailable: this machine lacks something
+    :raises ValueError: an option is invalid
+    :raises Unavailable: this machine lacks a requirement
     """
     from benchlib import wan
     from benchlib.wanrivals import RIVALS, Rival, Rsync, WebDownload
@@ -133,13 +135,13 @@ def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
         )
         cells, limit, crowd = wan.cells(delays, losses), 60.0, 10
         rivals = RIVALS
-    beside = options.beside.split(',')
+    baselines = options.beside.split(',')
     plan = wan.Plan(
         cells,
         tuple(options.cc.split(',')),
         crowd if options.crowd is None else options.crowd,
         options.limit or limit,
-        tuple(kind for kind in rivals if kind.name in beside),
+        tuple(kind for kind in rivals if kind.name in baselines),
         _trials(options),
         options.images.resolve(),
         round(options.gigabytes * 1e9),
@@ -152,9 +154,9 @@ def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
             if options.quick
             else wanimages.debian(plan.made, folder, 256, seed)
         )
-        found = wan.run(plan, images, folder, seed, progress)
+        results = wan.run(plan, images, folder, seed, progress)
     return {
-        'summary': wanfigures.summary(found),
-        'void': wanfigures.void(found),
-        **found,
+        'summary': wanfigures.summary(results),
+        'void': wanfigures.void(results),
+        **results,
     }

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the results of the WAN benchmark come to: pure."""
+"""Compute the summary of the WAN benchmark from its results, without I/O."""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -48,35 +48,36 @@ _ALLOWED_SECONDS = 0.2
 
 
 def _round_trips(row: Row) -> float:
-    """Return the round trips that the first byte took, less what the goal
-    allows for the machine."""
+    """Return the time to first byte in round trips, less 200 ms for
+    processing.
+    """
     waited = max(0.0, row['first_byte'] - _ALLOWED_SECONDS)
     return float(waited / (2 * row['delay'] / 1000))
 
 
 def summary(results: dict[str, Any]) -> dict[str, float | None]:
-    """Return the figures that the goals name; None: not measured."""
-    return {name: its[0] for name, its in _figures(results).items()}
+    """Return the figures that have goals; None means not measured."""
+    return {name: figure[0] for name, figure in _figures(results).items()}
 
 
 def void(results: dict[str, Any]) -> list[str]:
-    """Return the figures of the summary that are the busy machine's."""
-    return [name for name, its in _figures(results).items() if its[1]]
+    """Return the names of the figures that high CPU load made invalid."""
+    return [name for name, figure in _figures(results).items() if figure[1]]
 
 
 def _figures(results: dict[str, Any]) -> dict[str, tuple[float | None, bool]]:
-    """Return {name: (figure, whether it is void)}: the worst of each."""
+    """Return {name: (worst value, whether it is invalid)}."""
     ours = [row for row in results['rows'] if row['system'] == OURS]
-    calm = [row for row in ours if not row['loss'] and row['whole']]
+    lossless = [row for row in ours if not row['loss'] and row['whole']]
 
     def worst(
-        found: Iterable[tuple[float, bool]], of: Any = max
+        candidates: Iterable[tuple[float, bool]], of: Any = max
     ) -> tuple[float | None, bool]:
-        return of(found, default=(None, False))
+        return of(candidates, default=(None, False))
 
     figures = {
         f'bytes_{what}': worst(
-            (row['share'], False) for row in calm if row['image'] == what
+            (row['share'], False) for row in lossless if row['image'] == what
         )
         for what in IMAGES
     }
@@ -91,7 +92,7 @@ def _figures(results: dict[str, Any]) -> dict[str, tuple[float | None, bool]]:
         )
     figures['first_byte_rtts'] = worst(
         (round(_round_trips(row), 2), row['void'])
-        for row in calm
+        for row in lossless
         if row['image'] in IMAGES and row['delay']
     )
     figures.update(_of_crowd(results.get('crowd', {})))
@@ -133,8 +134,11 @@ def _of_trials(results: dict[str, Any]) -> Iterator[tuple[str, float]]:
         ('bytes_series', SERIES),
     ):
         if series.keys() >= {*names}:
-            moved = sum(series[name]['bytes'] for name in names)
-            yield figure, moved / sum(series[n]['not_zero'] for n in names)
+            transferred = sum(series[name]['bytes'] for name in names)
+            yield (
+                figure,
+                transferred / sum(series[n]['not_zero'] for n in names),
+            )
     if ranges := results.get('ranges'):
         yield 'bytes_ranges', ranges['bytes'] / ranges['stored']
     if cuts := results.get('cuts'):

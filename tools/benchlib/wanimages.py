@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The images that the WAN benchmark moves: a first one, the same after an
-update, and a third like it; and one that nothing makes smaller."""
+"""The WAN benchmark's images: original, updated, similar and incompressible."""
 
 import dataclasses
 import os
@@ -17,13 +16,13 @@ SERIES = (
     *('bullseye', 'bookworm', 'trixie', 'bookworm-python'),
     *('bookworm-database', 'bookworm-cloud', REBUILT, UPGRADED),
 )
-"""Images of ``tools/make-images``, in the order in which a site gets them."""
+"""Images of ``tools/make-images``, in the order in which a site reads them."""
 _BLOCK = 1 << 20
-# One file in so many has a newer version after an update, as in a Debian image
-# after some months; one in so many of an image is not in the next like it.
+# An update changes one file in _UPDATED, as in a Debian image after some
+# months. A similar image lacks one file in _OTHERS.
 _UPDATED, _OTHERS = 2, 5
-# A newer version is the old one with a few other bytes in each so many: none
-# of its chunks is known, but each is like one that is.
+# An updated file has a few changed bytes in every _APART bytes, so each chunk
+# is new but similar to an old one.
 _APART = 200
 
 
@@ -35,8 +34,8 @@ class Images:
     long: Path
 
     def path(self, what: str) -> Path:
-        found: Path = getattr(self, what)
-        return found
+        path: Path = getattr(self, what)
+        return path
 
 
 def _long(work: Path, mib: int, seed: int) -> Path:
@@ -48,10 +47,11 @@ def _long(work: Path, mib: int, seed: int) -> Path:
 
 
 def debian(folder: Path, work: Path, mib: int, seed: int) -> Images:
-    """Return images that ``tools/make-images`` made, or makes now.
+    """Return Debian images, building them with ``tools/make-images`` if
+    needed.
 
-    :param mib: size of ``long``
-    :raises Unavailable: they can't be made here
+    :param mib: size of the ``long`` image
+    :raises Unavailable: the images cannot be built on this machine
     """
     first, updated, third = storeinputs.make(
         folder, ('web', 'web-updated', 'python')
@@ -71,18 +71,18 @@ def _newer(data: bytes, source: random.Random) -> bytes:
 def generated(work: Path, mib: int, long_mib: int, seed: int) -> Images:
     """Return ext4 images of this machine's own files.
 
-    :param mib: of files in each
-    :raises Unavailable: no e2fsprogs
+    :param mib: total size of the files in each image
+    :raises Unavailable: e2fsprogs is not installed
     """
-    # A few large files would make an update of everything, or of nothing.
+    # With a few large files, an update would change everything or nothing.
     files = storeinputs.own_files((mib * 5 // 4) << 20, mib << 17)
-    kept = [path for n, path in enumerate(files) if n % _OTHERS]
+    base_files = [path for n, path in enumerate(files) if n % _OTHERS]
     contents = {
-        'first': kept,
-        'updated': kept,
+        'first': base_files,
+        'updated': base_files,
         'third': [p for n, p in enumerate(files) if n % _OTHERS != 1],
     }
-    source, made = random.Random(seed), []
+    source, image_paths = random.Random(seed), []
     for name, paths in contents.items():
         tree = work / name
         for number, path in enumerate(paths):
@@ -92,19 +92,19 @@ def generated(work: Path, mib: int, long_mib: int, seed: int) -> Images:
             if name == 'updated' and not number % _UPDATED:
                 data = _newer(data, source)
             target.write_bytes(data)
-        made.append(work / f'{name}.raw')
-        storeinputs.file_system(tree, made[-1], mib * 2)
+        image_paths.append(work / f'{name}.raw')
+        storeinputs.file_system(tree, image_paths[-1], mib * 2)
         shutil.rmtree(tree)
-    first, updated, third = made
+    first, updated, third = image_paths
     return Images(first, updated, third, _long(work, long_mib, seed))
 
 
 class Disguised:
-    """Reads a file as if it were another one like it.
+    """Reads a file through a seeded byte substitution.
 
-    Each byte but 0 is replaced by another, always by the same: what was alike
-    stays so, and it is compressed as well, but no chunk of it is known yet.
-    So one image serves every measurement, and sites begin with nothing.
+    Every non-zero byte value is mapped to another. This preserves similarity
+    and compressibility but makes every chunk new, so one image can serve all
+    measurements without the sites having any of its chunks.
     """
 
     def __init__(self, path: Path, seed: str):
@@ -121,7 +121,7 @@ class Disguised:
 
 
 class Noise:
-    """Reads so many random bytes, which no disk has to hold."""
+    """A file-like source of ``size`` random bytes that needs no disk space."""
 
     def __init__(self, size: int):
         self._left = size

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One image, read over a link: the time, the bytes, and how fast they came."""
+"""Measure the duration, bytes and goodput of one download over a link."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -9,20 +9,20 @@ from geolab.lab import Lab
 from geolab.measuring import Run, measured
 
 RATE = 100e6 / 8
-"""Bytes in a second that the link can carry."""
+"""The link's capacity in bytes per second."""
 _TICK = 0.2
 
 Sample = tuple[float, int]
-"""Seconds since a reading began, and the bytes that its site was sent."""
+"""(seconds since the download started, bytes delivered to the site)."""
 
 
 def goodput(samples: Sequence[Sample], size: int | None) -> float:
-    """Return the bytes of an image that came in a second.
+    """Return the goodput of a download in bytes per second.
 
-    It counts once a quarter is there, so that slow start is none of it.
+    The first quarter of the data is ignored, to exclude TCP slow start.
 
-    :param size: of the image, if it came whole and nothing makes it smaller:
-        headers, and what came twice, don't count then
+    :param size: the image size, if the image is incompressible and arrived
+        completely; headers and duplicates are then excluded
     """
     at, last = samples[-1]
     begins, before = next(s for s in samples if s[1] * 4 >= last)
@@ -32,17 +32,17 @@ def goodput(samples: Sequence[Sample], size: int | None) -> float:
 
 
 def sent(lab: Lab, site: str) -> int:
-    """Return the bytes that a site sent, and that arrived."""
+    """Return the bytes from a site that were delivered."""
     return sum(
         ends[site]['bytes'] for ends in lab.traffic().values() if site in ends
     )
 
 
 class Reading:
-    """One measurement.
+    """The measurement of one download.
 
     :param origin: the site that has the image
-    :param limit: seconds after which it is given up
+    :param limit: timeout in seconds
     """
 
     def __init__(self, lab: Lab, origin: str, limit: float):
@@ -53,34 +53,35 @@ class Reading:
     def follow(
         self, begin: Callable[[], None], ended: Callable[[float], bool]
     ) -> bool:
-        """Measure what begins until it ended; return False if it is given up.
+        """Call ``begin`` and measure until the end; return False on timeout.
 
-        :param ended: waits so many seconds at most
+        :param ended: waits up to the given seconds and returns whether the
+            download has ended
         """
         before = sent(self._lab, self._origin)
         with measured(self._lab) as self.run:
-            began = time.monotonic()
+            started = time.monotonic()
             begin()
             while True:
                 done = ended(_TICK)
-                took = time.monotonic() - began
+                elapsed = time.monotonic() - started
                 self.samples.append(
-                    (took, sent(self._lab, self._origin) - before)
+                    (elapsed, sent(self._lab, self._origin) - before)
                 )
-                if done or took > self._limit:
+                if done or elapsed > self._limit:
                     return done
 
     def row(self, data: int, **values: Any) -> dict[str, Any]:
-        """Return it as the results have it.
+        """Return the measurement as a row of the results.
 
-        :param data: bytes of the image that are not zero
+        :param data: non-zero bytes of the image
         """
-        moved = sum(self.run.bytes.values())
+        transferred = sum(self.run.bytes.values())
         return {
             **values,
             'seconds': round(self.run.seconds, 3),
-            'bytes': moved,
-            'share': round(moved / data, 4),
+            'bytes': transferred,
+            'share': round(transferred / data, 4),
             'cpu': round(self.run.cpu, 2),
             'void': self.run.void,
         }

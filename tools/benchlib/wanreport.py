@@ -26,7 +26,7 @@ def _link(row: Row) -> tuple[str, float, float]:
 
 def _readings(rows: list[Row]) -> list[str]:
     """Return a line for each link and system."""
-    by = {(*_link(r), r['system'], r['image']): r for r in rows}
+    rows_by_key = {(*_link(r), r['system'], r['image']): r for r in rows}
     head = f'{"":8}{"delay":>6}{"loss":>7}  {"":14}' + ''.join(
         f'{what:>18}' for what in (*IMAGES, LONG)
     )
@@ -39,7 +39,10 @@ def _readings(rows: list[Row]) -> list[str]:
     ]
     for link in dict.fromkeys(map(_link, rows)):
         for system in dict.fromkeys(r['system'] for r in rows):
-            cells = [by.get((*link, system, what)) for what in (*IMAGES, LONG)]
+            cells = [
+                rows_by_key.get((*link, system, what))
+                for what in (*IMAGES, LONG)
+            ]
             if any(cells):
                 cc, delay, loss = link
                 lines.append(
@@ -68,9 +71,9 @@ def _series(series: dict[str, Any]) -> list[str]:
     return [
         'One image after the other: seconds, MiB, and of what is not zero',
         *(
-            f'{name:20}{_cell({**its, "whole": True})}'
-            f'{its["bytes"] / its["not_zero"]:8.3f}'
-            for name, its in series.items()
+            f'{name:20}{_cell({**entry, "whole": True})}'
+            f'{entry["bytes"] / entry["not_zero"]:8.3f}'
+            for name, entry in series.items()
         ),
         '',
     ]
@@ -118,9 +121,9 @@ def _failures(results: dict[str, Any]) -> list[str]:
 
 def _notes(results: dict[str, Any]) -> list[str]:
     images = ', '.join(
-        f'{what} {its["size"] / _MIB:.0f} MiB ({its["not_zero"] / _MIB:.0f} '
+        f'{what} {entry["size"] / _MIB:.0f} MiB ({entry["not_zero"] / _MIB:.0f} '
         f'not zero)'
-        for what, its in results['images'].items()
+        for what, entry in results['images'].items()
     )
     notes = [
         f'Images: {images}.',
@@ -175,14 +178,14 @@ def plot(results: dict[str, Any], folder: Path) -> None:
     times.legend()
     systems = list(dict.fromkeys(r['system'] for r in rows))
     for place, system in enumerate(systems):
-        found = {
+        shares = {
             r['image']: r['share']
             for r in rows
             if r['system'] == system and r['whole'] and not r['loss']
         }
         sizes.bar(
             [n + place / (len(systems) + 1) for n in range(len(IMAGES))],
-            [found.get(what, 0) for what in IMAGES],
+            [shares.get(what, 0) for what in IMAGES],
             1 / (len(systems) + 1),
             label=system,
         )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What else gets an image from another site: each a command there."""
+"""Baseline tools that download an image from another site."""
 
 import shutil
 import socket
@@ -17,7 +17,7 @@ from geolab.processes import LabError
 from glance_geo.store.ipfs.node import IPFSNode
 
 _WEB_PORT, _RSYNC_PORT = 8080, 8730
-# One GET of the whole image into a file: what Glance's import does.
+# One GET of the whole image into a file, like Glance's web-download.
 _DOWNLOAD = """
 import shutil, sys, urllib.request
 with urllib.request.urlopen(sys.argv[1]) as answer:
@@ -35,9 +35,9 @@ gid = 0
 
 
 class Command:
-    """A command that takes long, and may be left.
+    """A long-running command that can be aborted.
 
-    :param log: where its errors go
+    :param log: file for the command's standard error
     """
 
     def __init__(
@@ -56,17 +56,17 @@ class Command:
             )
 
     def ended(self, seconds: float) -> bool:
-        """Wait so long at most; say whether it ended.
+        """Wait up to ``seconds``; return whether the command has exited.
 
-        :raises LabError: it failed
+        :raises LabError: the command failed
         """
         try:
             status = self._process.wait(seconds)
         except subprocess.TimeoutExpired:
             return False
         if status:
-            said = self._log.read_text().strip().splitlines()[-1:]
-            raise LabError(f'{self._log.stem}: status {status}, {said}')
+            last_line = self._log.read_text().strip().splitlines()[-1:]
+            raise LabError(f'{self._log.stem}: status {status}, {last_line}')
         return True
 
     def leave(self) -> None:
@@ -75,11 +75,11 @@ class Command:
 
 
 class Rival:
-    """A way to get images from a site of a lab.
+    """A baseline tool that downloads images from a site of a lab.
 
-    :param images: folder of the images
-    :ivar stores: of the lab that it needs
-    :ivar target: what a command writes; what is there, it may build on
+    :param images: directory of the images
+    :ivar stores: the stores that the lab needs for this tool
+    :ivar target: the output file; a tool may reuse its previous content
     """
 
     name = ''
@@ -99,10 +99,10 @@ class Rival:
         return True
 
     def start(self) -> None:
-        """Offer the images."""
+        """Start serving the images."""
 
     def serve(self, port: int, *command: str) -> None:
-        """Start a server at the origin; the lab ends it."""
+        """Start a server at the origin; it stops with the lab."""
         role = f'{self.origin}/{self.name}'
         log = self.lab.folder / 'run' / f'{self.name} server.log'
         if role not in processes.running(self.lab.folder).values():
@@ -125,7 +125,7 @@ class Rival:
         processes.wait_for(listens, f'{self.name} does not start', log=log)
 
     def command(self, path: Path) -> list[str]:
-        """Return the command that gets an image."""
+        """Return the command that downloads an image."""
         raise NotImplementedError
 
 
@@ -145,7 +145,7 @@ class WebDownload(Rival):
 
 
 class Rsync(Rival):
-    """Builds on the image that it got before."""
+    """Uses the previously downloaded image as its delta base."""
 
     name = 'rsync -z'
 
@@ -170,7 +170,7 @@ class Rsync(Rival):
 
 
 class Kubo(Rival):
-    """Each site has a node of IPFS."""
+    """Downloads through the IPFS node of each site."""
 
     name = 'Kubo'
     stores = Stores(('swarm',))

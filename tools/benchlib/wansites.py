@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites of a lab without glance-api, used as it would use them.
+"""Upload and read images at lab sites as glance-api would, without running it.
 
-Each is a process of its own with the real reader, which asks the site's agent
-for what is missing; so it can be left, as a client that goes away.
+Each site gets a process with the real image reader, which requests missing
+chunks from the site's agent. Killing the process imitates a client that
+disconnects.
 """
 
 import contextlib
@@ -30,20 +31,20 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload
 
-# Nothing of this process runs yet that a fork could take away.
+# Forking is safe: this process runs no threads yet.
 _FORK = multiprocessing.get_context('fork')
 _SECONDS = 120.0
 _NONCE = '0' * 16
-# As operators have it: with the lab's own, ten idle agents take a quarter of a
-# processor.
+# The production default. With the lab's shorter interval, ten idle agents use
+# a quarter of a CPU.
 _SYNC_INTERVAL = 10.0
 
 Image = tuple[str, str]
-"""Its id, and the name of its manifest."""
+"""(image ID, manifest name)."""
 
 
 class _Caller:
-    """What the data API looks at in a request's context."""
+    """The attributes of a request context that the data API reads."""
 
     is_admin = True
     owner = project_id = '0' * 32
@@ -53,7 +54,7 @@ class _Caller:
 
 
 class _Node:
-    """What glance-api has of its node."""
+    """The parts of a node that glance-api uses."""
 
     def __init__(self, folder: Path, site: str):
         self.agent = LocalAgent(str(folder / 'run' / 'agent.sock'))
@@ -63,12 +64,12 @@ class _Node:
         )
 
     def put(self, path: Path, seed: str) -> Image:
-        """Store a file as an image, in some disguise."""
+        """Store a file as an image, with a seeded byte substitution."""
         with contextlib.closing(Disguised(path, seed)) as source:
             return self._put(path.name, source, path.stat().st_size)
 
     def put_noise(self, size: int) -> Image:
-        """Store an image of so many random bytes."""
+        """Store an image of ``size`` random bytes."""
         return self._put('noise', Noise(size), size)
 
     def _put(self, name: str, source: Any, size: int) -> Image:
@@ -95,7 +96,7 @@ class _Node:
         return image, stored.manifest.hex()
 
     def first_read(self, image: str, manifest: str) -> None:
-        """Read an image once it can be read."""
+        """Read an image, retrying until it is available."""
         deadline = time.monotonic() + _SECONDS
         while True:
             try:
@@ -107,7 +108,7 @@ class _Node:
                 time.sleep(0.2)
 
     def wait(self, image: str) -> None:
-        """Return when the site knows an image."""
+        """Wait until the site has the image's record."""
         wait_for(
             lambda: self.data.records.get('image', image) is not None,
             f'{image} is not known',
@@ -115,18 +116,17 @@ class _Node:
         )
 
     def wait_whole(self, image: str, manifest: str) -> None:
-        """Return when the site lists an image as held: only then are others
-        told by their difference from it."""
+        """Wait until the replica is complete, so it can serve as a delta base."""
         wait_for(
             lambda: self.store.cached_count(image, bytes.fromhex(manifest)),
-            f'{image} does not count as whole',
+            f'the replica of {image} is not complete',
             _SECONDS,
         )
 
     def stored_under(
         self, image: str, manifest: str, ranges: Sequence[tuple[int, int]]
     ) -> int:
-        """Return the stored bytes of the chunks under some (start, length)."""
+        """Return the stored size of the chunks in (start, length) ranges."""
         view = self.store.view([image], bytes.fromhex(manifest))
         tables = ManifestIndex(lambda: view, TableCache())
         names = {
@@ -143,73 +143,72 @@ class _Node:
         start: int = 0,
         length: int | None = None,
     ) -> tuple[float, float]:
-        """Read an image, or a range of it; return the seconds until the first
-        byte, and until the last."""
-        began = time.monotonic()
+        """Read an image or a range; return seconds to the first and last byte."""
+        started = time.monotonic()
         reader = ImageReader(
             self.store, image, bytes.fromhex(manifest), self.agent
         )
         pieces, size = reader.read(start, length)
         size = size if length is None else length
-        got = len(next(pieces))
-        first = time.monotonic() - began
-        got += sum(map(len, pieces))
-        if got != size:
-            raise LabError(f'{image}: {got} bytes of {size}')
-        return first, time.monotonic() - began
+        received = len(next(pieces))
+        first = time.monotonic() - started
+        received += sum(map(len, pieces))
+        if received != size:
+            raise LabError(f'{image}: {received} bytes of {size}')
+        return first, time.monotonic() - started
 
 
-def _serve(folder: Path, site: str, asked: Any) -> None:
+def _serve(folder: Path, site: str, pipe: Any) -> None:
     node = _Node(folder, site)
     while True:
         try:
-            call, arguments = asked.recv()
+            call, arguments = pipe.recv()
         except EOFError:
             return
-        found = failure = None
+        result = failure = None
         try:
-            found = getattr(node, call)(*arguments)
+            result = getattr(node, call)(*arguments)
         except Exception as error:
             failure = f'{call} at {site}: {error or repr(error)}'
-        asked.send((found, failure))
+        pipe.send((result, failure))
 
 
 class Site:
-    """A site, from outside: ``ask`` does one of the methods of ``_Node``."""
+    """A proxy for a site's process; ``ask`` calls a method of ``_Node``."""
 
     def __init__(self, lab: Any, name: str):
         self.lab, self.name = lab, name
         self._begin()
 
     def _begin(self) -> None:
-        self._answers, asked = _FORK.Pipe()
+        self._answers, pipe = _FORK.Pipe()
         self._process = _FORK.Process(
             target=_serve,
-            args=(self.lab.folder / self.name, self.name, asked),
+            args=(self.lab.folder / self.name, self.name, pipe),
             daemon=True,
         )
         self._process.start()
-        asked.close()
+        pipe.close()
 
     def begin(self, call: str, *arguments: Any) -> None:
         self._answers.send((call, arguments))
 
     def answered(self, seconds: float) -> bool:
-        """Wait so long at most; say whether there is an answer."""
+        """Wait up to ``seconds``; return whether a result is available."""
         return self._answers.poll(seconds)
 
     def answer(self) -> Any:
-        """Return the answer to what was begun.
+        """Return the result of the call that ``begin`` started.
 
-        :raises LabError: it failed
+        :raises LabError: the call failed
         """
         try:
-            found, error = self._answers.recv()
+            result, error = self._answers.recv()
         except EOFError:
             raise LabError(f'the reader at {self.name} ended') from None
         if error:
             raise LabError(error)
-        return found
+        return result
 
     def ask(self, call: str, *arguments: Any) -> Any:
         self.begin(call, *arguments)
@@ -221,7 +220,9 @@ class Site:
         self._answers.close()
 
     def leave(self) -> None:
-        """Leave what is being read; the site forgets that it was wanted."""
+        """Abort the current read, and restart the agent to cancel its
+        download.
+        """
         self.close()
         self.lab.kill(self.name, 'agent')
         self.lab.start(self.name, 'agent')
@@ -229,14 +230,14 @@ class Site:
 
 
 def new_lab(folder: Path) -> Lab:
-    """Return a lab, not up yet, whose agents sync as often as by default."""
+    """Return a lab, not yet started, with the default sync interval."""
     lab = Lab(folder)
     lab.sync_interval = _SYNC_INTERVAL
     return lab
 
 
 def publish(sites: Sequence[Site], path: Path, seed: str) -> Image:
-    """Store an image at the first site; return when the others know it."""
+    """Store an image at the first site; wait until all sites have its record."""
     image: Image = sites[0].ask('put', path, seed)
     for site in sites[1:]:
         site.ask('wait', image[0])
@@ -247,8 +248,9 @@ def publish(sites: Sequence[Site], path: Path, seed: str) -> Image:
 def connected(
     folder: Path, names: Sequence[str], wan: str
 ) -> Iterator[tuple[Lab, list[Site]]]:
-    """Yield a new lab and its sites, each with an open connection to the
-    first one. Nothing is left of it in the end.
+    """Yield a new lab and its sites, each connected to the first site.
+
+    The lab is stopped and deleted afterwards.
 
     :param wan: the shape of all links
     """
@@ -256,9 +258,9 @@ def connected(
     try:
         lab.up(names, wan=wan, apis=())
         sites += [Site(lab, name) for name in names]
-        opening = publish(sites, Path(__file__), '')
+        warm_up = publish(sites, Path(__file__), '')
         for site in sites[1:]:
-            site.ask('first_read', *opening)
+            site.ask('first_read', *warm_up)
         yield lab, sites
     finally:
         for site in sites:

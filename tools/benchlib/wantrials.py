@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the WAN benchmark tries beside its grid of links, each in a lab of its
-own: a crowd, a boot's ranges, cuts, a series of images, and an enormous one.
+"""Additional WAN trials, each in its own lab.
 
-Each returns its results as JSON has them, and raises LabError if it fails.
+They cover concurrent downloads, the range reads of a boot, link cuts, a series
+of images, and a very large image. Each trial returns JSON-serializable
+results, or raises LabError.
 """
 
 import random
@@ -27,7 +28,7 @@ _USUAL = 'delay=25ms,rate=100mbit'
 _WIDE = 'delay=1ms,rate=1gbit'
 _RANGES, _RANGES_BYTES = 110, 64 << 20
 _CUTS, _CUT_SECONDS = 10, 1.0
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 
 
 def _figures(run: Run) -> dict[str, Any]:
@@ -45,7 +46,7 @@ def _read(
     image: Image,
     meanwhile: Callable[[], None] = lambda: None,
 ) -> dict[str, Any]:
-    """Let sites read an image; return what it took until all had it."""
+    """Read an image at several sites; measure until all have finished."""
     before = sent(lab, 'origin')
     with measured(lab) as run:
         for site in sites:
@@ -56,80 +57,90 @@ def _read(
     return {**_figures(run), 'origin_sent': sent(lab, 'origin') - before}
 
 
-def _got(lab: Lab, site: Site) -> int:
-    """Return the bytes that have come to a site."""
+def _received_bytes(lab: Lab, site: Site) -> int:
+    """Return the bytes that a site has received."""
     return sum(
-        way['bytes']
+        direction['bytes']
         for ends in lab.traffic().values()
         if site.name in ends
-        for sender, way in ends.items()
+        for sender, direction in ends.items()
         if sender != site.name
     )
 
 
-def _until_got(lab: Lab, site: Site, size: float) -> None:
-    """Return when so many bytes have come to a site that reads."""
-    while _got(lab, site) < size:
-        if site.answered(_LOOK_SECONDS):
+def _wait_received(lab: Lab, site: Site, size: float) -> None:
+    """Wait until a reading site has received ``size`` bytes."""
+    while _received_bytes(lab, site) < size:
+        if site.answered(_POLL_SECONDS):
             site.answer()
-            raise LabError(f'{site.name} had all before its fault was due')
+            raise LabError(
+                f'{site.name} finished its download before the fault was '
+                'injected'
+            )
 
 
 def crowd(work: Path, path: Path, seed: int, count: int) -> dict[str, Any]:
-    """Let one site read an image; then all at once; then all, of which one is
-    killed when it has half.
+    """Measure one reader, all readers, and all readers with one killed
+    halfway.
 
-    :param count: of sites, the origin too
+    :param count: number of sites, including the origin
     """
     names = ['origin', *(f'site{number}' for number in range(1, count))]
-    found: dict[str, Any] = {'sites': count, 'link': _NARROW}
+    results: dict[str, Any] = {'sites': count, 'link': _NARROW}
     with connected(work / 'crowd', names, _NARROW) as (lab, sites):
         first, second, third = (
             publish(sites, path, f'{seed}/{number}') for number in range(3)
         )
         *others, victim = readers = sites[1:]
-        found['alone'] = _read(lab, readers[:1], first)
-        found['crowd'] = _read(lab, readers, second)
+        results['alone'] = _read(lab, readers[:1], first)
+        results['crowd'] = _read(lab, readers, second)
 
         def kill() -> None:
-            half = _got(lab, victim) + found['alone']['origin_sent'] / 2
+            half = (
+                _received_bytes(lab, victim)
+                + results['alone']['origin_sent'] / 2
+            )
             victim.begin('read', *third)
-            _until_got(lab, victim, half)
+            _wait_received(lab, victim, half)
             lab.kill(victim.name, 'agent')
             victim.close()
 
         if others:
-            found['killed'] = _read(lab, others, third, kill)
-    return found
+            results['killed'] = _read(lab, others, third, kill)
+    return results
 
 
 def ranges(work: Path, path: Path, seed: int) -> dict[str, Any]:
-    """Read ranges all over an image, as a guest does that boots."""
-    chance, size = random.Random(seed), path.stat().st_size
+    """Read ranges scattered over an image, as a booting guest does."""
+    rng, size = random.Random(seed), path.stat().st_size
     mean = min(_RANGES_BYTES, size // 4) // _RANGES
-    lengths = [chance.randrange(1, 2 * mean) for _ in range(_RANGES)]
+    lengths = [rng.randrange(1, 2 * mean) for _ in range(_RANGES)]
     with connected(work / 'ranges', _ENDS, _USUAL) as (lab, sites):
         image = publish(sites, path, f'{seed}')
-        asked = [(chance.randrange(size - n), n) for n in lengths]
+        requested = [(rng.randrange(size - n), n) for n in lengths]
         with measured(lab) as run:
-            for place in asked:
+            for place in requested:
                 sites[1].ask('read', *image, *place)
-        # By the origin: at the reader, what came needlessly would count too.
-        stored = sites[0].ask('stored_under', *image, asked)
+        # Ask the origin: the reader would also count chunks that it fetched
+        # unnecessarily.
+        stored = sites[0].ask('stored_under', *image, requested)
     return {**_figures(run), 'asked': sum(lengths), 'stored': stored}
 
 
 def cuts(work: Path, path: Path, seed: int) -> dict[str, Any]:
-    """Read an image; and again while its link is cut ten times."""
+    """Read an image normally, and again while the link is cut ten times."""
     with connected(work / 'cuts', _ENDS, _NARROW) as (lab, sites):
         first, second = (publish(sites, path, f'{seed}/{n}') for n in (1, 2))
         reader = sites[1]
         whole = _read(lab, [reader], first)
-        before, step = _got(lab, reader), whole['origin_sent'] / (_CUTS + 2)
+        before, step = (
+            _received_bytes(lab, reader),
+            whole['origin_sent'] / (_CUTS + 2),
+        )
 
         def cut() -> None:
             for number in range(1, _CUTS + 1):
-                _until_got(lab, reader, before + number * step)
+                _wait_received(lab, reader, before + number * step)
                 lab.cut(*_ENDS)
                 time.sleep(_CUT_SECONDS)
                 lab.heal(*_ENDS)
@@ -138,22 +149,21 @@ def cuts(work: Path, path: Path, seed: int) -> dict[str, Any]:
 
 
 def series(work: Path, paths: Sequence[Path], seed: int) -> dict[str, Any]:
-    """Read images one after the other, at a site that keeps them."""
-    found = {}
+    """Read a series of images at a site that keeps the earlier ones."""
+    results = {}
     with connected(work / 'series', _ENDS, _USUAL) as (lab, sites):
         for path in paths:
             image = publish(sites, path, f'{seed}')
-            found[path.stem] = {
+            results[path.stem] = {
                 **_read(lab, sites[1:], image),
                 'not_zero': not_zero(path),
             }
             sites[1].ask('wait_whole', *image)
-    return found
+    return results
 
 
 def memory(work: Path, size: int) -> dict[str, Any]:
-    """Read an image of so many random bytes; see what the agents take more
-    than when they were idle."""
+    """Read ``size`` random bytes; measure the agents' memory above idle."""
     if shutil.disk_usage(work).free < 2.5 * size:
         raise LabError(
             f'{work} has no room for {size / 1e9:g} GB at two sites: set '

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls of the data API in a process of its own, timed: one per backend,
-since Glance's SQL API has one database per process.
+"""Time data API calls in a separate process.
 
-``python -m benchlib.worker geo|sql URL`` answers each line on standard input,
-a round's number, with a JSON list of [call, nanoseconds].
+Each backend needs its own process, because Glance's SQL API supports one
+database per process. ``python -m benchlib.worker geo|sql URL`` reads lines of
+[round number, images, seed] from standard input, and prints a JSON list of
+[call, nanoseconds] for each.
 """
 
 import json
@@ -30,7 +31,7 @@ def load(kind, url):
 
 
 class Caller:
-    """What the data API looks at in a request's context."""
+    """The attributes of a request context that the data API reads."""
 
     is_admin = True
     owner = project_id = '0' * 32
@@ -45,8 +46,8 @@ def round_of(data_api, number, images, seed):
 
     rng = random.Random(f'{seed}/api/{number}')
     caller = Caller()
-    known = population.image_id(rng.randrange(images))
-    fresh = str(uuid.UUID(int=rng.getrandbits(128), version=4))
+    existing_id = population.image_id(rng.randrange(images))
+    new_id = str(uuid.UUID(int=rng.getrandbits(128), version=4))
     live = {'deleted': False, 'os_hidden': False}
     calls = [
         (
@@ -54,7 +55,7 @@ def round_of(data_api, number, images, seed):
             lambda: data_api.image_create(
                 caller,
                 {
-                    'id': fresh,
+                    'id': new_id,
                     'name': 'new',
                     'status': 'queued',
                     'owner': caller.owner,
@@ -65,32 +66,32 @@ def round_of(data_api, number, images, seed):
                 },
             ),
         ),
-        ('image_get', lambda: data_api.image_get(caller, known)),
+        ('image_get', lambda: data_api.image_get(caller, existing_id)),
         (
             'image_update',
-            lambda: data_api.image_update(caller, fresh, {'name': 'newer'}),
+            lambda: data_api.image_update(caller, new_id, {'name': 'newer'}),
         ),
         (
             'image_tag_create',
-            lambda: data_api.image_tag_create(caller, fresh, 't'),
+            lambda: data_api.image_tag_create(caller, new_id, 't'),
         ),
         (
             'image_tag_get_all',
-            lambda: data_api.image_tag_get_all(caller, fresh),
+            lambda: data_api.image_tag_get_all(caller, new_id),
         ),
         (
             'image_tag_delete',
-            lambda: data_api.image_tag_delete(caller, fresh, 't'),
+            lambda: data_api.image_tag_delete(caller, new_id, 't'),
         ),
         (
             'image_member_create',
             lambda: data_api.image_member_create(
-                caller, {'image_id': fresh, 'member': 'm'}
+                caller, {'image_id': new_id, 'member': 'm'}
             ),
         ),
         (
             'image_member_find',
-            lambda: data_api.image_member_find(caller, image_id=fresh),
+            lambda: data_api.image_member_find(caller, image_id=new_id),
         ),
         (
             'image_get_all, 25',
@@ -107,7 +108,7 @@ def round_of(data_api, number, images, seed):
                 return_tag=True,
             ),
         ),
-        ('image_destroy', lambda: data_api.image_destroy(caller, fresh)),
+        ('image_destroy', lambda: data_api.image_destroy(caller, new_id)),
         (
             'metadef_namespace_create',
             lambda: data_api.metadef_namespace_create(
@@ -130,9 +131,9 @@ def round_of(data_api, number, images, seed):
         ),
     ]
     for name, call in calls:
-        began = time.perf_counter_ns()
+        started = time.perf_counter_ns()
         call()
-        yield name, time.perf_counter_ns() - began
+        yield name, time.perf_counter_ns() - started
 
 
 def main(kind, url):

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/bench writers``: processes that all create images at once, through
-the data API alone, on every backend in turn.
+"""``tools/bench writers``: concurrent image creation through the data API.
 
-Here the metadata engines are compared, not what Glance does with a request:
-that is most of it (``tools/bench load``).
+This compares only the metadata backends. It excludes Glance's own request
+handling, which takes most of the time of a request (see ``tools/bench load``).
 """
 
 import platform
@@ -22,7 +21,7 @@ _TIMES = ('p50', 'p95', 'p99', 'max')
 
 
 class _Creators(Helper):
-    """The process that forks those of one backend (``benchlib.creators``)."""
+    """The parent of one backend's creator processes (``benchlib.creators``)."""
 
     def __init__(self, backend):
         super().__init__(
@@ -34,62 +33,72 @@ class _Creators(Helper):
         self.wait()
 
     def at_once(self, processes, seconds):
-        """Return what each did, as ``Figures.add`` takes it."""
+        """Return each process's samples in the format of ``Figures.add``."""
         return [
-            [('create', ms / 1000) for ms in one]
-            for one in self.ask([processes, seconds])
+            [('create', ms / 1000) for ms in latencies]
+            for latencies in self.ask([processes, seconds])
         ]
 
 
 def summary(results):
-    """Return the figures that the goals name: the worst of ours beside the
-    best of SQL's, of those numbers of processes that are more than one."""
-    crowds = [by for count, by in results.items() if count != '1']
-    found = {}
-    for what, best, worst in (('p99', min, max), ('rate', max, min)):
-        found[f'create_{what}_vs_sql'] = worst(
-            by[_OURS][what] / best(by[sql][what] for sql in SQL if sql in by)
-            for by in crowds
+    """Compare glance_geo with the best SQL backend.
+
+    Each ratio is the worst over all process counts above one.
+    """
+    concurrent_runs = [
+        by_backend for count, by_backend in results.items() if count != '1'
+    ]
+    figures = {}
+    for metric, best, worst in (('p99', min, max), ('rate', max, min)):
+        figures[f'create_{metric}_vs_sql'] = worst(
+            by_backend[_OURS][metric]
+            / best(by_backend[sql][metric] for sql in SQL if sql in by_backend)
+            for by_backend in concurrent_runs
         )
-    if all(_REDIS in by for by in crowds):
-        found['create_rate_vs_redis'] = min(
-            by[_OURS]['rate'] / by[_REDIS]['rate'] for by in crowds
+    if all(_REDIS in by_backend for by_backend in concurrent_runs):
+        figures['create_rate_vs_redis'] = min(
+            by_backend[_OURS]['rate'] / by_backend[_REDIS]['rate']
+            for by_backend in concurrent_runs
         )
-    found['fairness'] = min(by[_OURS]['slowest'] for by in crowds)
-    return {name: round(value, 3) for name, value in found.items()}
+    figures['fairness'] = min(
+        by_backend[_OURS]['slowest'] for by_backend in concurrent_runs
+    )
+    return {name: round(value, 3) for name, value in figures.items()}
 
 
 def run(counts, seconds, rounds, progress):
     """Run the benchmark; return its results.
 
-    :param counts: of processes; one of them at least is more than 1
-    :param seconds: of each span
-    :raises Unavailable: what it compares with is not installed
+    :param counts: numbers of processes; at least one must be above 1
+    :param seconds: duration of each interval
+    :raises Unavailable: no baseline is installed
     """
     folder = Path(tempfile.mkdtemp(prefix='geo-bench-'))
     folder.chmod(0o755)
     progress('databases')
-    made = backends.start(folder, backends.KINDS)
+    running = backends.start(folder, backends.KINDS)
     try:
-        population.fill(made, 0, _IMAGES, seed=1)
-        creators = {backend.name: _Creators(backend) for backend in made}
-        found = {
+        population.fill(running, 0, _IMAGES, seed=1)
+        creators = {backend.name: _Creators(backend) for backend in running}
+        collected = {
             str(count): {name: Figures() for name in creators}
             for count in counts
         }
         for number in range(rounds):
-            turn = number % len(made)
+            turn = number % len(running)
             for count in counts:
                 progress(f'round {number + 1} of {rounds}, {count} processes')
-                for backend in made[turn:] + made[:turn]:
-                    found[str(count)][backend.name].add(
+                for backend in running[turn:] + running[:turn]:
+                    collected[str(count)][backend.name].add(
                         creators[backend.name].at_once(count, seconds), seconds
                     )
-        for each in creators.values():
-            each.stop()
+        for creator in creators.values():
+            creator.stop()
         results = {
-            count: {name: figures.result() for name, figures in by.items()}
-            for count, by in found.items()
+            count: {
+                name: figures.result() for name, figures in by_backend.items()
+            }
+            for count, by_backend in collected.items()
         }
         return {
             'summary': summary(results),
@@ -99,7 +108,7 @@ def run(counts, seconds, rounds, progress):
             'machine': platform.platform(),
         }
     finally:
-        for backend in made:
+        for backend in running:
             backend.stop()
         shutil.rmtree(folder, ignore_errors=True)
 
@@ -108,16 +117,16 @@ def table(results):
     """Return the results as text; times are in ms."""
     lines = [
         f'{"processes":18}{"a second":>9}'
-        + ''.join(f'{what:>8}' for what in _TIMES)
+        + ''.join(f'{metric:>8}' for metric in _TIMES)
         + f'{"slowest":>9}'
     ]
-    for count, by in results['results'].items():
-        for number, (name, found) in enumerate(by.items()):
+    for count, by_backend in results['results'].items():
+        for number, (name, stats) in enumerate(by_backend.items()):
             lines.append(
                 f'{"" if number else count:>3} {name:14}'
-                f'{found["rate"]:9.0f}'
-                + ''.join(f'{found[what]:8.1f}' for what in _TIMES)
-                + f'{found["slowest"]:9.2f}'
+                f'{stats["rate"]:9.0f}'
+                + ''.join(f'{stats[metric]:8.1f}' for metric in _TIMES)
+                + f'{stats["slowest"]:9.2f}'
             )
     return '\n'.join(
         [*lines, '']
