@@ -19,9 +19,9 @@ from tests.support import kubo, preloaded, seeds  # noqa: E402
 
 pytest_plugins = ['tests.support.leaks', 'tests.support.suites']
 
-# The machine may serve a site of its own.
+# Isolate the tests from a real site that may run on this machine.
 apart.become_apart()
-# So do the other workers that run tests at once (pytest-xdist).
+# Give each pytest-xdist worker its own range of ports.
 if worker := os.environ.get('PYTEST_XDIST_WORKER'):
     number = int(worker.removeprefix('gw'))
     workers = int(os.environ['PYTEST_XDIST_WORKER_COUNT'])
@@ -44,7 +44,7 @@ hypothesis.settings.register_profile(
     deadline=None,
     print_blob=True,
     derandomize=seeds.given() is None,
-    # The same examples each time find less than new ones do.
+    # Fresh seeds find more bugs than fixed ones, so they get more examples.
     max_examples=50 if seeds.given() is None else 100,
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
@@ -52,7 +52,7 @@ hypothesis.settings.load_profile('glance-geo')
 
 
 def pytest_report_header():
-    """Say what decides what is generated, and in which order sets are."""
+    """Show the seeds that determine generated data and the order of sets."""
     return [
         f'{name}={os.environ.get(name, "")}'
         for name in (seeds.VARIABLE, 'PYTHONHASHSEED')
@@ -61,13 +61,13 @@ def pytest_report_header():
 
 @pytest.fixture(scope='session', autouse=True)
 def fences(tmp_path_factory):
-    """Where the tests' sites note their numbers: not in this host's /run."""
+    """Keep the fence files of test sites out of this host's /run."""
     fence.DEFAULT_DIRECTORY = str(tmp_path_factory.mktemp('fences'))
 
 
 @pytest.fixture(autouse=True)
 def nothing_was_told():
-    """Let the log say again what it has said in another test."""
+    """Reset log deduplication, so that each test sees its own messages."""
     for name, module in list(sys.modules.items()):
         if name.startswith('glance_geo.') and hasattr(module, 'INCIDENTS'):
             module.INCIDENTS._incidents.clear()
@@ -81,42 +81,42 @@ def rng(request):
 
 @pytest.fixture(scope='session')
 def nodes(tmp_path_factory):
-    """Two nodes of IPFS that know each other."""
+    """Two IPFS nodes that are peers."""
     kubo.needed()
-    made = kubo.network(tmp_path_factory.mktemp('kubo'), 2)
-    yield made
-    for each in made:
-        each.kill()
+    daemons = kubo.network(tmp_path_factory.mktemp('kubo'), 2)
+    yield daemons
+    for daemon in daemons:
+        daemon.kill()
 
 
 @pytest.fixture(scope='session')
 def lossy(tmp_path_factory):
-    """A node that may be told to lose blocks."""
+    """An IPFS node whose API allows removing blocks."""
     kubo.needed()
-    made = kubo.Kubo(tmp_path_factory.mktemp('lossy'))
-    path = made.folder / 'ipfs' / 'config'
+    daemon = kubo.Kubo(tmp_path_factory.mktemp('lossy'))
+    path = daemon.folder / 'ipfs' / 'config'
     config = json.loads(path.read_text())
     config['API']['Authorizations']['glance-geo']['AllowedPaths'] = ['/api/v0']
     path.write_text(json.dumps(config))
-    yield made.start()
-    made.kill()
+    yield daemon.start()
+    daemon.kill()
 
 
 @pytest.fixture
 def here(nodes):
-    """A node of IPFS, with the least rights."""
+    """An IPFS node whose API grants only the minimum permissions."""
     return nodes[0]
 
 
 @pytest.fixture(scope='session')
 def glance_work_folder(tmp_path_factory):
-    """A folder in which Glance's own tests find their data.
+    """A working directory in which Glance's own tests find their data.
 
     They open files by paths relative to Glance's source tree.
     """
-    folder = tmp_path_factory.mktemp('glance-work')
-    (folder / 'glance').symlink_to(Path(glance.__file__).parent)
-    (folder / 'etc').mkdir()
+    directory = tmp_path_factory.mktemp('glance-work')
+    (directory / 'glance').symlink_to(Path(glance.__file__).parent)
+    (directory / 'etc').mkdir()
     for entry in layout.shipped_paste().parent.iterdir():
-        (folder / 'etc' / entry.name).symlink_to(entry)
-    return folder
+        (directory / 'etc' / entry.name).symlink_to(entry)
+    return directory

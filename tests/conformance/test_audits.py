@@ -9,12 +9,14 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.property.sync import Peer, pull
-from tests.support import engines
+from tests.support import metadata_backends
 
 
-@pytest.mark.parametrize('name', engines.NAMES)
+@pytest.mark.parametrize('name', metadata_backends.NAMES)
 def test_p4_an_audit_finds_what_an_engine_lost(name, tmp_path):
-    paris = RecordStore(open_backend(engines.url(name, tmp_path)), 'paris')
+    paris = RecordStore(
+        open_backend(metadata_backends.url(name, tmp_path)), 'paris'
+    )
     own = DigestCache(paris)
     for number in range(30):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})

@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import engines, forked_workers, tiers
+from tests.support import forked_workers, metadata_backends, tiers
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ from tests.support import engines, forked_workers, tiers
     tiers.variants(
         [
             (name, how)
-            for name in engines.NAMES
+            for name in metadata_backends.NAMES
             for how in (
                 forked_workers.HOWS if name == 'sqlite' else ('threads',)
             )
@@ -33,7 +33,7 @@ from tests.support import engines, forked_workers, tiers
 def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
     name, how, tmp_path
 ):
-    url = engines.url(name, tmp_path)
+    url = metadata_backends.url(name, tmp_path)
     with_open = open_backend(url)
     durable = Trait.DURABLE in with_open.traits
     with_open.close()

@@ -12,7 +12,7 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.record import REMOVED
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import engines
+from tests.support import metadata_backends
 from tests.support.seeds import seed_of
 
 VALUES = {
@@ -53,10 +53,10 @@ def found(store):
     return done.missing_entries, done.orphans, done.lost
 
 
-@pytest.fixture(params=engines.NAMES)
+@pytest.fixture(params=metadata_backends.NAMES)
 def store(request, tmp_path):
     made = RecordStore(
-        open_backend(engines.url(request.param, tmp_path)), 'paris'
+        open_backend(metadata_backends.url(request.param, tmp_path)), 'paris'
     )
     yield made
     made.backend.close()

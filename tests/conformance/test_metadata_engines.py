@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """What every metadata engine must do. Adding an engine adds a line to
-``tests/support/engines.py``; a test is skipped only for a trait that is
+``tests/support/metadata_backends.py``; a test is skipped only for a trait that is
 missing."""
 
 import contextlib
@@ -11,12 +11,12 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Repair, Term, Trait
 from glance_geo.db.backends import open_backend
-from tests.support import engines
+from tests.support import metadata_backends
 
 
-@pytest.fixture(params=engines.NAMES)
+@pytest.fixture(params=metadata_backends.NAMES)
 def engine(request, tmp_path):
-    made = open_backend(engines.url(request.param, tmp_path))
+    made = open_backend(metadata_backends.url(request.param, tmp_path))
     yield made
     made.close()
 
@@ -388,7 +388,10 @@ def test_many_may_begin_a_new_database_at_once(tmp_path, name, turns):
             failures.append(error)
 
     for _ in range(turns):
-        start, url = threading.Barrier(6), engines.url(name, tmp_path)
+        start, url = (
+            threading.Barrier(6),
+            metadata_backends.url(name, tmp_path),
+        )
         threads = [
             threading.Thread(target=begin, args=(url, start)) for _ in range(6)
         ]

@@ -17,7 +17,7 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import cockroach, engines
+from tests.support import cockroach, metadata_backends
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 HOSTED = 'in the SQL database of Glance'
@@ -25,7 +25,9 @@ HOSTED = 'in the SQL database of Glance'
 
 def open_records(name, folder):
     if name != HOSTED:
-        return RecordStore(open_backend(engines.url(name, folder)), 'paris')
+        return RecordStore(
+            open_backend(metadata_backends.url(name, folder)), 'paris'
+        )
     url = cockroach.database()
     engine = sa.create_engine(url)
     models.register_models(engine)
@@ -33,7 +35,7 @@ def open_records(name, folder):
     return SQLRecords(open_backend(url), 'paris', SQLSource(url))
 
 
-@pytest.fixture(params=[*engines.PRODUCTS, 'cockroachdb', HOSTED])
+@pytest.fixture(params=[*metadata_backends.PRODUCTS, 'cockroachdb', HOSTED])
 def log(request, tmp_path):
     made = open_records(request.param, tmp_path)
     yield made

@@ -21,7 +21,7 @@ from glance_geo.db.records.node_registry import (
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import leader_tasks
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
-from tests.support import engines
+from tests.support import metadata_backends
 from tests.support.site_nodes import NAMES, Nodes
 
 SHARED = (
@@ -36,7 +36,7 @@ SHARED = (
 
 @pytest.fixture(params=SHARED)
 def engine(request, tmp_path):
-    made = open_backend(engines.url(request.param, tmp_path))
+    made = open_backend(metadata_backends.url(request.param, tmp_path))
     yield made
     made.close()
 

@@ -34,7 +34,7 @@ from tests.support.bundles import (
     read,
     take,
 )
-from tests.support.moving import command, killed
+from tests.support.migrations import command, killed
 from tests.support.packs import flip_data
 
 pytestmark = pytest.mark.system

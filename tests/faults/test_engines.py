@@ -18,8 +18,8 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
 from tests.support import servers
+from tests.support.backend_images import image
 from tests.support.callers import ADMIN
-from tests.support.engine_images import image
 from tests.support.servers import until
 
 pytestmark = pytest.mark.system

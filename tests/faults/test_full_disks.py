@@ -17,10 +17,10 @@ from glance_geo.replication.replicas import watcher
 from glance_geo.replication.sync import bootstrap
 from tests.support import agents, disks
 from tests.support.agents import Site, wait
+from tests.support.batched_audits import Counting
 from tests.support.disks import fill
-from tests.support.fitting import BIG, MB, OTHER, SMALL, create, fetch
 from tests.support.marked_pages import Marked
-from tests.support.stretches import Counting
+from tests.support.small_stores import BIG, MB, OTHER, SMALL, create, fetch
 
 pytestmark = pytest.mark.system
 

@@ -15,8 +15,8 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.redis import durability
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import servers
+from tests.support.backend_images import image
 from tests.support.callers import ADMIN
-from tests.support.engine_images import image
 from tests.support.redis_states import FORMS, running
 from tests.support.servers import until
 

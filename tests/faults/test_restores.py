@@ -23,10 +23,10 @@ from glance_geo.replication.sync import stability_rounds, tombstone_gc
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.pull import pull
-from tests.support import engines
+from tests.support import metadata_backends
+from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.convergence import Wire
-from tests.support.engine_images import image
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -128,7 +128,7 @@ def test_p4_one_backup_is_put_back_again_and_again(tmp_path, way, writes):
 
 @pytest.mark.parametrize('while_open', (True, False))
 def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
-    url = engines.url('redis', tmp_path)
+    url = metadata_backends.url('redis', tmp_path)
     store = RecordStore(open_backend(url), 'paris')
     write(store)
     server, given = store.backend._runner.client.server(), set()
@@ -225,7 +225,7 @@ def test_p4_data_put_back_under_a_running_process(tmp_path):
 @pytest.mark.parametrize('while_open', (True, False))
 def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     """By a snapshot of its machine: the server's run id is the same."""
-    url = engines.url('redis', tmp_path)
+    url = metadata_backends.url('redis', tmp_path)
     store = RecordStore(open_backend(url), 'paris')
     store.advance({'rennes.1': 4})
     for number in range(9):

@@ -7,7 +7,7 @@ import os
 import pytest
 
 from tests.riak import histories
-from tests.support import engines
+from tests.support import metadata_backends
 
 pytestmark = pytest.mark.system
 
@@ -16,7 +16,9 @@ STEPS = 60
 
 def _hold(tmp_path, seeds):
     real = os.environ.get('GLANCE_GEO_TEST_RIAK')
-    with histories.Histories(real and engines.url('riak', tmp_path)) as made:
+    with histories.Histories(
+        real and metadata_backends.url('riak', tmp_path)
+    ) as made:
         for seed in seeds:
             made.run(seed, STEPS)
 

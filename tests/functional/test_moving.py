@@ -14,10 +14,10 @@ from glance.db.sqlalchemy import models
 from sqlalchemy.orm import Session
 
 from glance_geo.db import api
-from tests.support import engines, moving, tiers
-from tests.support.moving import SITE, command, configure, fill
+from tests.support import metadata_backends, migrations, tiers
+from tests.support.migrations import SITE, command, configure, fill
 
-sql = moving.sql  # a fixture
+sql = migrations.sql  # a fixture
 
 
 @pytest.mark.parametrize(
@@ -30,7 +30,7 @@ sql = moving.sql  # a fixture
     ],
 )
 def test_between_engines_and_back(source, target, tmp_path):
-    urls = [engines.url(name, tmp_path) for name in (source, target)]
+    urls = [metadata_backends.url(name, tmp_path) for name in (source, target)]
     fill(urls[0])
     config = configure(tmp_path, urls[1])
     # Cut off in the middle, it goes on.
@@ -61,12 +61,12 @@ def test_between_engines_and_back(source, target, tmp_path):
 
 
 def test_through_a_file(tmp_path):
-    url = engines.url('sqlite', tmp_path)
+    url = metadata_backends.url('sqlite', tmp_path)
     fill(url)
     file = tmp_path / 'all.geo'
     command(configure(tmp_path, url), 'metadata', 'export', str(file))
     assert file.stat().st_mode & 0o077 == 0
-    other = engines.url('sqlite', tmp_path)
+    other = metadata_backends.url('sqlite', tmp_path)
     config = configure(tmp_path, other)
     done = json.loads(
         command(config, 'metadata', 'import', str(file), '-f', 'json')
@@ -85,10 +85,12 @@ def test_through_a_file(tmp_path):
 
 @pytest.mark.parametrize(
     'target',
-    tiers.variants([*engines.PRODUCTS[1:], 'cockroachdb'], ['sqlite']),
+    tiers.variants(
+        [*metadata_backends.PRODUCTS[1:], 'cockroachdb'], ['sqlite']
+    ),
 )
 def test_from_glances_sql_database(sql, target, tmp_path):
-    url = engines.url(target, tmp_path)
+    url = metadata_backends.url(target, tmp_path)
     config = configure(tmp_path, url)
     done = json.loads(
         command(config, 'metadata', 'migrate', '--from', sql, '-f', 'json')
@@ -126,7 +128,7 @@ def test_from_glances_sql_database(sql, target, tmp_path):
 
 
 def test_a_database_that_is_not_there_is_one_clear_error(tmp_path):
-    config = configure(tmp_path, engines.url('sqlite', tmp_path))
+    config = configure(tmp_path, metadata_backends.url('sqlite', tmp_path))
     text = command(
         config,
         'metadata',

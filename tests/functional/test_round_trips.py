@@ -6,7 +6,7 @@ import collections
 import pytest
 
 from glance_geo.db import api
-from tests.support import engines
+from tests.support import metadata_backends
 from tests.support.callers import ADMIN, caller
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -28,9 +28,9 @@ def fill(data_api):
 
 @pytest.fixture
 def redis(tmp_path):
-    data_api = api.load(engines.url('redis', tmp_path))
+    data_api = api.load(metadata_backends.url('redis', tmp_path))
     fill(data_api)
-    client = engines.server('redis').client()
+    client = metadata_backends.server('redis').client()
 
     def cost(call, *arguments, **options):
         client.config_resetstat()
@@ -82,12 +82,12 @@ def test_on_redis(redis):
 
 
 def test_on_riak(tmp_path):
-    if engines.os.environ.get('GLANCE_GEO_TEST_RIAK'):
+    if metadata_backends.os.environ.get('GLANCE_GEO_TEST_RIAK'):
         pytest.skip('only the stand-in counts what it is asked')
     import riak.pb.messages as m
 
-    server = engines.server('riak')
-    data_api = api.load(engines.url('riak', tmp_path))
+    server = metadata_backends.server('riak')
+    data_api = api.load(metadata_backends.url('riak', tmp_path))
     fill(data_api)
 
     def cost(call, *arguments, **options):

@@ -7,7 +7,7 @@ import json
 import pytest
 import sqlalchemy as sa
 
-from tests.support import cockroach, engines, servers
+from tests.support import cockroach, metadata_backends, servers
 from tests.support.labs import Client, Lab, command, wait
 
 
@@ -30,7 +30,7 @@ def lab(request, tmp_path_factory):
         def stop():
             pass
     elif request.param == 'riak':
-        url, stop = f'{engines.riak_address()}/shared', lambda: None
+        url, stop = f'{metadata_backends.riak_address()}/shared', lambda: None
     else:
         server = servers.RedisServer(*servers.RedisServer.DURABLE)
         url, stop = f'{server.url}?shared=true', server.stop

@@ -22,7 +22,7 @@ from glance.tests.functional.db import base, base_metadef, test_sqlalchemy
 
 from glance_geo.db import api
 from glance_geo.db.migration import metadef_files
-from tests.support import engines
+from tests.support import metadata_backends
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +33,7 @@ def in_glance_work_folder(glance_work_folder, monkeypatch):
 def address(test, name):
     folder = tempfile.TemporaryDirectory()
     test.addCleanup(folder.cleanup)
-    return engines.url(name, folder.name)
+    return metadata_backends.url(name, folder.name)
 
 
 ENGINES = {

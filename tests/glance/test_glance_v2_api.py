@@ -30,7 +30,7 @@ from glance.tests import functional
 from glance.tests.functional import ft_utils
 from oslo_db import options as db_options
 
-from tests.support import engines
+from tests.support import metadata_backends
 from tests.support.glance_tests import CONF, OnGeo
 from tests.support.servers import until
 
@@ -179,7 +179,7 @@ def _define():
             for test, why in DIFFERENCES.items()
             if hasattr(its, test)
         }
-        for engine in engines.PRODUCTS:
+        for engine in metadata_backends.PRODUCTS:
             on = type(
                 f'{made}_on_{engine}',
                 (OnGeo, its),

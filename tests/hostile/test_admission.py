@@ -26,11 +26,11 @@ from glance_geo.replication.rpc.peer_server import BODY_MAXIMA, CHUNKS
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import speakers
-from tests.support import meeting
+from tests.support import manual_sync
 from tests.support.agents import IMAGE, wait
-from tests.support.meeting import client, create, forget, meet, sync
+from tests.support.manual_sync import client, create, forget, meet, sync
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 STANDING = '/v1/standing'
 MANIFEST = bytes(32)

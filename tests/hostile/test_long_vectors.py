@@ -11,7 +11,7 @@ import pytest
 from glance_geo.core.records import validation
 from glance_geo.replication.rpc import framing
 from tests.hostile.members import exchange, is_well
-from tests.support.hearsay import tells
+from tests.support.false_claims import inject_records
 
 pytestmark = pytest.mark.system
 
@@ -23,7 +23,7 @@ def made_up(count, site='x{}', number=1):
 def test_p7_a_million_entries_are_refused(met):
     paris, rennes, nantes = met
     many = made_up(1_000_000)
-    tells(nantes, vector=lambda honest: {**honest, **many})
+    inject_records(nantes, vector=lambda honest: {**honest, **many})
     sync = paris.agent.syncs['nantes']
     assert not exchange(sync)
     assert 'bytes' in sync.error or 'entries' in sync.error, sync.error
@@ -52,7 +52,9 @@ def test_p4_who_makes_up_incarnations_hides_none(met, site, monkeypatch):
     monkeypatch.setattr(honest, 'digest', mock.Mock(wraps=honest.digest))
     for part in range(2):
         names = made_up(9000, site, part + 1)
-        tells(nantes, vector=lambda its, names=names: {**its, **names})
+        inject_records(
+            nantes, vector=lambda its, names=names: {**its, **names}
+        )
         exchange(paris.agent.syncs['nantes'])
     assert honest.digest.call_count < 10, 'it is asked for each'
     monkeypatch.undo()

@@ -10,7 +10,7 @@ from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.replication.replicas import replica_status
 from tests.hostile import ordinary
 from tests.hostile.members import OWN, exchange, is_well
-from tests.support.hearsay import tells, written
+from tests.support.false_claims import inject_records, written
 
 IMAGES = [f'{number:08x}{OWN[8:]}' for number in range(2000)]
 
@@ -40,7 +40,7 @@ def test_p9_pages_that_overlap_are_read(met):
     paris, rennes, nantes = met
     single = report_id(OWN, 'nantes/nantes')
     parts = ['', *'0123456789abcdef', 'ab', 'abc', '000']
-    tells(
+    inject_records(
         nantes,
         *(
             page(nantes, part, IMAGES[at : at + 900], IMAGES[:at])
@@ -93,7 +93,7 @@ def test_p6_pages_without_end_hold_up_no_image(met, monkeypatch):
     )
     digits = itertools.product('0123456789abcdef', repeat=3)
     for number in range(2):
-        tells(
+        inject_records(
             nantes,
             *(
                 page(nantes, ''.join(part), IMAGES[:100], IMAGES)

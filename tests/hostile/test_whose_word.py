@@ -13,7 +13,7 @@ from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, ordinary
 from tests.hostile.members import OWN, exchange, is_well
-from tests.support.hearsay import tells, written
+from tests.support.false_claims import inject_records, written
 
 pytestmark = pytest.mark.system
 
@@ -35,7 +35,7 @@ def test_p4_nobody_hides_what_another_site_writes_next(met, ahead):
     """By saying that its next writes were seen already."""
     paris, rennes, nantes = met
     name = rennes.records.incarnation
-    tells(
+    inject_records(
         nantes,
         vector=lambda honest: {**honest, name: honest.get(name, 0) + ahead},
     )
@@ -52,7 +52,7 @@ def test_p4_no_record_hides_what_another_site_writes_next(met):
     paris, rennes, nantes = met
     name = rennes.records.incarnation
     bad = f'6{ordinary.IMAGE[1:]}'
-    tells(
+    inject_records(
         nantes, written(nantes, 'image', bad, {'name': 'x'}, {name: 1 << 20})
     )
     assert exchange(paris.agent.syncs['nantes'])
@@ -236,7 +236,7 @@ def test_p4_a_site_does_not_begin_anew_for_ever(met, monkeypatch):
         own = paris.records.incarnation
         return {**honest, own: paris.records.vector()[own] + 1}
 
-    tells(nantes, vector=more)
+    inject_records(nantes, vector=more)
     for _ in range(6):
         good = exchange(paris.agent.syncs['nantes'])
         names.add(paris.records.incarnation)
@@ -264,7 +264,7 @@ def test_p4_a_site_begins_anew_once_for_one_lie(met):
         paris.records.create('image', f'{number}{OWN[1:]}', lambda present: {})
     assert exchange(rennes.agent.syncs['paris'])
     own = paris.records.incarnation
-    tells(nantes, vector=lambda honest: {**honest, own: 1 << 62})
+    inject_records(nantes, vector=lambda honest: {**honest, own: 1 << 62})
     for _ in range(2):
         assert exchange(paris.agent.syncs['nantes'])
     again = paris.records.incarnation
@@ -277,7 +277,7 @@ def test_p4_a_site_begins_anew_once_for_one_lie(met):
 def by_vector(liar, victim, ahead):
     """Tell of writes under a name that a site had, which nobody can check."""
     name = f'{victim.name}.1-{0:012x}'
-    tells(liar, vector=lambda honest: {**honest, name: ahead})
+    inject_records(liar, vector=lambda honest: {**honest, name: ahead})
 
 
 def by_round(liar, victim, ahead):
@@ -319,7 +319,7 @@ def test_p1_a_write_is_what_its_site_wrote(met):
     forged = record.copy()
     (dot,) = forged.fields['name']
     forged.fields['name'] = {dot: Sibling(1 << 60, 'forged')}
-    tells(nantes, codec.encode(forged))
+    inject_records(nantes, codec.encode(forged))
     pull(paris.records, paris.agent.syncs['nantes'].peer)
     assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'
     future = write(
@@ -329,7 +329,7 @@ def test_p1_a_write_is_what_its_site_wrote(met):
         {'name': 'forged'},
         paris.records.vector()[paris.records.incarnation] + 50,
     )
-    tells(nantes, codec.encode(future))
+    inject_records(nantes, codec.encode(future))
     exchange(paris.agent.syncs['nantes'])
     assert exchange(paris.agent.syncs['rennes'])
     paris.records.update('image', OWN, lambda present: {'name': 'mine'})
@@ -392,7 +392,7 @@ def test_p7_a_site_speaks_for_itself_alone(met, case):
     paris, rennes, nantes = met
     kind, id, fields = case
     before = paris.records.get(kind, id)
-    tells(nantes, written(nantes, kind, id, fields))
+    inject_records(nantes, written(nantes, kind, id, fields))
     exchange(paris.agent.syncs['nantes'])
     assert paris.records.get(kind, id) == before
     assert 'only site' in named(paris, f'{kind}/{id}')[0]
@@ -411,7 +411,7 @@ def test_p7_nobody_makes_a_site_unreadable(met, kind, id):
     paris, rennes, nantes = met
     before = paris.records.get(kind, id)
     frame = written(nantes, kind, id, {'name': 'x'})
-    tells(nantes, b'\7' + frame[1:])
+    inject_records(nantes, b'\7' + frame[1:])
     exchange(paris.agent.syncs['nantes'])
     assert paris.records.get(kind, id) == before
     assert 'later release' in named(paris, f'{kind}/{id}')[0]

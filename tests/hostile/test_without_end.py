@@ -13,7 +13,7 @@ from glance_geo.replication.sync import anti_entropy, ingest
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import exchange, is_well
-from tests.support.hearsay import tells, written
+from tests.support.false_claims import inject_records, written
 
 # Of what comes, which is 75 MB.
 _MEMORY = 24 << 20
@@ -101,7 +101,7 @@ def test_p7_what_must_wait_does_not_fill_the_memory(met, monkeypatch):
 def test_p7_what_is_refused_does_not_fill_the_disk(met):
     paris, rennes, nantes = met
     before = paris.folder.joinpath('metadata.db').stat().st_size
-    tells(
+    inject_records(
         nantes,
         *(
             b'\1' + mutations.packed({'x' * number: 'x' * (12 << 20)})
@@ -119,7 +119,7 @@ def test_p7_what_is_refused_does_not_fill_the_disk(met):
 
 def test_p7_nothing_that_a_member_says_writes_lines_of_its_own(met, caplog):
     paris, rennes, nantes = met
-    tells(
+    inject_records(
         nantes,
         written(nantes, 'task', 'a\n2026 ERROR \x1b[2J forged', {'type': 7}),
     )

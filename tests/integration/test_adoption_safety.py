@@ -26,12 +26,12 @@ from glance_geo.operations.adoption.copier import ImageCopier, migrate
 from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
-from tests.support import moving
+from tests.support import migrations
 from tests.support.callers import ADMIN
 from tests.support.conflicts import meet
-from tests.support.moving import Files
+from tests.support.migrations import Files
 
-sql = moving.sql  # a fixture
+sql = migrations.sql  # a fixture
 
 
 class Site:

@@ -22,7 +22,7 @@ from glance_geo.operations import metadata as record_moving
 from glance_geo.store.chunks import pack_backup
 from tests.support.backups import Paris
 from tests.support.chunks import IMAGE, OTHER, data_of
-from tests.support.moving import command, killed
+from tests.support.migrations import command, killed
 from tests.support.packs import THIRD, flip, flip_data
 
 

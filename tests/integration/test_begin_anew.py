@@ -19,13 +19,13 @@ from glance_geo.operations import quarantine, record_files
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import bootstrap
-from tests.support import meeting
-from tests.support.anew import Nantes
+from tests.support import manual_sync
 from tests.support.damage import damage
-from tests.support.meeting import client, create, meet
-from tests.support.retirement import taken_back
+from tests.support.manual_sync import client, create, meet
+from tests.support.rebootstrap import Nantes
+from tests.support.retirement import readmit
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 
 def answers(paris, change):
@@ -96,7 +96,7 @@ def test_p1_nothing_goes_before_what_takes_its_place_is_here(
     meet(sites)
     create(sites['nantes'], 'alone', name='mine')
     retirement.retire(paris.records, 'nantes', 'paris', True)
-    taken_back(sites)
+    readmit(sites)
     before = list(nantes.everything()), nantes.vector()
     begun = []
 
@@ -125,7 +125,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
     create(paris, 'i', name='x')
     meet(sites)
     retirement.retire(paris.records, 'nantes', 'paris', True)
-    taken_back(sites)
+    readmit(sites)
     asked = []
 
     def cut(answer):

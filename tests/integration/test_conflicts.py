@@ -16,7 +16,7 @@ from glance_geo.db import api
 from glance_geo.db.calls import rows
 from tests.support.callers import ADMIN, caller
 from tests.support.conflicts import ID, delayed_deletion, meet, scrub, trashed
-from tests.support.moving import command, configure
+from tests.support.migrations import command, configure
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
-from tests.support.placing import chosen, holders, starting
+from tests.support.placement_sites import chosen, holders, starting
 
 pytestmark = pytest.mark.system
 

@@ -18,7 +18,7 @@ from glance_geo.replication.placement import drain as handing_on
 from glance_geo.replication.replicas import eviction, leases
 from tests.support import agents
 from tests.support.agents import IMAGE, Commands, data_of, read, wait, whole
-from tests.support.holdings import holdings_at
+from tests.support.report_helpers import reported_chunk_counts
 
 pytestmark = pytest.mark.system
 
@@ -136,7 +136,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
     membership.set_leaving(paris.records, 'paris', True)
     paris.agent.exchange.written()
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
-    wait(lambda: holdings_at(rennes, 'paris'))
+    wait(lambda: reported_chunk_counts(rennes, 'paris'))
     rennes.agent.storage.drain.begin()
     wait(lambda: is_safe(rennes), 60)
     assert not whole(nantes, manifest)

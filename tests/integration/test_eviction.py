@@ -10,8 +10,8 @@ from geolab import uploads
 from glance_geo.core import errors
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
-from tests.support.holdings import holdings_at
-from tests.support.placing import chosen
+from tests.support.placement_sites import chosen
+from tests.support.report_helpers import reported_chunk_counts
 
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
@@ -37,7 +37,12 @@ def evict(site):
 def test_p8_a_copy_goes_under_a_lease_that_lasts(sites):
     paris, rennes, nantes = sites
     manifest = fetched(sites)
-    wait(lambda: holdings_at(rennes, 'paris') and holdings_at(paris, 'rennes'))
+    wait(
+        lambda: (
+            reported_chunk_counts(rennes, 'paris')
+            and reported_chunk_counts(paris, 'rennes')
+        )
+    )
     assert evict(rennes) > 1_000_000
     rennes.agent.chunks.collector.collect()
     assert rennes.store.index.totals()[0] == 0
@@ -46,7 +51,7 @@ def test_p8_a_copy_goes_under_a_lease_that_lasts(sites):
     assert [(image, name, node) for image, name, node, _ in leases] == [
         (IMAGE, manifest, 'rennes')
     ]
-    wait(lambda: holdings_at(paris, 'rennes') == [0])
+    wait(lambda: reported_chunk_counts(paris, 'rennes') == [0])
     assert read(rennes, manifest) == data_of(1_500_000)
 
 

@@ -34,7 +34,7 @@ from glance_geo.store.download import ImageReader, NoSource
 from tests.support import agents
 from tests.support.agents import Commands, Site, wait
 from tests.support.callers import ADMIN
-from tests.support.moving import Files
+from tests.support.migrations import Files
 from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system

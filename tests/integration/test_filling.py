@@ -12,7 +12,7 @@ from glance_geo.replication.replicas import fill, replica_status, watcher
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
-from tests.support.fitting import SMALL, create, fetch
+from tests.support.small_stores import SMALL, create, fetch
 
 pytestmark = pytest.mark.system
 

@@ -17,8 +17,8 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.commands import App
-from tests.support.fitting import BIG, MB, OTHER, SMALL, create, fetch
 from tests.support.packs import flip
+from tests.support.small_stores import BIG, MB, OTHER, SMALL, create, fetch
 
 pytestmark = pytest.mark.system
 

@@ -17,8 +17,8 @@ from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
-from tests.support.holdings import holdings_at
 from tests.support.packs import flip
+from tests.support.report_helpers import reported_chunk_counts
 
 pytestmark = pytest.mark.system
 
@@ -53,7 +53,7 @@ def copied(sites, **properties):
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
     wait(
         lambda: (
-            holdings_at(nantes, 'rennes')[-1:]
+            reported_chunk_counts(nantes, 'rennes')[-1:]
             == [rennes.store.view([IMAGE], manifest).chunk_counts()[1]]
         )
     )
@@ -66,7 +66,7 @@ def test_p9_a_copy_that_is_lost_is_withdrawn_at_the_next_start(sites, empty):
     copied(sites)
     restart(rennes, [paris, nantes], empty=empty)
     for site in sites:
-        wait(lambda s=site: holdings_at(s, 'rennes') == [0])
+        wait(lambda s=site: reported_chunk_counts(s, 'rennes') == [0])
 
 
 @pytest.mark.parametrize('empty', ['folder', 'packs'])
@@ -83,7 +83,7 @@ def test_p9_a_folder_that_is_older_than_metadata(sites, tmp_path):
     shutil.copytree(rennes.store.path, tmp_path / 'backup')
     copied(sites)
     restart(rennes, [paris, nantes], older=tmp_path / 'backup')
-    wait(lambda: holdings_at(paris, 'rennes') == [0])
+    wait(lambda: reported_chunk_counts(paris, 'rennes') == [0])
 
 
 @pytest.mark.parametrize('wanted', [True, False])
@@ -98,18 +98,18 @@ def test_p9_what_is_lost_under_a_running_agent_is_found_by_a_collection(
     for path in rennes.store.pack_files():
         path.unlink()
     rennes.agent.chunks.collector.collect(always=False)
-    assert holdings_at(rennes, 'rennes') == [0]
+    assert reported_chunk_counts(rennes, 'rennes') == [0]
     if wanted:
         wait(lambda: whole(rennes, manifest))
     else:
-        wait(lambda: holdings_at(paris, 'rennes') == [0])
+        wait(lambda: reported_chunk_counts(paris, 'rennes') == [0])
     assert read(rennes, manifest) == data_of(1_500_000)
 
 
 def test_p9_status_names_what_only_this_site_had(sites):
     paris = sites[0]
     paris.create(data_of(1_500_000))
-    wait(lambda: holdings_at(paris, 'paris'))
+    wait(lambda: reported_chunk_counts(paris, 'paris'))
     for path in paris.store.pack_files():
         path.unlink()
     paris.agent.chunks.collector.collect()

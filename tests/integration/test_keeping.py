@@ -16,7 +16,7 @@ from glance_geo.replication.placement import health as placement_health
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait, whole
 from tests.support.packs import flip_data
-from tests.support.placing import chosen, holders, starting
+from tests.support.placement_sites import chosen, holders, starting
 
 pytestmark = pytest.mark.system
 

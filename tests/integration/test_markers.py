@@ -24,14 +24,14 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
 from glance_geo.replication.sync import anti_entropy, bootstrap, tombstone_gc
-from tests.support import engines, meeting
+from tests.support import manual_sync, metadata_backends
 from tests.support.agents import Site
+from tests.support.backend_images import image
 from tests.support.callers import ADMIN
-from tests.support.engine_images import image
+from tests.support.manual_sync import compare, create, delete, forget, meet
 from tests.support.markers import ID
-from tests.support.meeting import compare, create, delete, forget, meet
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 
 def data_api(site):
@@ -255,9 +255,11 @@ def test_exports_and_migrations_carry_markers(tmp_path):
         assert [m.key for m in store.markers()] == [f'image/{ID}']
 
 
-@pytest.mark.parametrize('name', engines.NAMES)
+@pytest.mark.parametrize('name', metadata_backends.NAMES)
 def test_every_engine_keeps_markers(name, tmp_path):
-    store = RecordStore(open_backend(engines.url(name, tmp_path)), 'paris')
+    store = RecordStore(
+        open_backend(metadata_backends.url(name, tmp_path)), 'paris'
+    )
     ids = [str(uuid.UUID(int=number)) for number in range(450)]
     store.update('image', 'live', lambda present: {'name': 'x'})
     for id in ids[:3]:

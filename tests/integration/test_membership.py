@@ -14,10 +14,10 @@ from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.sync import anti_entropy, bootstrap
-from tests.support import audits, meeting
+from tests.support import audits, manual_sync
 from tests.support.agents import Site, wait
 from tests.support.damage import damage
-from tests.support.meeting import (
+from tests.support.manual_sync import (
     client,
     compare,
     create,
@@ -30,7 +30,7 @@ from tests.support.meeting import (
 each_way = audits.each_way  # a fixture, of every test
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures('each_way')]
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 
 def test_p4_an_audit_of_equal_sites_finds_nothing(sites):

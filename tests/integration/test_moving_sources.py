@@ -20,11 +20,11 @@ from glance_geo.db.migration import sources
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
 from tests.riak import RiakCluster
-from tests.support import engines, metadef_documents, moving
-from tests.support.moving import SITE, fill
+from tests.support import metadata_backends, metadef_documents, migrations
+from tests.support.migrations import SITE, fill
 
 documents = metadef_documents.documents  # a fixture
-sql = moving.sql  # a fixture
+sql = migrations.sql  # a fixture
 
 
 def state(folder):
@@ -44,7 +44,9 @@ def glance(sql):
 def copy(url, folder):
     """Copy a source into a new store; return both and how many it took."""
     source = sources.open_source(url, SITE)
-    target = RecordStore(open_backend(engines.url('sqlite', folder)), SITE)
+    target = RecordStore(
+        open_backend(metadata_backends.url('sqlite', folder)), SITE
+    )
     copied = source.copy_to(target, lambda: None)
     return source, target, copied
 
@@ -99,7 +101,7 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
 
 @pytest.mark.parametrize('name', ['redis', 'riak'])
 def test_an_engine_is_only_read(name, tmp_path):
-    url = engines.url(name, tmp_path)
+    url = metadata_backends.url(name, tmp_path)
     with pytest.raises(
         errors.ConfigurationInvalid, match='no glance_geo metadata'
     ):

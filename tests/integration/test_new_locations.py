@@ -9,11 +9,11 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
 from glance_geo.db.calls.new_locations import LocationCheckingAPI
-from tests.support import beside_stock, glance_programs
-from tests.support.beside_stock import clear
+from tests.support import glance_programs, stock_comparison
 from tests.support.callers import ADMIN
+from tests.support.stock_comparison import clear
 
-stock = beside_stock.stock  # a fixture
+stock = stock_comparison.stock  # a fixture
 
 run = glance_programs.run  # a fixture
 

@@ -12,9 +12,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import nodes
 from glance_geo.replication.cluster.membership import nodes_of
 from glance_geo.replication.replicas import replica_status
-from tests.support import agents, cockroach, engines
+from tests.support import agents, cockroach, metadata_backends
 from tests.support.agents import IMAGE
-from tests.support.moving import command
+from tests.support.migrations import command
 from tests.support.nodes import RunningNode
 from tests.support.servers import until
 
@@ -49,7 +49,7 @@ def make(tmp_path, authority):
 
 @pytest.fixture
 def redis(tmp_path):
-    return engines.url('redis', tmp_path)
+    return metadata_backends.url('redis', tmp_path)
 
 
 def states(node):
@@ -128,7 +128,7 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
 def shared(request, tmp_path):
     """The address of one, also beside Glance's own SQL."""
     if request.param != 'sql':
-        return engines.url(request.param, tmp_path)
+        return metadata_backends.url(request.param, tmp_path)
     url = cockroach.database()
     database = sa.create_engine(url)
     models.register_models(database)

@@ -15,14 +15,14 @@ import glance_geo
 from glance_geo.disk import ownership, sqlite
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
-from tests.support import meeting
+from tests.support import manual_sync
 from tests.support.agents import IMAGE
-from tests.support.anew import Nantes
-from tests.support.moving import command
+from tests.support.migrations import command
+from tests.support.rebootstrap import Nantes
 
 pytestmark = pytest.mark.system
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 USER, GROUP = 12345, 23456
 as_root = pytest.mark.skipif(

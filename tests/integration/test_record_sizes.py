@@ -9,7 +9,7 @@ from glance.common import exception
 from glance_geo.core.records import codec, limits
 from glance_geo.db import api
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import engines
+from tests.support import metadata_backends
 from tests.support.callers import ADMIN
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -129,7 +129,7 @@ UNSTORABLE = {
 @pytest.mark.parametrize('engine', ['memory', 'sqlite', 'redis', 'riak'])
 @pytest.mark.parametrize('values', UNSTORABLE.values(), ids=UNSTORABLE)
 def test_what_nothing_can_hold_is_refused_with_400(engine, values, tmp_path):
-    data_api = api.load(engines.url(engine, tmp_path))
+    data_api = api.load(metadata_backends.url(engine, tmp_path))
     for _ in range(2):
         with pytest.raises(webob.exc.HTTPBadRequest):
             data_api.image_create(

@@ -13,15 +13,15 @@ from glance_geo.db import api
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc.local import LocalAgent, retired_path
 from glance_geo.replication.sync import bootstrap
-from tests.support import meeting
+from tests.support import manual_sync
 from tests.support.agents import wait
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID
 from tests.support.locations import FILE, GEO, SWARM, location
-from tests.support.meeting import client, create, meet, sync
-from tests.support.retirement import taken_back
+from tests.support.manual_sync import client, create, meet, sync
+from tests.support.retirement import readmit
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 HTTP = 'https://images.example/x.img'
 MANIFEST = 'a' * 64
@@ -234,7 +234,7 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     # Its agent may write of itself, and the rest is as it was.
     sites['nantes'].agent.contacts.publisher.announce()
     # It is taken back.
-    taken_back(sites)
+    readmit(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
     nantes.renew_incarnation()
@@ -252,7 +252,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     data_api = at_site(sites['nantes'], tmp_path)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
     meet(sites, 'paris', 'rennes')
-    taken_back(sites)
+    readmit(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
     nantes.renew_incarnation()

@@ -17,9 +17,9 @@ from glance_geo.operations import quarantine
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
-from tests.support import engines
+from tests.support import metadata_backends
 from tests.support.damage import damage
-from tests.support.moving import SITE, command, configure
+from tests.support.migrations import SITE, command, configure
 
 DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
 
@@ -27,7 +27,8 @@ DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
 @pytest.fixture(params=('memory', 'sqlite', 'redis'))
 def store(request, tmp_path):
     made = RecordStore(
-        open_backend(engines.url(request.param, str(tmp_path))), 'paris'
+        open_backend(metadata_backends.url(request.param, str(tmp_path))),
+        'paris',
     )
     yield made
     made.backend.close()

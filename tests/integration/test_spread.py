@@ -12,7 +12,7 @@ from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait, whole
-from tests.support.placing import chosen
+from tests.support.placement_sites import chosen
 
 pytestmark = pytest.mark.system
 

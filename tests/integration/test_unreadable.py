@@ -29,7 +29,7 @@ from glance_geo.replication.sync import (
 )
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
-from tests.support import audits, engines
+from tests.support import audits, metadata_backends
 from tests.support.damage import DAMAGES, damage
 from tests.support.record_histories import histories
 
@@ -41,7 +41,7 @@ NAMES = ('paris', 'rennes', 'nantes')
 
 def sites(count, folder=None, name='memory'):
     made = [
-        RecordStore(open_backend(engines.url(name, folder)), site)
+        RecordStore(open_backend(metadata_backends.url(name, folder)), site)
         for site in NAMES[:count]
     ]
     made[0].create('image', 'i', lambda present: {'name': 'stays'})

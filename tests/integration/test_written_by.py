@@ -17,7 +17,7 @@ from glance_geo.operations import site_writes
 from glance_geo.replication.cluster import admission, retirement
 from glance_geo.replication.replicas import replica_status
 from tests.property.sync import pull
-from tests.support import commands, engines
+from tests.support import commands, metadata_backends
 from tests.support.callers import ADMIN
 from tests.support.commands import COMMANDS
 
@@ -64,7 +64,7 @@ def opened(url):
 
 @pytest.fixture(params=('memory', 'sqlite', 'redis', 'riak'))
 def sites(request, tmp_path):
-    made = opened(engines.url(request.param, tmp_path))
+    made = opened(metadata_backends.url(request.param, tmp_path))
     yield made
     for data_api in made:
         data_api.close()

@@ -44,7 +44,7 @@ class Peer:
         return anti_entropy.answer(self.origin, document)
 
     def ranges(self, sums):
-        return audits.told(audits.digests_of(self.origin), sums)
+        return audits.ranges_response(audits.digests_of(self.origin), sums)
 
     def round(self, mine):
         return self.origin.join_round(mine, 'a peer')

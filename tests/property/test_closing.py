@@ -4,14 +4,14 @@
 import pytest
 
 from glance_geo.replication.cluster import retirement
-from tests.support.closing import (
+from tests.support.sealing import (
     SITES,
-    bring,
-    check_closed,
+    check_sealed,
     gossip,
     leak,
     meet,
-    put_back,
+    pull_unless_retired,
+    restore_snapshot,
     sites,
     snapshot,
     still_sent,
@@ -34,19 +34,21 @@ def test_p4_what_is_closed_is_here_whole(rng, ends):
                     leak(made, rng.choice(others), 'paris', key)
         old = paris.incarnation
         if ends == 'restored':
-            put_back(made, 'paris', kept)
+            restore_snapshot(made, 'paris', kept)
             made['paris'].renew_incarnation()
         else:
             retirement.retire(made['rennes'], 'paris', 'rennes', force=True)
         for _ in range(rng.randint(0, 40)):
             to, source = rng.sample(list(made), 2)
-            rng.choice((bring, bring, gossip))(made, to, source)
-            check_closed(made)
+            rng.choice((pull_unless_retired, pull_unless_retired, gossip))(
+                made, to, source
+            )
+            check_sealed(made)
         for _ in range(2):
             for to in made:
                 for source in made:
                     if to != source:
                         gossip(made, to, source)
             meet(made, rounds=3)
-            check_closed(made)
+            check_sealed(made)
         assert not still_sent(made), (old, still_sent(made))

@@ -38,7 +38,7 @@ from glance_geo.replication.sync import (
     tombstone_gc,
 )
 from glance_geo.replication.sync.pull import pull
-from tests.support import audits, engines, tiers
+from tests.support import audits, metadata_backends, tiers
 from tests.support.convergence import Wire, restored, snapshot
 from tests.support.record_histories import changes
 
@@ -69,7 +69,9 @@ class Convergence(RuleBasedStateMachine):
         #: creations of records that were deleted and created anew
         self.replaced = set()
         for site in self.names:
-            self.urls[site] = engines.url(self.engine_name, self.folder)
+            self.urls[site] = metadata_backends.url(
+                self.engine_name, self.folder
+            )
             self.open(site, open_backend(self.urls[site]))
             self.sites[site].update(
                 'site', site, lambda present: {'site': {'name': 'x'}}
@@ -314,7 +316,7 @@ class Convergence(RuleBasedStateMachine):
         if 'paris' in (to, source):
             anti_entropy.audit(here, wire)
         else:
-            audits.by_ranges(here, wire, audits.kept(here))
+            audits.by_ranges(here, wire, audits.cached_digests(here))
 
     def check_indexes(self):
         """Nothing was damaged: a check of the index has nothing to mend."""

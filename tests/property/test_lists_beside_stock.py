@@ -12,11 +12,11 @@ from webob.multidict import MultiDict
 
 from glance_geo.db import api
 from glance_geo.db.lists import planner
-from tests.support import beside_stock
-from tests.support.beside_stock import PHASES, TIMES, clear
+from tests.support import stock_comparison
 from tests.support.callers import ADMIN, OWNERS, caller
+from tests.support.stock_comparison import PHASES, TIMES, clear
 
-stock = beside_stock.stock  # a fixture
+stock = stock_comparison.stock  # a fixture
 
 NAMES = (None, '', 'a', 'b', 'ab', 'a,b', 'a:b', '"q"', 'ä', 'x\0y', '5', '10')
 TAGS = ('red', 'r', 'e')

@@ -13,11 +13,11 @@ from webob.exc import HTTPException
 from webob.multidict import MultiDict
 
 from glance_geo.db import api
-from tests.support import beside_stock
-from tests.support.beside_stock import PHASES
+from tests.support import stock_comparison
 from tests.support.callers import ADMIN, OWNERS, caller
+from tests.support.stock_comparison import PHASES
 
-stock = beside_stock.stock  # a fixture
+stock = stock_comparison.stock  # a fixture
 
 SUPPRESSED = [
     HealthCheck.too_slow,
@@ -32,7 +32,7 @@ tasks = st.fixed_dictionaries(
         'status': st.sampled_from(('pending', 'success', 'failure')),
         'owner': st.sampled_from(OWNERS),
         'expires_at': st.sampled_from((None, LATER)),
-        'created_at': st.sampled_from(beside_stock.TIMES),
+        'created_at': st.sampled_from(stock_comparison.TIMES),
     }
 )
 task_filters = st.one_of(
@@ -114,7 +114,7 @@ def answer(call, context, query, name, **found):
             'status': 'pending',
             'owner': 'one',
             'expires_at': None,
-            'created_at': beside_stock.TIMES[0],
+            'created_at': stock_comparison.TIMES[0],
         }
     ],
     [asked(('status', 'success'), ('status', 'pending'))],
@@ -126,7 +126,7 @@ def answer(call, context, query, name, **found):
 @settings(max_examples=15, phases=PHASES, suppress_health_check=SUPPRESSED)
 def test_tasks_are_listed_as_by_glances_sql(stock, wanted, requests):
     ours = api.load('memory://')
-    beside_stock.clear(stock)
+    stock_comparison.clear(stock)
     for data_api in (stock, ours):
         for number, values in enumerate(wanted):
             data_api.task_create(ADMIN, {**values, 'id': f't{number}'})

@@ -15,13 +15,13 @@ from glance_geo.core.topology import (
 )
 from glance_geo.replication.sync.anti_entropy import audit
 from tests.property.sync import Peer
-from tests.support.closing import (
+from tests.support.sealing import (
     SITES,
-    bring,
     gossip,
     leak,
     meet,
-    put_back,
+    pull_unless_retired,
+    restore_snapshot,
     sites,
     snapshot,
     still_sent,
@@ -100,7 +100,7 @@ def run_random_history(made, rng, restores):
         if act == 'boot':
             store.renew_incarnation()
         if act == 'bring':
-            bring(made, site, other)
+            pull_unless_retired(made, site, other)
         if act == 'gossip':
             gossip(made, site, other)
         if act == 'leak':
@@ -109,7 +109,7 @@ def run_random_history(made, rng, restores):
             last_settled[site] = max(
                 last_settled[site], store.vector().get(pruned_key(site), 0)
             )
-            put_back(made, site, kept[site])
+            restore_snapshot(made, site, kept[site])
             store = made[site]
             store.renew_incarnation()
         if rng.random() < 0.1:
@@ -146,11 +146,11 @@ def test_p4_an_incarnation_that_no_vector_names_is_not_settled_too_early():
     made['paris'].renew_incarnation()
     write(made['paris'], 'i0')
     leak(made, 'rennes', 'paris', 'image/i0')
-    put_back(made, 'paris', kept)
+    restore_snapshot(made, 'paris', kept)
     for _ in range(2):
         made['paris'].renew_incarnation()
     for _ in range(8):  # paris does not pull, so the write stays at rennes
-        bring(made, 'rennes', 'paris')
+        pull_unless_retired(made, 'rennes', 'paris')
         gossip(made, 'paris', 'rennes')
         gossip(made, 'rennes', 'paris')
     meet(made, rounds=8)
@@ -163,14 +163,14 @@ def test_p4_a_round_from_before_a_restore_settles_no_later_incarnation():
     made = sites('paris', 'rennes')
     meet(made, rounds=8)  # no round is in progress afterwards
     made['paris'].renew_incarnation()
-    bring(made, 'rennes', 'paris')
+    pull_unless_retired(made, 'rennes', 'paris')
     finished = made['rennes'].join_round(
         made['paris'].join_round(None, begin=True)
     )
     kept = snapshot(made['paris'])
     write(made['paris'], 'i0')
-    bring(made, 'rennes', 'paris')
-    put_back(made, 'paris', kept)
+    pull_unless_retired(made, 'rennes', 'paris')
+    restore_snapshot(made, 'paris', kept)
     made['paris'].renew_incarnation()
     made['paris'].join_round(finished, 'rennes')
     meet(made, rounds=8)

@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import engines
+from tests.support import metadata_backends
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -70,7 +70,7 @@ class Stale(MetadataBackend):
 def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
     """Writers on one Riak, each reading from replicas that are behind."""
     rng = random.Random(seed)
-    url = engines.url('riak', None)
+    url = metadata_backends.url('riak', None)
     plain = RecordStore(open_backend(url), 'judge')
     writers = [
         RecordStore(Stale(open_backend(url), rng), site) for site in SITES

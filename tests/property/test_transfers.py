@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.crowds import Readers
+from tests.support.swarm_simulation import Readers
 
 # Chunks a second over a link of 10 Mbit/s, about.
 RATE = 50.0

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What several tests use: sites, servers, stores, records."""
+"""Shared test helpers: sites, servers, stores and records."""

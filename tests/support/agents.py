@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites with agents in this process, which reach each other over TLS."""
+"""Sites whose agents run in this process and connect over TLS."""
 
 import functools
 import math
@@ -25,8 +25,9 @@ from glance_geo.store.download import ImageReader
 from tests.support.polling import poll
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
-# All agents of a test share one interpreter's lock. At five exchanges a second
-# they had two thirds of it while nothing was new; hints make news prompt.
+# All agents of a test share the interpreter lock. At five pulls per second,
+# idle agents held it two thirds of the time. Change notifications keep
+# replication prompt at this longer interval.
 _INTERVALS = Intervals(sync=1.0, tombstones=1.0, silence=0.2)
 
 
@@ -56,7 +57,7 @@ class Commands:
 
 
 class Site:
-    """A site of one node; or one node of several, which share an engine."""
+    """A single-node site, or one of several nodes that share a backend."""
 
     node, shares = None, False
     agent = None
@@ -87,8 +88,9 @@ class Site:
     def connect(self, peers, finds=False):
         """Create the agent, and stop the previous one if there is one.
 
-        :param peers: sites that it has in ``peers``
-        :param finds: it finds others by what they say, and says where it is
+        :param peers: the sites in its ``peers`` option
+        :param finds: enable discovery of other sites, and advertise the
+            address
         """
         if self.agent:
             self.agent.stop()
@@ -133,7 +135,7 @@ class Site:
         )
 
     def renew_keys(self):
-        """As an operator does, with ``site init --overwrite``."""
+        """Renew the keys, as ``site init --overwrite`` does."""
         identity.create_node(
             self.authority,
             self.keys,
@@ -145,7 +147,7 @@ class Site:
         assert self.credentials.reload(immediately=True)
 
     def serve(self, port=0):
-        # Bound before the agents know each other's ports.
+        # Bind first, because the agents need each other's ports.
         self.application = lambda *a: self.agent.peer_server(*a)
         self.serving = serve_peers(
             self.application, ('127.0.0.1', port), self.credentials.server, 5.0
@@ -174,7 +176,7 @@ class Site:
         return manifest
 
     def place(self, **properties):
-        """Change the image's properties, and have all sites know."""
+        """Change the image's properties, and notify the other sites."""
         wait(lambda: self.records.get('image', IMAGE))
         self.records.update(
             'image',
@@ -202,18 +204,18 @@ def authority(tmp_path):
 
 @pytest.fixture
 def sites(tmp_path, authority):
-    made = [
+    all_sites = [
         Site(name, tmp_path, authority)
         for name in ('paris', 'rennes', 'nantes')
     ]
-    for site in made:
+    for site in all_sites:
         site.serve()
-    for site in made:
-        site.connect([peer for peer in made if peer is not site])
-    for site in made:
+    for site in all_sites:
+        site.connect([peer for peer in all_sites if peer is not site])
+    for site in all_sites:
         site.run()
-    yield made
-    for site in made:
+    yield all_sites
+    for site in all_sites:
         site.stop()
 
 
@@ -226,8 +228,8 @@ def read(site, manifest, **arguments):
 
 
 def whole(site, manifest):
-    here, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
-    return total and here == total
+    present, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
+    return total and present == total
 
 
 def data_of(size):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes the API reference from the routes, and keeps its samples.
+"""Generate the API reference from the routes, and maintain its samples.
 
-The book is built without this package, so both are in the repository. Tests
-hold them against the code; with ``make api-ref`` they write them instead.
+The documentation is built without this package, so pages and samples are
+committed. Tests compare them with the code; ``make api-ref`` rewrites them.
 """
 
 import inspect
@@ -19,7 +19,7 @@ from tests.support.geo_api import ask
 FOLDER = Path(__file__).parents[2] / 'doc' / 'source' / 'api-ref'
 REWRITES = bool(os.environ.get('GLANCE_GEO_TEST_WRITE_API_REF'))
 
-# What is measured, or depends on when it is asked.
+# Keys whose values are measured or depend on the time of the request.
 _MEASURED = {
     *('rtt_ms', 'measured', 'bytes_per_s', 'synced_seconds_ago', 'since'),
     *('writes_to_send', 'writes_to_receive', 'transferred_bytes', 'sources'),
@@ -36,22 +36,22 @@ def _path(route, part):
     return FOLDER / 'samples' / f'{route.name}-{part}.json'
 
 
-def _steady(value):
-    """Return a document without what differs from run to run."""
+def _masked(value):
+    """Return a document with the values masked that differ between runs."""
     if isinstance(value, dict):
         return {
-            key: '*' if key in _MEASURED else _steady(its)
-            for key, its in value.items()
+            key: '*' if key in _MEASURED else _masked(item)
+            for key, item in value.items()
         }
     if isinstance(value, list):
-        return list(map(_steady, value))
+        return list(map(_masked, value))
     return _VARYING.sub('*', value) if isinstance(value, str) else value
 
 
 class Samples:
-    """Asks the API, and holds request and answer against the samples.
+    """Calls the API, and compares requests and responses with the samples.
 
-    :ivar missing: the operations that were not asked yet
+    :ivar missing: the operations that were not called yet
     """
 
     def __init__(self):
@@ -61,8 +61,8 @@ class Samples:
         method, path = line.partition('?')[0].split()
         route, _ = routes.find(method, (PREFIX + path).rstrip('/'))
         self.missing.remove(route.name)
-        found = ask(client, line, body)
-        for part, real in (('request', body), ('response', found)):
+        response = ask(client, line, body)
+        for part, real in (('request', body), ('response', response)):
             if real is None:
                 continue
             if REWRITES:
@@ -70,24 +70,24 @@ class Samples:
                     json.dumps(real, indent=2) + '\n'
                 )
             sample = json.loads(_path(route, part).read_text())
-            assert _steady(real) == _steady(sample), (line, real)
-        return found
+            assert _masked(real) == _masked(sample), (line, real)
+        return response
 
 
 # -- pages ----------------------------------------------------------------
 def _rows(schema, where, prefix=''):
-    for name, its in schema.get('properties', {}).items():
-        kind = its.get('type', 'any')
+    for name, field in schema.get('properties', {}).items():
+        kind = field.get('type', 'any')
         optional = '' if name in schema.get('required', ()) else ' (optional)'
-        words = ', '.join(f'``{word}``' for word in its.get('enum', ()))
+        words = ', '.join(f'``{word}``' for word in field.get('enum', ()))
         yield (
             f'``{prefix}{name}``{optional}',
             where,
             kind if isinstance(kind, str) else ' or '.join(kind),
-            its['description'] + (f' One of {words}.' if words else ''),
+            field['description'] + (f' One of {words}.' if words else ''),
         )
-        yield from _rows(its, where, f'{prefix}{name}.')
-        yield from _rows(its.get('items', {}), where, f'{prefix}{name}[].')
+        yield from _rows(field, where, f'{prefix}{name}.')
+        yield from _rows(field.get('items', {}), where, f'{prefix}{name}[].')
 
 
 def _table(title, head, rows):
@@ -127,7 +127,7 @@ def _operation(route):
 
 def pages():
     """Return path -> text of each page of the reference."""
-    found = {
+    sections = {
         title: [part for route in group for part in _operation(route)]
         for title, group in routes.GROUPS.items()
     }
@@ -135,7 +135,7 @@ def pages():
         (f'``{rule.name}``', f'``{rule.check_str}``', rule.description)
         for rule in routes.list_rules()
     )
-    found['Policy rules'] = [
+    sections['Policy rules'] = [
         _table('Defaults', ('Rule', 'Default', 'Allows to'), rules)
     ]
     return {
@@ -147,5 +147,5 @@ def pages():
             ]
         )
         + '\n'
-        for title, parts in found.items()
+        for title, parts in sections.items()
     }

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Both ways in which sites are audited: record by record, as the release
-before does, and by ranges."""
+"""Both audit methods: record by record (older peers), and by Merkle ranges."""
 
 import time
 
@@ -14,74 +13,75 @@ _honest = merkle_ranges.answer
 BY_RECORD, BY_RANGES = 'by record', 'by ranges'
 
 
-def by_ranges(log, peer, own=None):
-    """Audit one site with another; like ``audit.audit``.
+def by_ranges(log, peer, digest_cache=None):
+    """Audit a site against a peer by ranges, like ``anti_entropy.audit``.
 
-    :param own: what is known of its records; None: they are read
+    :param digest_cache: the site's digest cache; None creates a new one
     """
-    whole = merkle_ranges.RangeAudit(log, peer, own or DigestCache(log))
-    while whole.step():
+    audit = merkle_ranges.RangeAudit(
+        log, peer, digest_cache or DigestCache(log)
+    )
+    while audit.step():
         pass
-    assert whole._by_record is None, 'it was not audited by ranges'
-    return whole.done
+    assert audit._by_record is None, 'it was not audited by ranges'
+    return audit.done
 
 
-def compare(log, peer, own):
-    """Audit one site with another by ranges if both have digests.
+def compare(log, peer, digest_cache):
+    """Audit a site against a peer, by ranges if both have digests.
 
-    :param own: what is known of its records; None: it is of the release
-        before
+    :param digest_cache: the site's digest cache; None simulates an older release
     """
-    if own is None:
+    if digest_cache is None:
         return anti_entropy.audit(log, peer)
-    whole = merkle_ranges.RangeAudit(log, peer, own)
-    while whole.step():
+    audit = merkle_ranges.RangeAudit(log, peer, digest_cache)
+    while audit.step():
         pass
-    return whole.done
+    return audit.done
 
 
 def digests_of(store):
-    """Return the digests of what a site has now."""
-    own = DigestCache(store)
-    own.prepare()
-    return own
+    """Return a new digest cache of a site's current records."""
+    digest_cache = DigestCache(store)
+    digest_cache.prepare()
+    return digest_cache
 
 
-def kept(store):
-    """Return the digests of a site as its agent keeps them: read once, and
-    then followed."""
+def cached_digests(store):
+    """Return a site's incrementally updated digest cache, as in an agent."""
     if not hasattr(store, 'kept_digests'):
         store.kept_digests = DigestCache(store)
     store.kept_digests.prepare()
     return store.kept_digests
 
 
-def told(own, sums):
-    """Return what a site answers that has these digests."""
-    return _honest(own, {'ranges': sums})['ranges']
+def ranges_response(digest_cache, sums):
+    """Return the ranges response of a site with this digest cache."""
+    return _honest(digest_cache, {'ranges': sums})['ranges']
 
 
 @pytest.fixture(params=[BY_RECORD, BY_RANGES])
 def each_way(request, monkeypatch):
-    """Let ``audit.audit`` do it in one of the ways, with what is on the disks
-    then."""
+    """Run the test with each method behind ``anti_entropy.audit``.
+
+    Digests are refreshed for each request.
+    """
     if request.param == BY_RECORD:
         return request.param
 
-    def answer(own, document):
-        own.prepare(time.monotonic())
-        return _honest(own, document)
+    def answer(digest_cache, document):
+        digest_cache.prepare(time.monotonic())
+        return _honest(digest_cache, document)
 
     monkeypatch.setattr(merkle_ranges, 'answer', answer)
     monkeypatch.setattr(anti_entropy, 'audit', by_ranges)
     return request.param
 
 
-def in_spite_of_cuts(upkeep, link, rng, most):
-    """Audit until it is done over a link that breaks again and again; return
-    how often it did.
+def audit_over_flaky_link(upkeep, link, rng, most):
+    """Finish an audit over a link that keeps failing; count the failures.
 
-    :param most: calls that a link lasts, less one
+    :param most: exclusive upper bound of the calls before each failure
     """
     cuts = 0
     while True:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node that is backed up, lost, and made anew."""
+"""A node that is backed up, lost and restored."""
 
 import hashlib
 import shutil
@@ -19,9 +19,9 @@ OWNER = f'geo at {NODE}'
 
 
 class Paris:
-    """The node, with what its clients were told.
+    """The node, and the uploads that it acknowledged.
 
-    :ivar told: image -> digest of its bytes, of those that are there
+    :ivar told: image -> digest of its data, for images that were not deleted
     """
 
     def __init__(self, folder, backup):
@@ -62,17 +62,21 @@ class Paris:
         del self.told[image]
 
     def read(self):
-        """Return what clients get now, as ``told``."""
-        found = {}
+        """Return the images that clients can read now, in the form of
+        ``told``.
+        """
+        digests = {}
         for record in self.records.list('image'):
-            bits = read_image_info(record)
-            if bits.ready:
-                (manifest,) = bits.manifests
+            image_info = read_image_info(record)
+            if image_info.ready:
+                (manifest,) = image_info.manifests
                 stream, _ = ImageReader(
                     self.store, record.id, manifest, NoSource()
                 ).read()
-                found[record.id] = hashlib.sha256(b''.join(stream)).hexdigest()
-        return found
+                digests[record.id] = hashlib.sha256(
+                    b''.join(stream)
+                ).hexdigest()
+        return digests
 
     # -- operators --------------------------------------------------------
     def save(self, packs=True):
@@ -89,7 +93,7 @@ class Paris:
             reader.backend.close()
 
     def node(self):
-        """Return the node as it is to be made anew."""
+        """Return the restore target for this node."""
         opened = []
 
         def records():
@@ -125,7 +129,7 @@ class Paris:
                 present.backend.close()
 
     def restore(self, merge=False):
-        """Make it anew; it is closed, and opened when that is done."""
+        """Restore the closed node from the backup, and open it."""
         assert not self.in_the_way(merge)
         backup = restore.select_backup(self.backup, True, True)
         backups.verify(self.backup, backup)

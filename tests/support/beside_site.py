@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a lab does on a machine that serves a site of its own.
+"""Exercise a lab on a machine that also runs a real site.
 
-``python -m tests.support.beside_site lab|exposed FOLDER`` runs where
-/etc/glance holds that site's files (``test_beside_a_site`` makes such a
-place), and ends with 0 if everything worked.
+``python -m tests.support.beside_site lab|exposed DIRECTORY`` expects that
+site's files in /etc/glance, and exits with status 0 on success.
 """
 
 import sys
@@ -17,22 +16,24 @@ LATE = 'what a site wrote did not reach the others'
 
 
 class ExposedLab(Lab):
-    """A lab whose Glance finds the machine's files, as an operator's does who
-    starts one with files of its own."""
+    """A lab without isolation, whose Glance sees the machine's files.
+
+    An operator's Glance that is started with its own files sees them too.
+    """
 
     def environment(self, name):
-        found = super().environment(name)
-        found.pop(apart.PLACE)
-        return found
+        variables = super().environment(name)
+        variables.pop(apart.PLACE)
+        return variables
 
 
-def bring_in(client, image, stores, method):
+def import_image(client, image, stores, method):
     def asked():
         answer = client.http.post(
             f'/v2/images/{image}/import',
             json={'method': {'name': method}, 'stores': stores},
         )
-        # The task before it ends a little after its image is active.
+        # The previous task ends shortly after its image becomes active.
         return answer if 'active task' not in answer.text else None
 
     answer = wait(asked, what='the task before it goes on')
@@ -46,8 +47,8 @@ def bring_in(client, image, stores, method):
     )
 
 
-def everything(lab):
-    """Do with two sites what their users do."""
+def run_user_operations(lab):
+    """Run typical user operations at two sites."""
     paris, rennes = (Client(lab, site) for site in ('paris', 'rennes'))
     admin = Client(lab, 'paris', 'root:demo:admin')
     data = b'bits' * 300_000
@@ -67,8 +68,8 @@ def everything(lab):
         ).status_code
         == 204
     )
-    bring_in(paris, image, ['geo'], 'glance-direct')
-    bring_in(admin, image, ['file'], 'copy-image')
+    import_image(paris, image, ['geo'], 'glance-direct')
+    import_image(admin, image, ['file'], 'copy-image')
     answer = admin.http.delete(f'/v2/stores/file/{image}')
     assert answer.status_code == 204, answer.text
     assert paris.delete(image).status_code == 204
@@ -80,7 +81,7 @@ def everything(lab):
 
 
 def commands(lab):
-    """Do what people type at a site."""
+    """Run typical commands at a site."""
     command(lab, 'paris', 'openstack', 'image', 'list')
     status = command(lab, 'paris', 'glance-geo', 'status', '-f', 'json')
     assert 'paris' in status and 'other' not in status, status
@@ -94,7 +95,7 @@ def main(kind, folder):
         extra=['show_multiple_locations = true'],
     )
     try:
-        everything(lab)
+        run_user_operations(lab)
         if kind == 'lab':
             commands(lab)
     finally:

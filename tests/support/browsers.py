@@ -1,22 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The system's Chromium, without a window."""
+"""The system's Chromium, headless."""
 
 import contextlib
 import shutil
 
 import pytest
 
-_PATIENCE_MS = 90_000
+_TIMEOUT_MS = 90_000
 
 
 @contextlib.contextmanager
 def chromium():
-    """Yield a browser that reaches loopback alone."""
+    """Yield a browser that can reach only the loopback address."""
     playwright = pytest.importorskip('playwright.sync_api')
     program = shutil.which('chromium')
     if program is None:
         pytest.skip('needs Chromium: apt-get install chromium')
-    playwright.expect.set_options(timeout=_PATIENCE_MS)
+    playwright.expect.set_options(timeout=_TIMEOUT_MS)
     with playwright.sync_playwright() as driver:
         browser = driver.chromium.launch(
             executable_path=program,
@@ -32,22 +32,22 @@ def chromium():
 
 @contextlib.contextmanager
 def opened(browser, url, width=1920, scheme='light'):
-    """Yield a page; fail if a script does, or if it asks another server."""
+    """Yield a page; fail on script errors or requests to other servers."""
     page = browser.new_page(
         viewport={'width': width, 'height': 1080},
         color_scheme=scheme,
         reduced_motion='reduce',
     )
-    page.set_default_timeout(_PATIENCE_MS)
-    failures, asked, said = [], [], []
+    page.set_default_timeout(_TIMEOUT_MS)
+    failures, requested, messages = [], [], []
     page.on('pageerror', lambda error: failures.append(error.stack))
-    page.on('request', lambda request: asked.append(request.url))
-    page.on('console', lambda message: said.append(message.text))
+    page.on('request', lambda request: requested.append(request.url))
+    page.on('console', lambda message: messages.append(message.text))
     try:
         page.goto(url)
         yield page
     finally:
         page.close()
         assert not failures, failures
-    assert all(each.startswith(url) for each in asked), asked
-    assert not [each for each in said if 'Content Security Policy' in each]
+    assert all(text.startswith(url) for text in requested), requested
+    assert not [text for text in messages if 'Content Security Policy' in text]

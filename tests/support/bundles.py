@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites that give each other images in a folder."""
+"""Sites that exchange images through bundle directories."""
 
 from types import SimpleNamespace
 
@@ -22,15 +22,15 @@ def maker(site, *known):
 
 
 def make(site, target, folder, others=(), holdings=None):
-    """Have a site make a bundle for another one.
+    """Create a bundle at ``site`` for ``target``.
 
-    :param holdings: a file with what that one has
+    :param holdings: the target's inventory file
     """
-    making = maker(site, target.name)
-    listed = holdings and site_inventory.read(holdings, target.name)
-    found = making.plan(target.name, others, listed)
-    return making.create(
-        folder, target.name, found, site.credentials.signer, listed
+    builder = maker(site, target.name)
+    inventory = holdings and site_inventory.read(holdings, target.name)
+    plan = builder.plan(target.name, others, inventory)
+    return builder.create(
+        folder, target.name, plan, site.credentials.signer, inventory
     )
 
 
@@ -39,9 +39,9 @@ def node(site):
 
 
 def opened(site, folder, *named):
-    """Return a bundle, if a site may take it.
+    """Open a bundle, checking that the site may import it.
 
-    :param named: sites in its ``peers``
+    :param named: the sites in its ``peers`` option
     """
     check = Admission(site.records, site.name, named).check
     return bundle_import.open_bundle(
@@ -50,24 +50,26 @@ def opened(site, folder, *named):
 
 
 def take(site, folder, *named, tell=True):
-    """Have a site take a bundle in, beside its agent."""
-    found = opened(site, folder, *named)
+    """Import a bundle at a site while its agent is running."""
+    bundle = opened(site, folder, *named)
     agent = SimpleNamespace(call=site.agent.local_server._dispatch)
     return bundle_import.import_bundle(
-        found, node(site), agent if tell else None
+        bundle, node(site), agent if tell else None
     )
 
 
 @pytest.fixture
 def sites(tmp_path, authority):
-    """Two sites that know of each other, and have not met."""
-    made = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
-    for site in made:
+    """Two sites that are configured as peers but have never synchronized."""
+    all_sites = [
+        Site(name, tmp_path, authority) for name in ('paris', 'rennes')
+    ]
+    for site in all_sites:
         site.serve()
-    for site in made:
-        site.connect([peer for peer in made if peer is not site])
-    yield made
-    for site in made:
+    for site in all_sites:
+        site.connect([peer for peer in all_sites if peer is not site])
+    yield all_sites
+    for site in all_sites:
         site.stop()
 
 
@@ -82,9 +84,9 @@ def delete(site, image):
 
 
 def read(site, image):
-    """Return an image's bytes, from what is here alone."""
-    bits = read_image_info(site.records.get('image', image))
-    (manifest,) = bits.manifests
+    """Return an image's data from the local chunk store only."""
+    image_info = read_image_info(site.records.get('image', image))
+    (manifest,) = image_info.manifests
     return b''.join(
         ImageReader(site.store, image, manifest, NoSource()).read()[0]
     )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who calls the data API."""
+"""Request contexts for calls to the data API."""
 
 import types
 
@@ -7,7 +7,7 @@ OWNERS = ('one', 'two', 'three')
 
 
 def caller(owner, is_admin=False):
-    """Return what the data API looks at in a request's context."""
+    """Return a request context with the attributes that the data API reads."""
     return types.SimpleNamespace(
         owner=owner, is_admin=is_admin, can_see_deleted=False
     )

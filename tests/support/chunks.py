@@ -18,9 +18,9 @@ OTHER = '11111111-2222-3333-4444-666666666666'
 
 @pytest.fixture
 def store(tmp_path):
-    made = ChunkStore(tmp_path / 'chunks')
-    yield made
-    made.close()
+    chunk_store = ChunkStore(tmp_path / 'chunks')
+    yield chunk_store
+    chunk_store.close()
 
 
 def data_of(size, seed=1, holes=True):

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Databases for the ``cockroachdb`` dialect.
+"""Test databases for the ``cockroachdb`` dialect.
 
 With ``GLANCE_GEO_TEST_COCKROACHDB=cockroachdb://root@host:26257/defaultdb?…``
-they are made on that cluster. Otherwise on a PostgreSQL at SERIALIZABLE, whose
-serialization failures are real ones, behind a thin layer (``_COMPATIBLE``) of
-what the dialect asks a CockroachDB for. What that shows, and what it cannot
-show, is in ``doc/source/cockroachdb.rst``.
+they are created on that cluster. Otherwise PostgreSQL at SERIALIZABLE stands
+in: its serialization failures are real, and ``_COMPATIBLE`` adds the functions
+that the dialect needs. ``doc/source/cockroachdb.rst`` describes the limits of
+this substitute.
 """
 
 import functools
@@ -45,8 +45,8 @@ CREATE OR REPLACE VIEW information_schema.columns AS
     {columns};
 """
 
-# What CockroachDB's documentation lists as not supported, or as limited, of
-# what PostgreSQL has, and SQLAlchemy or a migration might send.
+# PostgreSQL features that SQLAlchemy or a migration might use, and that
+# CockroachDB documents as unsupported or limited.
 _DIFFERENT = (
     r'LOCK TABLE',
     r'DEFERRABLE',
@@ -77,21 +77,20 @@ _DIFFERENT = (
 
 
 def different(statement):
-    """Return what in a statement CockroachDB does otherwise, None if nothing
-    is known."""
-    # What is in quotes is data.
+    """Return the first construct that differs in CockroachDB, or None."""
+    # Ignore string literals.
     text = re.sub(r"'(?:[^']|'')*'", "''", statement)
-    found = re.search(rf'\b(?:{"|".join(_DIFFERENT)})', text, re.IGNORECASE)
-    return found and found[0]
+    match = re.search(rf'\b(?:{"|".join(_DIFFERENT)})', text, re.IGNORECASE)
+    return match and match[0]
 
 
 def _program(name):
-    found = shutil.which(name) or max(
+    path = shutil.which(name) or max(
         glob.glob(f'/usr/lib/postgresql/*/bin/{name}'), default=None
     )
-    if found is None:
+    if path is None:
         pytest.skip('needs PostgreSQL: apt-get install postgresql')
-    return found
+    return path
 
 
 class PostgreSQL:
@@ -171,14 +170,14 @@ class PostgreSQL:
             return False
 
     def connect(self, database):
-        made = psycopg2.connect(
+        connection = psycopg2.connect(
             host='127.0.0.1', port=self.port, user='root', dbname=database
         )
-        made.autocommit = True
-        return made
+        connection.autocommit = True
+        return connection
 
     def kill(self):
-        # At once, and its children with it.
+        # SIGQUIT stops the server and its children immediately.
         self._process.send_signal(signal.SIGQUIT)
         self._process.wait(30)
 
@@ -196,8 +195,8 @@ class PostgreSQL:
 
     def execute(self, database, statement):
         """Run statements; return the last one's first row, if any."""
-        with closing(self.connect(database)) as made:
-            cursor = made.cursor()
+        with closing(self.connect(database)) as connection:
+            cursor = connection.cursor()
             cursor.execute(statement)
             return cursor.fetchone() if cursor.description else None
 
@@ -230,8 +229,8 @@ def _with_more(view):
     )
 
 
-class Given:
-    """The cluster that the environment names."""
+class ExternalCluster:
+    """The CockroachDB cluster that the environment specifies."""
 
     def database(self):
         name = f'geo_{uuid.uuid4().hex[:12]}'
@@ -254,13 +253,13 @@ class Given:
 
 @functools.cache
 def server():
-    """Return what makes databases for this process's tests."""
+    """Return the server that creates databases for this process's tests."""
     if GIVEN:
-        return Given()
+        return ExternalCluster()
     with leaks.shared():
-        made = PostgreSQL()
-    leaks.stop_after_session(made.stop)
-    return made
+        postgres = PostgreSQL()
+    leaks.stop_after_session(postgres.stop)
+    return postgres
 
 
 def database():

@@ -15,7 +15,7 @@ COMMANDS = {
 
 
 class App:
-    """As much of cliff's as a command needs."""
+    """The parts of cliff's App that a command needs."""
 
     def __init__(self):
         self.stdout, self.stderr = io.StringIO(), io.StringIO()
@@ -26,14 +26,13 @@ class App:
 
 def run(kind, *arguments):
     app = App()
-    made = kind(app, None)
-    parsed = made.get_parser('x').parse_args(list(arguments))
-    return made.run(parsed), app.stdout.getvalue()
+    command = kind(app, None)
+    parsed = command.get_parser('x').parse_args(list(arguments))
+    return command.run(parsed), app.stdout.getvalue()
 
 
 def at_site(kind, site, monkeypatch):
-    """Return a command on images as it is at a site of this process, and its
-    app."""
+    """Return an image command bound to an in-process site, and its app."""
     monkeypatch.setattr(images.metadata, 'records', lambda conf: site.records)
     monkeypatch.setattr(
         images.local,
@@ -52,7 +51,7 @@ def at_site(kind, site, monkeypatch):
 
 
 def answer(kind, site, monkeypatch, *arguments):
-    """Return what such a command writes."""
+    """Run an image command at an in-process site; return its output."""
     command, app = at_site(kind, site, monkeypatch)
     parsed = command.get_parser('x').parse_args(list(arguments))
     assert command.run(parsed) == 0

@@ -40,5 +40,5 @@ def scrub(data_api):
 
 
 def trashed(data_api):
-    """Say whether an image's bits stay, since its deletion met a change."""
+    """Return whether the image data is kept after a conflicting deletion."""
     return not read_image_info(data_api.records.get('image', ID), 0).deleted

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A wire between sites, and backups of engines."""
+"""An in-process transport between sites, and backups of backends."""
 
 import contextlib
 import copy
@@ -17,10 +17,10 @@ from tests.support import audits
 
 
 class Wire:
-    """What one site asks another, without a network between them.
+    """A peer client that calls another site directly, without a network.
 
-    :ivar twice: records come twice and in another order
-    :ivar cut: the answer ends after so many records
+    :ivar twice: deliver the records twice, in different orders
+    :ivar cut: abort the response after this many records
     """
 
     def __init__(self, here, origin, twice=False, cut=None):
@@ -37,12 +37,12 @@ class Wire:
         if bootstrap:
             membership.reinstate(self.origin, self.here.site)
         self._check()
-        mine = self.origin.vector()
-        found = [codec.encode(r) for r in self.origin.newer(vector)]
+        origin_vector = self.origin.vector()
+        encoded = [codec.encode(r) for r in self.origin.newer(vector)]
         if self.twice:
-            found = found[::-1] + found
-        answer = Frames(found, self.cut)
-        answer.last = framing.pack(mine)
+            encoded = encoded[::-1] + encoded
+        answer = Frames(encoded, self.cut)
+        answer.last = framing.pack(origin_vector)
         yield answer
 
     @contextlib.contextmanager
@@ -53,7 +53,7 @@ class Wire:
         return anti_entropy.answer(self.origin, document)
 
     def ranges(self, sums):
-        return audits.told(audits.kept(self.origin), sums)
+        return audits.ranges_response(audits.cached_digests(self.origin), sums)
 
     def round(self, mine):
         return self.origin.join_round(mine, 'a peer')
@@ -71,48 +71,48 @@ class Frames(list):
             yield frame
 
 
-def snapshot(engine, url):
-    """Return a backup of an engine's data."""
+def snapshot(backend, url):
+    """Return a backup of a backend's data."""
     if url == 'memory://':
         return copy.deepcopy(
             {
                 name: value
-                for name, value in vars(engine).items()
+                for name, value in vars(backend).items()
                 if name != '_lock'
             }
         )
     if url.startswith('sqlite:'):
         path = f'{url.removeprefix("sqlite:///")}.{uuid.uuid4().hex}'
-        engine._query(f"VACUUM INTO '{path}'")
+        backend._query(f"VACUUM INTO '{path}'")
         return path
-    return dump(engine)
+    return dump(backend)
 
 
-def dump(engine):
-    client = engine._runner.client.server()
+def dump(backend):
+    client = backend._runner.client.server()
     return {
-        key: client.dump(key) for key in client.scan_iter(f'{engine._base}:*')
+        key: client.dump(key) for key in client.scan_iter(f'{backend._base}:*')
     }
 
 
-def restored(engine, url, backup):
-    """Put a backup in the place of the data; return the engine over it."""
+def restored(backend, url, backup):
+    """Replace a backend's data with a backup; return the backend to use."""
     if url == 'memory://':
-        vars(engine).update(copy.deepcopy(backup))
-        engine.renew_generation()  # a process that restarts has a new one
-        return engine
+        vars(backend).update(copy.deepcopy(backup))
+        backend.renew_generation()  # a process that restarts has a new one
+        return backend
     if url.startswith('sqlite:'):
         path = url.removeprefix('sqlite:///')
-        engine.close()
+        backend.close()
         for end in ('-wal', '-shm'):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(path + end)
         shutil.copy(backup, f'{path}.new')
         os.replace(f'{path}.new', path)
         return open_backend(url)
-    client = engine._runner.client.server()
-    client.delete(*client.scan_iter(f'{engine._base}:*'))
+    client = backend._runner.client.server()
+    client.delete(*client.scan_iter(f'{backend._base}:*'))
     for key, value in backup.items():
         client.restore(key, 0, value)
-    engine.renew_generation()  # as the restart does with which it is restored
-    return engine
+    backend.renew_generation()  # a real restore restarts the server
+    return backend

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of an agent that see to images, without the agent."""
+"""A placement coordinator without an agent."""
 
 from glance_geo.replication.placement.coordinator import Coordinator
 
 
 def coordinator(site, log, syncs=None):
-    """Return that of a site's only node.
+    """Return the coordinator of a single-node site.
 
-    :param syncs: other sites, as far as they are reachable
+    :param syncs: the other sites, with their reachability
     """
     return Coordinator(site, log, syncs or {}, lambda: True, lambda: None)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records that can't be read."""
+"""Ways to corrupt stored records."""
 
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record
@@ -53,7 +53,7 @@ DAMAGES = {
 
 
 def damage(store, key, how):
-    """Change a row's value behind everybody's back, its terms as they were."""
+    """Corrupt a row's value directly, leaving its index terms unchanged."""
     entry = store.backend.get(key)
     value = DAMAGES[how](
         codec.encode(codec.decode(entry.values[0], entry.stamp))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites that delete, meet, and forget."""
+"""Sites that delete records, synchronize, and collect tombstones."""
 
 import itertools
 
@@ -27,7 +27,7 @@ URL = 'memory://'
 
 
 class Sites:
-    """Three sites that have met."""
+    """Three synchronized sites."""
 
     def __init__(self):
         self.stores = {
@@ -52,11 +52,11 @@ class Sites:
         self.meet()
         for to, source in itertools.permutations(self.stores.values(), 2):
             stability_rounds.exchange(to, Peer(source))
-        found = tombstone_gc.TombstoneStats()
+        stats = tombstone_gc.TombstoneStats()
         for store in self.stores.values():
-            tombstone_gc.collect(store, SITES, 0, found)
-            assert not found.waiting
-        return found.collected
+            tombstone_gc.collect(store, SITES, 0, stats)
+            assert not stats.waiting
+        return stats.collected
 
     def compare(self):
         for _ in range(2):
@@ -65,8 +65,8 @@ class Sites:
             self.meet()
 
     def put_back(self, name, backup):
-        engine = restored(self.stores[name].backend, URL, backup)
-        self.stores[name] = RecordStore(engine, name)
+        backend = restored(self.stores[name].backend, URL, backup)
+        self.stores[name] = RecordStore(backend, name)
 
     def check_equal(self):
         states = [
@@ -159,10 +159,12 @@ def _delete_image_held(calls):
 
 
 def decide(store, *sites):
-    found = (
+    document = (
         replica_set.to_document(ReplicaSet(sites, 'near')) if sites else None
     )
-    store.update('placement', ID, lambda present: {replica_set.FIELD: found})
+    store.update(
+        'placement', ID, lambda present: {replica_set.FIELD: document}
+    )
 
 
 def _decision(calls):
@@ -175,7 +177,7 @@ def _delete_image_decided(calls):
     decide(calls.records)
 
 
-#: what -> (its kind, how it is made, how it is deleted)
+#: description -> (record kind, function that creates, function that deletes)
 DELETED = {
     'an image': (
         'image',

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Texts in disk images."""
+"""Generate compressible text for disk images."""
 
 import random
 

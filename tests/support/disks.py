@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Small disks, in memory, which get full for real."""
+"""Small tmpfs disks that tests can really fill."""
 
 import os
 import subprocess
@@ -18,7 +18,7 @@ class SmallDisks:
         self._mounted = []
 
     def mount(self, folder, size):
-        """Mount an empty disk of so many MiB at a folder, made if need be."""
+        """Mount an empty disk of ``size`` MiB, creating the mount point."""
         folder.mkdir(parents=True, exist_ok=True)
         subprocess.run(
             [
@@ -42,7 +42,7 @@ class SmallDisks:
 
 @pytest.fixture
 def disk(tmp_path):
-    """Return what makes a small disk, given its name and MiB."""
+    """Return a function that mounts a disk, given its name and size in MiB."""
     if os.geteuid() != 0:
         pytest.skip('mounting a tmpfs needs root')
     disks = SmallDisks()
@@ -51,8 +51,7 @@ def disk(tmp_path):
 
 
 def fill(folder, left):
-    """Take all of a disk but so many bytes, as something else might; return
-    the file that does."""
+    """Fill a disk until ``left`` bytes are free; return the filler file."""
     path = folder / 'something else'
     with open(path, 'wb') as file:
         os.posix_fallocate(file.fileno(), 0, free_space.free(folder) - left)

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands in the documents, and what they are said to print.
+"""Extract commands and their expected output from the documentation.
 
-A ``code-block`` of ``bash`` has a caption that says where it is typed: "At
-paris and rennes". One of ``text`` after it, with the caption "It prints" or
-"Soon it prints", has its standard output, in which ``...`` stands for
-anything. ``:class: online`` marks a block that downloads packages.
+A ``bash`` code block has a caption that names the sites where it runs: "At
+paris and rennes". A following ``text`` block with the caption "It prints" or
+"Soon it prints" holds its standard output, in which ``...`` matches anything.
+``:class: online`` marks a block that downloads packages.
 """
 
 import dataclasses
@@ -40,7 +40,7 @@ class Block:
     prints: 'Block | None' = None
 
     def fits(self, output: str) -> bool:
-        """Return whether the output is as the document has it."""
+        """Return whether the output matches the documented output."""
         return self.prints is None or doctest.OutputChecker().check_output(
             self.prints.text,
             output,
@@ -73,13 +73,13 @@ def _indented(lines, margin):
 
 
 def steps(chapter: str) -> list[Block]:
-    """Return what a chapter of the operator guide has its reader type."""
-    found = []
+    """Return the command blocks of a chapter of the operator guide."""
+    commands = []
     for block in blocks(CHAPTERS / f'{chapter}.rst'):
         if block.caption.startswith('At '):
-            found.append(block)
+            commands.append(block)
         elif block.caption in ('It prints', 'Soon it prints'):
-            found[-1] = dataclasses.replace(found[-1], prints=block)
+            commands[-1] = dataclasses.replace(commands[-1], prints=block)
         else:
             assert not block.caption, f'{block.place}: unknown caption'
-    return found
+    return commands

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A server that opens a metadata engine, forks workers, and ends before them.
+"""A server that opens a metadata backend, forks workers, and exits first.
 
-``python -m tests.support.forked_workers URL FOLDER HOW``: each process
-writes each record that was acknowledged to it into a file of its own. The
-process that started this reads its standard output to the end to know that
-all of them are gone.
+Run it as ``python -m tests.support.forked_workers URL DIRECTORY HOW``. Each
+process lists its acknowledged writes in its own file. The caller reads
+standard output until EOF to know that all processes have exited.
 """
 
 import contextlib
@@ -23,7 +22,7 @@ from glance_geo.db import api
 MODULE = 'tests.support.forked_workers'
 WORKERS = 3
 WRITES = 6
-#: How the process that forked the others does it and ends.
+#: The ways in which the parent process forks and exits.
 HOWS = ('kill', 'exit', 'close', 'child-close', 'threads', 'untold')
 
 
@@ -38,7 +37,7 @@ def update(store, id, fields):
 
 
 def write(store, folder, name, number):
-    """Write a record of one's own and into one that all share."""
+    """Write to a private record and to a shared record."""
     update(store, f'{name}-{number}', {'name': 'x'})
     update(
         store,
@@ -50,14 +49,15 @@ def write(store, folder, name, number):
 
 
 def work(store, folder, name, parent, url):
-    """Write before and after the end of the process that forked this."""
+    """Write before and after the parent process exits."""
     for number in range(WRITES):
         write(store, folder, name, number)
     while os.getppid() == parent:
         time.sleep(0.01)
     for number in range(WRITES, 2 * WRITES):
         write(store, folder, name, number)
-    # Another program of the node comes and goes: the last, it may believe.
+    # Another program opens and closes the backend, and may assume that it was
+    # the last user.
     gone = folder / 'outsider.gone'
     if name == 'worker2':
         subprocess.run(
@@ -78,7 +78,7 @@ def work(store, folder, name, parent, url):
         time.sleep(0.01)
     for number in range(2 * WRITES, 3 * WRITES):
         write(store, folder, name, number)
-        time.sleep(0.005)  # others end meanwhile
+        time.sleep(0.005)  # other processes exit meanwhile
 
 
 def threads(store, folder):
@@ -97,7 +97,7 @@ def threads(store, folder):
 
 
 def fork(how):
-    # As a server in C does: nobody tells Python.
+    # Fork like a server written in C, without running Python's fork handlers.
     return ctypes.PyDLL(None).fork() if how == 'untold' else os.fork()
 
 

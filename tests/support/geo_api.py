@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client of /v2/geo that holds each answer against its schema."""
+"""A client of /v2/geo that validates each response against its schema."""
 
 import jsonschema
 
@@ -8,44 +8,46 @@ from glance_geo.rest.calls import PREFIX
 
 
 def ask(client, line, body=None, status=200, **how):
-    """Return the answer to a line like ``GET /sites``, or its error's message.
+    """Send a request like ``GET /sites``; return its body or error message.
 
-    :param client: of ``labs``
+    :param client: a ``labs.Client``
     """
     method, path = line.split()
-    answer = client.http.request(method, PREFIX + path, json=body, **how)
-    assert answer.status_code == status, (line, answer.text)
-    assert answer.headers['OpenStack-API-Version'] == 'image-geo 1.0'
-    found = answer.json()
+    response = client.http.request(method, PREFIX + path, json=body, **how)
+    assert response.status_code == status, (line, response.text)
+    assert response.headers['OpenStack-API-Version'] == 'image-geo 1.0'
+    document = response.json()
     if status != 200:
-        error = found['error']
+        error = document['error']
         assert error['code'] == status
-        assert error['request_id'] == answer.headers['x-openstack-request-id']
+        assert (
+            error['request_id'] == response.headers['x-openstack-request-id']
+        )
         return error['message']
-    route, _ = routes.find(method, answer.url.path.rstrip('/'))
-    jsonschema.Draft202012Validator(route.response).validate(found)
-    return found
+    route, _ = routes.find(method, response.url.path.rstrip('/'))
+    jsonschema.Draft202012Validator(route.response).validate(document)
+    return document
 
 
 def listed(client, path, plural):
     """Return the items of all pages of a list."""
-    found = []
+    items = []
     while path:
         page = ask(client, f'GET {path.removeprefix(PREFIX)}')
-        found += page[plural]
+        items += page[plural]
         path = page['next']
-    return found
+    return items
 
 
 def replicas(client, image):
     """Return site -> an image's replica there."""
-    found = listed(client, f'/images/{image}/replicas', 'replicas')
-    return {each['site']: each for each in found}
+    items = listed(client, f'/images/{image}/replicas', 'replicas')
+    return {replica['site']: replica for replica in items}
 
 
 def states(client, image):
     """Return the states of an image's replicas, by the names of the sites."""
-    return [each['state'] for each in replicas(client, image).values()]
+    return [replica['state'] for replica in replicas(client, image).values()]
 
 
 def arrived(client, image, **body):

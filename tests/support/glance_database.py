@@ -54,12 +54,12 @@ def connect():
 
 @pytest.fixture
 def api(connect, database):
-    # Nobody gives up only because the machine is busy.
+    # A long timeout, so that a busy machine does not cause failures.
     return connect(database, seconds=120.0)
 
 
 def through(database, *proxies):
-    """Return a database's URL by way of proxies instead of its nodes."""
+    """Return a database's URL with proxies in place of its nodes."""
     url = make_url(database).set(host=None, port=None)
     query = {
         **url.query,
@@ -70,9 +70,9 @@ def through(database, *proxies):
 
 @pytest.fixture
 def proxy(database):
-    made = SQLProxy(database)
-    yield made
-    made.stop()
+    sql_proxy = SQLProxy(database)
+    yield sql_proxy
+    sql_proxy.stop()
 
 
 def new_image(api, **values):
@@ -92,7 +92,7 @@ def new_image(api, **values):
 
 
 def at_once(writers, turns, call):
-    """Run ``call(writer, turn)`` in threads; return what it raised."""
+    """Run ``call(writer, turn)`` in threads; return the failures."""
     failed = []
 
     def run(writer):

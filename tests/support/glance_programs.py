@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's programs, with our lines in their configuration."""
+"""Run Glance's programs with glance_geo in their configuration."""
 
 import os
 import subprocess

@@ -9,7 +9,7 @@ from oslo_config import cfg
 from glance_geo.conf import options, registration, store_options
 from glance_geo.db import api
 from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS
-from tests.support import engines
+from tests.support import metadata_backends
 
 CONF = cfg.CONF
 
@@ -32,7 +32,7 @@ class OnGeo:
         ):
             self.config(**{name: value}, group=options.GROUP)
         data_api = api.load(
-            engines.url(self.metadata_engine, self.test_dir),
+            metadata_backends.url(self.metadata_engine, self.test_dir),
             placement_settings=self.placement_settings,
         )
         self.records = data_api.records

@@ -1,44 +1,45 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Several pieces of work in every order in which their steps can follow each
-other: no thread has to be at the right place by luck."""
+"""Run tasks in every possible interleaving of their steps.
+
+This finds races without depending on the timing of threads.
+"""
 
 import greenlet
 
 
 def step():
-    """End a step here: others may go on before this work does."""
+    """End the current step, so that other tasks may run."""
     greenlet.getcurrent().parent.switch()
 
 
 def every_order(begin):
-    """Do some work in every order; return the last worlds.
+    """Run tasks in every interleaving; return the final worlds.
 
-    What several orders lead to is gone on with once.
+    A state that several interleavings reach is explored only once.
 
-    :param begin: makes the world anew, and the pieces of work in it. The world
-        has ``check``, which is called after each step, and ``state``, which
-        returns all that what is still to come depends on, beside how many
-        steps each work has done
+    :param begin: returns a new world and its tasks. ``world.check()`` is
+        called after each step. ``world.state()`` returns everything that later
+        steps depend on, apart from each task's step count.
     """
-    seen, ends, left = set(), [], [()]
-    while left:
-        order = left.pop()
-        world, works = begin()
-        running = [greenlet.greenlet(work) for work in works]
-        for which in order:
-            running[which].switch()
+    seen, ends, pending = set(), [], [()]
+    while pending:
+        order = pending.pop()
+        world, tasks = begin()
+        running = [greenlet.greenlet(task) for task in tasks]
+        for index in order:
+            running[index].switch()
         while True:
             world.check()
-            going = [n for n, work in enumerate(running) if not work.dead]
-            done = map(order.count, range(len(works)))
+            runnable = [n for n, task in enumerate(running) if not task.dead]
+            done = map(order.count, range(len(tasks)))
             state = (world.state(), *done)
             if state in seen:
                 break
             seen.add(state)
-            if not going:
+            if not runnable:
                 ends.append(world)
                 break
-            left.extend((*order, which) for which in going[1:])
-            order = (*order, going[0])
-            running[going[0]].switch()
+            pending.extend((*order, index) for index in runnable[1:])
+            order = (*order, runnable[0])
+            running[runnable[0]].switch()
     return ends

@@ -19,8 +19,8 @@ def data_of(size, seed):
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
     kubo.needed()
-    made = Lab(tmp_path_factory.mktemp('ipfs') / 'lab')
-    made.up(
+    ipfs_lab = Lab(tmp_path_factory.mktemp('ipfs') / 'lab')
+    ipfs_lab.up(
         SITES,
         stores=Stores(
             ('geo', 'swarm'),
@@ -30,8 +30,8 @@ def lab(tmp_path_factory):
         ),
         extra=['show_multiple_locations = true'],
     )
-    yield made
-    made.down()
+    yield ipfs_lab
+    ipfs_lab.down()
 
 
 def shown(lab, site):

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real nodes of IPFS for tests, in a private network of their own.
+"""Real IPFS nodes for tests, in a private network.
 
-Kubo is taken from ``GLANCE_GEO_IPFS``, from ``PATH``, or as ``make kubo``
-installed it; without one the tests that need it are skipped. One that is named
-and does not work is a failure.
+Kubo is taken from ``GLANCE_GEO_IPFS``, from ``PATH``, or from where ``make
+kubo`` installed it. Tests that need it are skipped if it is missing, and fail
+if the configured binary does not work.
 """
 
 import subprocess
@@ -92,12 +92,12 @@ class Kubo:
 
 
 def network(folder, count):
-    """Start some nodes that know each other."""
+    """Start ``count`` nodes that are peers of each other."""
     nodes = []
     for number in range(count):
         nodes.append(Kubo(folder / f'n{number}', nodes[0] if nodes else None))
-    for each in nodes:
-        each.init(*(other.peer for other in nodes if other is not each))
-    for each in nodes:
-        each.start()
+    for node in nodes:
+        node.init(*(other.peer for other in nodes if other is not node))
+    for node in nodes:
+        node.start()
     return nodes

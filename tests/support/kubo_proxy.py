@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A relay before a node's RPC that changes what comes back, or ends TLS."""
+"""A proxy for Kubo's RPC API that alters responses or terminates TLS."""
 
 import http.client
 import threading

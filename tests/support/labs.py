@@ -39,13 +39,13 @@ class Client:
             timeout=120,
             trust_env=False,
             headers={'X-Auth-Token': token},
-            # Gunicorn closes what is idle for two seconds, maybe just as a
-            # request comes, which could be one that may not be repeated.
+            # Gunicorn closes connections after two idle seconds, possibly just
+            # as a request arrives that is not safe to retry.
             limits=httpx.Limits(max_keepalive_connections=0),
         )
 
     def create(self, name='x', data=None, status=201, **values):
-        answer = self.http.post(
+        response = self.http.post(
             '/v2/images',
             json={
                 'name': name,
@@ -54,13 +54,13 @@ class Client:
                 **values,
             },
         )
-        assert answer.status_code == status, answer.text
+        assert response.status_code == status, response.text
         if status != 201:
-            return answer
-        image = answer.json()['id']
+            return response
+        image = response.json()['id']
         if data is not None:
-            answer = self.upload(image, data)
-            assert answer.status_code == 204, answer.text
+            response = self.upload(image, data)
+            assert response.status_code == 204, response.text
         return image
 
     def upload(self, image, data, **headers):
@@ -71,17 +71,17 @@ class Client:
         )
 
     def show(self, image):
-        answer = self.http.get(f'/v2/images/{image}')
-        return answer.json() if answer.status_code == 200 else None
+        response = self.http.get(f'/v2/images/{image}')
+        return response.json() if response.status_code == 200 else None
 
     def listed(self, **query):
-        answer = self.http.get('/v2/images', params=query)
-        assert answer.status_code == 200, answer.text
-        images = answer.json()['images']
+        response = self.http.get('/v2/images', params=query)
+        assert response.status_code == 200, response.text
+        images = response.json()['images']
         for image in images:
             image['tags'].sort()
-            # What another store of one site holds is that site's own, and so
-            # is what Glance notes of its work.
+            # Site-local stores and Glance's own bookkeeping properties differ
+            # between sites.
             for name in list(image):
                 if name in ('locations', 'stores', 'direct_url') or (
                     name.startswith('os_glance_')
@@ -102,14 +102,14 @@ class Client:
         )
 
     def set(self, image, **values):
-        answer = self.patch(
+        response = self.patch(
             image,
             *(
                 {'op': 'add', 'path': f'/{name}', 'value': value}
                 for name, value in values.items()
             ),
         )
-        assert answer.status_code == 200, answer.text
+        assert response.status_code == 200, response.text
 
     def delete(self, image):
         return self.http.delete(f'/v2/images/{image}')
@@ -161,7 +161,7 @@ def restart_with(lab, site, role, setup):
 
 
 def figures(lab, site):
-    """Return what "glance-geo store show" shows, sooner than it does."""
+    """Return the figures of "glance-geo store show" without a subprocess."""
     store = ChunkStore(lab.folder / site / 'chunks')
     try:
         return stores.get_usage(store)
@@ -170,11 +170,11 @@ def figures(lab, site):
 
 
 def ask_agent(lab, site, path):
-    """Ask a site's agent what, say, "glance-geo status" asks it, sooner."""
+    """Call a site's agent directly, which is faster than a command."""
     agent = LocalAgent(str(lab.folder / site / 'run' / 'agent.sock'))
     return agent.call(path, {})
 
 
 def collect(lab, site):
-    """Do what "glance-geo store gc" does, sooner."""
+    """Do the work of "glance-geo store gc" without a subprocess."""
     return ask_agent(lab, site, '/collect')

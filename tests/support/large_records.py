@@ -1,22 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records that sites make grow."""
+"""Operations that could make a record grow without bound."""
 
 
-# -- add and remove in circles ------------------------------------------------
+# -- repeated additions and removals ------------------------------------------
 def member(it, n):
-    """As Glance does: a membership that was removed is used again."""
-    had = it.api.image_member_find(it.user, it.id, 'm', include_deleted=True)
-    if had:
+    """Add and remove a member, reusing a deleted membership as Glance does."""
+    existing = it.api.image_member_find(
+        it.user, it.id, 'm', include_deleted=True
+    )
+    if existing:
         it.api.image_member_update(
             it.user,
-            had[0]['id'],
+            existing[0]['id'],
             {'member': 'm', 'image_id': it.id, 'status': 'pending'},
         )
     else:
         it.api.image_member_create(it.user, {'image_id': it.id, 'member': 'm'})
-    for each in it.api.image_member_find(it.user, it.id, 'm'):
-        it.api.image_member_update(it.user, each['id'], {'status': 'accepted'})
-        it.api.image_member_delete(it.user, each['id'])
+    for membership in it.api.image_member_find(it.user, it.id, 'm'):
+        it.api.image_member_update(
+            it.user, membership['id'], {'status': 'accepted'}
+        )
+        it.api.image_member_delete(it.user, membership['id'])
 
 
 def import_lock(it, n):

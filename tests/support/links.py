@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Links between agents: relays that are long, narrow, or fail."""
+"""Relays between agents that add delay, limit bandwidth, or fail."""
 
 import asyncio
 import threading
@@ -13,8 +13,8 @@ class Way:
     """One direction of a link. Any thread may change it.
 
     :ivar delay: seconds
-    :ivar is_cut: what is sent does not arrive, until it is mended
-    :ivar passed: bytes that have arrived
+    :ivar is_cut: hold back all data while true
+    :ivar passed: bytes delivered
     """
 
     def __init__(self, delay):
@@ -26,9 +26,9 @@ class Way:
 class Link:
     """A relay to one agent.
 
-    :param turn: returns when so many bytes of the agent have gone
-    :ivar port: where the agent is reached by it
-    :ivar there: to the agent; ``back``: from it
+    :param turn: given a size, returns the time at which the agent has sent it
+    :ivar port: the port on which the relay listens
+    :ivar there: the direction to the agent; ``back``: from the agent
     """
 
     def __init__(self, loop, target, delay, turn):
@@ -44,7 +44,7 @@ class Link:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
 
     def break_connections(self):
-        """Break all that are open; new ones may begin."""
+        """Abort all open connections. New connections are still accepted."""
 
         async def abort():
             for writer in list(self._writers):
@@ -67,7 +67,7 @@ class Link:
         self._writers -= ends
 
     async def _pump(self, reader, writer, way):
-        """Pass on what comes, later."""
+        """Forward data after the link's delay."""
         pieces = asyncio.Queue(_PIECES)
         taking = asyncio.ensure_future(self._take(reader, pieces, way))
         try:
@@ -102,11 +102,10 @@ class Link:
 
 
 class Links:
-    """Links to agents of this machine. What an agent sends by all links to it
-    shares its rate.
+    """Links to local agents. All links to one agent share its upload rate.
 
-    :param delay: seconds for each direction
-    :param rate: bytes per second that each agent sends; None: any
+    :param delay: seconds in each direction
+    :param rate: bytes per second that each agent sends; None for no limit
     """
 
     def __init__(self, delay=0.0, rate=None):
@@ -118,15 +117,15 @@ class Links:
     def to(self, port):
         """Return a new link to the agent that listens at a port."""
         if port not in self._turns:
-            self._turns[port] = _Turns(self._loop, self._rate)
+            self._turns[port] = _Uplink(self._loop, self._rate)
         return Link(self._loop, port, self._delay, self._turns[port].take)
 
     def stop(self):
         self._loop.call_soon_threadsafe(self._loop.stop)
 
 
-class _Turns:
-    """When an agent's bytes may go."""
+class _Uplink:
+    """Limits the upload rate of one agent."""
 
     def __init__(self, loop, rate):
         self._loop, self._rate = loop, rate
@@ -134,10 +133,12 @@ class _Turns:
         self._turn = asyncio.Lock()
 
     async def take(self, size):
-        """Return when so many bytes have gone, as soon as they may go."""
+        """Wait for space in the queue; return when ``size`` bytes will be
+        sent.
+        """
         if not self._rate:
             return self._loop.time()
-        # In turn: one that sends much holds up no other.
+        # Take turns, so that one busy connection cannot starve the others.
         async with self._turn:
             await asyncio.sleep(self._free - _QUEUE - self._loop.time())
             self._free = max(self._loop.time(), self._free) + size / self._rate

@@ -48,7 +48,7 @@ def seen(data_api):
 
 
 def urls(data_api):
-    return {each['url'] for each in seen(data_api)}
+    return {entry['url'] for entry in seen(data_api)}
 
 
 def announce(*data_apis):
@@ -62,11 +62,10 @@ def announce(*data_apis):
 
 
 def remove(data_api, url):
-    """Do what Glance does to remove a location: from the API's two calls
-    for it, and when an import is taken back."""
-    for each in seen(data_api):
-        if each['url'] == url:
-            data_api.image_location_delete(ADMIN, ID, each['id'], 'deleted')
+    """Remove a location as Glance does, by API or when it reverts an import."""
+    for entry in seen(data_api):
+        if entry['url'] == url:
+            data_api.image_location_delete(ADMIN, ID, entry['id'], 'deleted')
     data_api.image_update(
         ADMIN,
         ID,
@@ -74,7 +73,7 @@ def remove(data_api, url):
             'status': 'active',
             'name': 'x',
             'locations': [
-                each for each in seen(data_api) if each['url'] != url
+                entry for entry in seen(data_api) if entry['url'] != url
             ],
         },
         purge_props=True,

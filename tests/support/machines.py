@@ -20,12 +20,12 @@ from tests.support.documents import ROOT
 from tests.support.servers import until
 
 CACHE = ROOT / '.cache' / 'roots'
-# What a minimal installation with an SSH server has.
+# The packages of a minimal installation with an SSH server.
 _PACKAGES = 'systemd-sysv,dbus,ca-certificates,iproute2,procps,openssh-server'
 _TRUSTED = '/etc/ssl/certs/ca-certificates.crt'
 _PATH = '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin'
-# These mounts are private, and go when the machine ends. Debian 13's systemd
-# wants cgroup v2 alone, also on a host that has both versions.
+# These mounts are private, and disappear with the machine. Debian 13's systemd
+# requires pure cgroup v2, even on a host that has both versions.
 _START = """
 echo $$ > "$CGROUP/cgroup.procs"
 [ -e /sys/fs/cgroup/cgroup.controllers ] ||
@@ -59,16 +59,16 @@ def _run(*command, **options):
 
 def cached(recipe: str, make) -> Path:
     """Return a layer; ``make(folder)`` fills ``folder/disk`` at first use."""
-    kept = CACHE / hashlib.sha256(recipe.encode()).hexdigest()[:12]
+    layer = CACHE / hashlib.sha256(recipe.encode()).hexdigest()[:12]
     CACHE.mkdir(parents=True, exist_ok=True, mode=0o700)
     # Another test process may need the same layer at the same time.
-    with kept.with_suffix('.lock').open('w') as lock:
+    with layer.with_suffix('.lock').open('w') as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not kept.exists():
+        if not layer.exists():
             with tempfile.TemporaryDirectory(dir=CACHE) as folder:
                 make(Path(folder))
-                Path(folder, 'disk').rename(kept)
-    return kept
+                Path(folder, 'disk').rename(layer)
+    return layer
 
 
 def debian() -> Path:
@@ -95,8 +95,7 @@ def copy_source(to: Path) -> None:
 
 
 class Network(contextlib.ExitStack):
-    """A switch for 192.0.2.0/24, with no way out. Closing it removes it and
-    ends its machines."""
+    """An isolated bridge for 192.0.2.0/24. Closing it stops its machines."""
 
     def __init__(self):
         super().__init__()
@@ -141,7 +140,7 @@ def _own_cgroup():
 class Machine:
     """A running machine, whose writes go to ``folder/disk``.
 
-    :param layers: what it has at first, the topmost first
+    :param layers: the lower overlay directories, topmost first
     :param runs: arguments of systemd-nspawn
     """
 
@@ -162,7 +161,7 @@ class Machine:
                     f'--machine={namespace}',
                     f'--hostname={name}',
                     f'--network-namespace-path=/run/netns/{namespace}',
-                    # Downloads trust the authorities that the host trusts.
+                    # Downloads use the host's CA certificates.
                     f'--bind-ro={_TRUSTED}:/run/trusted.crt',
                     *runs,
                 ],
@@ -233,7 +232,7 @@ class Machine:
         return done.stdout
 
     def stop(self) -> None:
-        """Switch it off. May be repeated."""
+        """Shut the machine down. Safe to call again."""
         if not self._cgroup.exists():
             return
         self.process.terminate()

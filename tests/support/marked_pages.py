@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Pages of markers."""
+"""A peer that includes deletion markers in its pages of records."""
 
 import contextlib
 
-from tests.support.stretches import Link
+from tests.support.batched_audits import Link
 
 
 class Marked(Link):
-    """A site that sends its markers to who is new, as a server does."""
+    """A peer that sends its deletion markers to new sites, as a server does."""
 
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False, **going_on):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes with real agents, each a process, several of them of one site."""
+"""Nodes whose agents run as real processes. A site may have several."""
 
 import os
 import signal
@@ -48,7 +48,8 @@ connection = {database}
 [geo]
 geo_store_datadir = {folder}/chunks
 """
-# Across sites, too, nodes notice within seconds that one is gone.
+# Use the short same-site heartbeat across sites too, so that failures are
+# detected within seconds.
 _AGENT = """\
 import sys
 from glance_geo.cmd.agent import main
@@ -62,8 +63,8 @@ _SQL = 'sql+'
 class RunningNode:
     """A node's agent, as a process.
 
-    :param metadata: address of the engine, ``sql+`` and that of a database of
-        Glance's own; None: an SQLite file of its own
+    :param metadata: the backend URL, or ``sql+`` and the URL of Glance's own
+        database; None for a private SQLite file
     """
 
     def __init__(self, folder, authority, site, node, metadata=None):
@@ -97,7 +98,7 @@ class RunningNode:
 
     @property
     def peer(self):
-        """What others have in ``peers``."""
+        """The entry for this node in other sites' ``peers`` option."""
         return f'{self.site}@127.0.0.1:{self.port}'
 
     def configure(self):
@@ -115,7 +116,7 @@ class RunningNode:
         )
 
     def status(self):
-        """Return what the agent says, or None."""
+        """Return the agent's status, or None if it does not respond."""
         try:
             return self.agent.call('/status', {})
         except errors.GeoError:
@@ -142,7 +143,7 @@ class RunningNode:
         self.close()
 
     def close(self):
-        """Close what is open here of its files."""
+        """Close this process's handles on the node's stores."""
         if self._store is not None:
             self._store.close()
         if self._records is not None:
@@ -179,6 +180,6 @@ class RunningNode:
         return b''.join(reader.read()[0])
 
     def holds(self, manifest, image=IMAGE):
-        """Say whether all of an image is here."""
-        here, total, _ = self.store.view([image], manifest).chunk_counts()
-        return bool(total) and here == total
+        """Return whether this node has a complete replica of an image."""
+        present, total, _ = self.store.view([image], manifest).chunk_counts()
+        return bool(total) and present == total

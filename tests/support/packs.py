@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What lies in a chunk store's packs, and damaging it."""
+"""Inspect and corrupt the packs of a chunk store."""
 
 import io
 
@@ -39,17 +39,18 @@ def flip(path, at, bit=0x10):
 
 
 def flip_data(folder, data, *places):
-    """Damage an image where it is stored: no other one in the same pack.
+    """Corrupt one image's data without affecting others in the same pack.
 
-    :param data: incompressible, so that packs have it as it is
-    :param places: where in the data
+    :param data: the image data; incompressible, so that packs store it
+        verbatim
+    :param places: offsets in the data
     """
     for at in places:
         part = data[at : at + 32]
-        found = [
+        matches = [
             (path, path.read_bytes().find(part)) for path in folder.iterdir()
         ]
-        path, place = max(found, key=lambda each: each[1])
+        path, place = max(matches, key=lambda match: match[1])
         assert place >= 0, f'byte {at} is in no pack'
         flip(path, place)
 
@@ -57,8 +58,8 @@ def flip_data(folder, data, *places):
 def entry_at(store, number=0):
     """Return (pack file, entry) of one of a store's image chunks."""
     (path,) = store.pack_files()
-    found = [e for e in packs.entries(path) if e.kind == packs.DATA]
-    return path, found[number]
+    entries = [e for e in packs.entries(path) if e.kind == packs.DATA]
+    return path, entries[number]
 
 
 def names_of(view):
@@ -69,8 +70,8 @@ def copied(source, target, manifest, image=IMAGE, to=THIRD):
     """Copy a manifest's chunks as a fetch does."""
     target.add_replica(to, manifest, '')
     view = source.view([image], manifest)
-    found, _ = view.load(names_of(view))
+    loaded, _ = view.load(names_of(view))
     session = target.session()
-    for name, data in found.items():
+    for name, data in loaded.items():
         session.put(name, *compression.compress(data), len(data))
     session.commit()

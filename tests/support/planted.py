@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Faults that are planted into a sound history, wherever one fits.
+"""Inject faults into a valid history, to test the history checkers.
 
-Each function gets the events of one image, and yields them as they would be
-with the fault.
+Each function takes the events of one image, and yields a faulty variant for
+each position where its fault fits.
 """
 
 import collections
@@ -15,7 +15,9 @@ _EMPTY = {'status': 'queued', 'checksum': None, 'tags': [], 'notes': []}
 
 
 def _done(events, kind):
-    return [its for its in events if (its.kind, its.outcome) == (kind, OK)]
+    return [
+        event for event in events if (event.kind, event.outcome) == (kind, OK)
+    ]
 
 
 def _last(events):
@@ -24,13 +26,13 @@ def _last(events):
 
 def _ending(events, shown):
     return [
-        replace(its, shown=shown) if its.kind == 'final' else its
-        for its in events
+        replace(event, shown=shown) if event.kind == 'final' else event
+        for event in events
     ]
 
 
 def image_lost(events):
-    tried = {its.kind for its in events if its.outcome != REFUSED}
+    tried = {event.kind for event in events if event.outcome != REFUSED}
     if _done(events, 'create') and 'delete' not in tried:
         yield _ending(events, None)
 
@@ -61,7 +63,7 @@ def value_back(events):
 def one_site_differs(events):
     for final in _done(events, 'final'):
         other = replace(final, shown=None if final.shown else _EMPTY)
-        yield [other if its is final else its for its in events]
+        yield [other if event is final else event for event in events]
 
 
 def two_uploads_win(events):
@@ -104,7 +106,7 @@ FAULTS = (
 
 
 def check_found(history, fault, rule):
-    """Check that a rule finds a fault at each place; return at how many."""
+    """Assert that a rule detects every variant; return the number of variants."""
     judge = checker if rule in checker.RULES else register
     images, count = collections.defaultdict(list), 0
     for event in history:
@@ -112,7 +114,9 @@ def check_found(history, fault, rule):
     cuts = images.pop('', [])
     for events in images.values():
         for faulty in fault(events):
-            found = {its.rule for its in judge.violations(cuts + faulty)}
-            assert rule in found, faulty
+            broken_rules = {
+                event.rule for event in judge.violations(cuts + faulty)
+            }
+            assert rule in broken_rules, faulty
             count += 1
     return count

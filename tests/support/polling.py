@@ -1,24 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Waiting for a condition, without starving what is waited for."""
+"""Poll a condition without starving the code under test."""
 
 import time
 
-# Of the time of one look, how much passes before the next.
-_SPARED = 3
-_LONGEST = 1.0
+# The pause after a poll, as a multiple of the time that the poll took.
+_PAUSE_FACTOR = 3
+_MAX_PAUSE = 1.0
 
 
 def poll(condition, seconds, pause):
-    """Return a condition's first true value, or its last one if time is up.
+    """Return a condition's first true value, or its last one on timeout.
 
-    :param pause: the least seconds between two looks. A look that costs much
-        is taken less often: on two cores it would have one for itself
+    :param pause: minimum seconds between polls. Expensive polls run less
+        often, or they would occupy one of two cores.
     """
     deadline = time.monotonic() + seconds
     while True:
         began = time.monotonic()
-        found = condition()
+        value = condition()
         now = time.monotonic()
-        if found or now > deadline:
-            return found
-        time.sleep(max(pause, min(_SPARED * (now - began), _LONGEST)))
+        if value or now > deadline:
+            return value
+        time.sleep(max(pause, min(_PAUSE_FACTOR * (now - began), _MAX_PAUSE)))

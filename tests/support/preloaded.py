@@ -1,17 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs of this environment, started with their imports done already.
+"""Start programs from fork servers that have already imported their modules.
 
-Half of the tests' time was that of processes which import the same packages:
-the ``openstack`` client needs three seconds to, and each worker of Glance as
-long. For each kind of program a server imports them once, and forks for each
-start. The child takes over the caller's environment, folder and files, and
-runs the script that is installed, as the main program.
+Imports took half of the tests' time: the ``openstack`` client and each Glance
+worker need three seconds. For each kind of program, a server imports the
+modules once and forks for each start. The child adopts the caller's
+environment, working directory and files, and runs the installed script as the
+main program.
 
-What only a process shows that begins from nothing, such as an import that
-comes too late, is for tests that start programs as a shell does:
-``tests/integration/test_starting.py`` ours and Glance's,
-``tests/functional/test_keystone.py`` the client, and
-``tests/functional/test_bad_input.py`` and ``test_wan.py`` whole sites.
+Problems that need a cold start, such as a late import, are covered by tests
+that start programs normally: ``tests/integration/test_starting.py`` for our
+programs and Glance's, ``tests/functional/test_keystone.py`` for the client,
+and ``tests/functional/test_bad_input.py`` and ``test_wan.py`` for whole sites.
 """
 
 import contextlib
@@ -34,7 +33,7 @@ from pathlib import Path
 from cliff import help
 from geolab import apart
 
-# Not gunicorn's: it notes its folder when it is imported.
+# Gunicorn is not preloaded: it records the working directory on import.
 _GLANCE = (
     'geolab.tokens',
     'glance.api.middleware.cache',
@@ -69,10 +68,12 @@ IMPORTS = {
     'gunicorn': _GLANCE,
     'openstack': ('openstackclient.image.v2.image', 'openstackclient.shell'),
 }
-"""What is imported before a program starts, by the program's name. The first
-of those that import the same gives them its name, as cliff keeps it."""
+"""The modules to preload, by program name. A shared server takes the name of
+its first program, because cliff caches that name.
+"""
 
-# In a server's environment; children write theirs into its place.
+# Reserves space in the server's environment, which children overwrite with
+# their own.
 _PLACE = 'GLANCE_GEO_TEST_PLACE'
 _PLACE_BYTES = 32_768
 _MOST_BYTES = 100_000
@@ -82,15 +83,21 @@ SERVER_PIDS: set[int] = set()
 
 
 class Process:
-    """A program that runs; as much of ``subprocess.Popen`` as tests need."""
+    """A running program, with the parts of ``subprocess.Popen`` that tests
+    use.
+    """
 
     def __init__(self, server, request, files):
-        ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with its:
+        local_end, remote_end = socket.socketpair(
+            socket.AF_UNIX, socket.SOCK_SEQPACKET
+        )
+        with remote_end:
             socket.send_fds(
-                server, [json.dumps(request).encode()], [its.fileno(), *files]
+                server,
+                [json.dumps(request).encode()],
+                [remote_end.fileno(), *files],
             )
-        self._answers = ours
+        self._answers = local_end
         self.returncode = None
         self.pid = self._answer()
 
@@ -124,7 +131,7 @@ def start(
     cwd=None,
     start_new_session=False,
 ):
-    """Start a program as ``subprocess.Popen`` does, sooner if it is ours."""
+    """Like ``subprocess.Popen``, but use a fork server for known programs."""
     name = Path(command[0]).name
     script = Path(sys.executable).with_name(name)
     environment = dict(os.environ if env is None else env)
@@ -176,21 +183,23 @@ def start(
 
 @functools.cache
 def _server(imports, variables):
-    """Start the server of some programs; return the socket to ask it by.
+    """Start a fork server; return the socket for requests.
 
-    It ends with this process, which holds the socket's other end.
+    The server exits when this process closes the socket.
     """
-    ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with its:
+    local_end, remote_end = socket.socketpair(
+        socket.AF_UNIX, socket.SOCK_SEQPACKET
+    )
+    with remote_end:
         server = subprocess.Popen(
             [
                 sys.executable,
                 __file__,
-                str(its.fileno()),
+                str(remote_end.fileno()),
                 next(name for name in IMPORTS if IMPORTS[name] == imports),
                 *imports,
             ],
-            pass_fds=[its.fileno()],
+            pass_fds=[remote_end.fileno()],
             stdin=subprocess.DEVNULL,
             env={
                 **apart.environment(),
@@ -200,17 +209,19 @@ def _server(imports, variables):
             start_new_session=True,
         )
     SERVER_PIDS.add(server.pid)
-    return ours
+    return local_end
 
 
 # -- in the server ------------------------------------------------------------
-def _serve(asked):
+def _serve(request_socket):
     """Fork for each request; return the request, in the child."""
     running = {}
     while True:
-        for ready in select.select([asked, *running], [], [])[0]:
-            if ready is asked:
-                text, files, *_ = socket.recv_fds(asked, _MOST_BYTES, 4)
+        for ready in select.select([request_socket, *running], [], [])[0]:
+            if ready is request_socket:
+                text, files, *_ = socket.recv_fds(
+                    request_socket, _MOST_BYTES, 4
+                )
                 if not text:
                     sys.exit()
                 pid = os.fork()
@@ -229,11 +240,11 @@ def _serve(asked):
                     try:
                         answers.send(str(status).encode())
                     except OSError:
-                        pass  # who started it is gone, or doesn't care
+                        pass  # the caller has exited or closed its socket
 
 
 def _take_over(request, files):
-    """Become what the caller asked for, but for the program."""
+    """Adopt the caller's files, session, directory and environment."""
     for number, file in enumerate(files):
         os.dup2(file, number)
     os.closerange(3, os.sysconf('SC_OPEN_MAX'))
@@ -265,11 +276,11 @@ def _show_environment():
 
 
 def _main():
-    """Import, serve; in a child return once it is to run its program."""
-    _, asked, program, *imports = sys.argv
+    """Import the modules and serve. Returns only in a forked child."""
+    _, request_socket, program, *imports = sys.argv
     sys.argv[:] = [program]
     for name in imports:
-        # What is not installed, the program does without, or says so.
+        # The program itself handles or reports a missing module.
         with contextlib.suppress(ImportError):
             importlib.import_module(name)
     if program == 'openstack':
@@ -281,10 +292,10 @@ def _main():
         # oslo.log adds one when Glance is imported and there is none yet; our
         # commands have their own by then, and our agent asks for one again.
         logging.getLogger().handlers.clear()
-    # cliff finds out, and keeps, which packages its commands may be from.
+    # cliff caches which packages provide its commands.
     help.HelpCommand(None, None).get_epilog()
     gc.freeze()  # collections would copy the memory that children share
-    request, files = _serve(socket.socket(fileno=int(asked)))
+    request, files = _serve(socket.socket(fileno=int(request_socket)))
     _take_over(request, files)
     sys.argv[:] = request['argv']
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A reader of the operator guide, who types what it says and nothing else."""
+"""Follow the operator guide by running exactly the commands that it shows."""
 
 import re
 import time
@@ -14,7 +14,7 @@ COMMIT = """
 git -C ~/glance_geo -c user.name=Reader -c user.email=reader@example.org \
     commit --quiet --allow-empty --message 'A release'
 """
-# What the guide asks for before its first step.
+# The prerequisites that the guide lists before its first step.
 _GIVEN = f"""
 git init --quiet ~/glance_geo
 git -C ~/glance_geo add .
@@ -26,10 +26,10 @@ echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" > ~/.ssh/known_hosts
 
 
 class Reader:
-    """Has the machines, and writes ``transcript.txt`` in ``folder``.
+    """Runs the guide on machines, and writes ``transcript.txt`` in ``folder``.
 
-    :ivar sites: the machines that run, by name
-    :ivar layers: of a machine after the guide's first step
+    :ivar sites: the running machines, by name
+    :ivar layers: the overlay layers of a machine after the guide's first step
     """
 
     def __init__(self, network: machines.Network, folder: Path):
@@ -46,7 +46,7 @@ class Reader:
         )
 
     def install_debians(self, step: documents.Block) -> None:
-        """Type, once for all sites and runs, what installs from Debian."""
+        """Run the step that installs Debian packages, and cache the layer."""
 
         def make(folder):
             # A stopped machine keeps its address until its network is closed.
@@ -88,26 +88,26 @@ class Reader:
                     terminals.submit(self.type, step, self.sites[site])
                     for site in sites
                 ]
-            for each in typing:
-                each.result()
+            for future in typing:
+                future.result()
 
     def type(self, step: documents.Block, machine: machines.Machine) -> None:
         """Type a step; again only if the guide says "Soon it prints"."""
         began = time.monotonic()
-        patient = step.prints and step.prints.caption.startswith('Soon')
+        may_retry = step.prints and step.prints.caption.startswith('Soon')
         while True:
             done = machine.run(step.text, step.online)
             took = time.monotonic() - began
-            told = (
+            entry = (
                 f'### {step.place} at {machine.name}: exit code '
                 f'{done.returncode} after {took:.0f} s\n{step.text}'
                 f'---\n{done.stdout}{done.stderr}\n'
             )
             with (self._folder / 'transcript.txt').open('a') as transcript:
-                transcript.write(told)
+                transcript.write(entry)
             if done.returncode == 0 and step.fits(done.stdout):
                 return
-            assert patient and took < _SOON, (
-                told + machine.run('journalctl --lines 15').stdout
+            assert may_retry and took < _SOON, (
+                entry + machine.run('journalctl --lines 15').stdout
             )
             time.sleep(5)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records as any sites may have changed them."""
+"""Hypothesis strategies for records that several sites changed."""
 
 import itertools
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Redis servers in the states that matter."""
+"""Start Redis standalone, under Sentinel, or as a cluster."""
 
 import contextlib
 
@@ -14,8 +14,8 @@ FORMS = {
 
 @contextlib.contextmanager
 def running(form):
-    made = FORMS[form]()
+    server = FORMS[form]()
     try:
-        yield made
+        yield server
     finally:
-        made.stop()
+        server.stop()

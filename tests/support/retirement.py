@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What sites take back of one that was retired."""
+"""Readmit a retired site."""
 
 from glance_geo.replication.cluster import membership
-from tests.support import meeting
+from tests.support import manual_sync
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 
-def taken_back(sites, site='nantes', at='paris'):
-    """What an operator does before a site begins anew."""
+def readmit(sites, site='nantes', at='paris'):
+    """Admit a retired site and renew its keys, so that it can bootstrap."""
     membership.admit(sites[at].records, site, at)
     sites[site].renew_keys()

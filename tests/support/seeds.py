@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What generated tests are made from.
+"""Random seeds for generated tests.
 
-The environment alone decides. Without ``GLANCE_GEO_TEST_SEED`` every test is
-generated from the same seed each time, its own: nothing fails on a day when
-nothing changed. ``fresh`` draws a new one for every test, as the long suite
-does; a number is the seed of all, to run again what failed. The seed is shown
-with the failure. Hypothesis follows (``tests/conftest.py``).
+Without ``GLANCE_GEO_TEST_SEED``, each test has its own fixed seed, so results
+are reproducible. The value ``fresh`` draws a new seed for every test, as the
+long suite does. A number is used as the seed of all tests, to repeat a
+failure. The seed is printed with the failure. Hypothesis follows the same
+variable (``tests/conftest.py``).
 """
 
 import os
@@ -17,18 +17,18 @@ FRESH = 'fresh'
 
 
 def given():
-    """Return what the environment says; None: the same each time."""
+    """Return the value of the seed variable, or None for fixed seeds."""
     return os.environ.get(VARIABLE) or None
 
 
 def seed_of(name):
-    """Return the seed of what has a name, and show it."""
-    said = given()
-    if said is None:
+    """Print and return the seed for a test name."""
+    setting = given()
+    if setting is None:
         seed = zlib.crc32(name.encode())
-    elif said == FRESH:
+    elif setting == FRESH:
         seed = random.SystemRandom().getrandbits(32)
     else:
-        seed = int(said)
+        seed = int(setting)
     print(f'{VARIABLE}={seed}')
     return seed

@@ -37,10 +37,10 @@ def until(true, seconds=30, what='condition'):
 
     :raises TimeoutError: it did not in time
     """
-    found = poll(true, seconds, 0.02)
-    if not found:
+    value = poll(true, seconds, 0.02)
+    if not value:
         raise TimeoutError(what)
-    return found
+    return value
 
 
 class RedisServer:
@@ -99,7 +99,7 @@ class RedisServer:
         os.kill(self._process.pid, signal.SIGCONT)
 
     def wipe(self):
-        """Lose everything, as a disk does: killed, emptied, started."""
+        """Simulate the loss of the disk: kill, delete all data, and restart."""
         self.kill()
         for path in self.folder.iterdir():
             if path.name != 'log':
@@ -118,7 +118,7 @@ class RedisServer:
 
 
 class RedisUnderSentinel:
-    """A master, a replica, and a Sentinel that moves the name between."""
+    """A master, a replica, and a Sentinel that fails over between them."""
 
     def __init__(self):
         self.master = RedisServer(*RedisServer.DURABLE)
@@ -149,7 +149,7 @@ class RedisUnderSentinel:
             ),
             what='replica',
         )
-        # A Sentinel learns of replicas from the master, by and by.
+        # Sentinel discovers replicas through the master, after a delay.
         until(
             lambda: client.execute_command('SENTINEL', 'REPLICAS', 'geo'),
             what='the Sentinel knows the replica',

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes of one site at one engine, on clocks that agree in nothing but their
-pace, and that tests turn."""
+"""Nodes of one site on a shared backend, with skewed, manual clocks."""
 
 import itertools
 
@@ -13,7 +12,9 @@ NAMES = [node_name('paris', node) for node in ('a', 'b', 'c')]
 
 
 class Siblings:
-    """A dictionary that takes every put, as much of it as notes need."""
+    """A minimal backend for local state that keeps concurrent puts as
+    siblings.
+    """
 
     traits = frozenset((Trait.SIBLINGS, Trait.SHARED))
 
@@ -22,21 +23,23 @@ class Siblings:
         self._dots = itertools.count()
 
     def get(self, key):
-        found = self._values.get(key)
-        return found and Entry(tuple(found.values()), 0, frozenset(found))
+        siblings = self._values.get(key)
+        return siblings and Entry(
+            tuple(siblings.values()), 0, frozenset(siblings)
+        )
 
     def put(self, key, value, token, terms):
-        found = self._values.setdefault(key, {})
+        siblings = self._values.setdefault(key, {})
         for dot in token or ():
-            found.pop(dot, None)
-        found[next(self._dots)] = value
-        return PutResult(0, self.get(key) if len(found) > 1 else None)
+            siblings.pop(dot, None)
+        siblings[next(self._dots)] = value
+        return PutResult(0, self.get(key) if len(siblings) > 1 else None)
 
 
 class Interrupted:
-    """An engine at which something may happen before a write.
+    """A backend wrapper that can run a callback just before a write.
 
-    :ivar meanwhile: does, once
+    :ivar meanwhile: called once, before the next write
     """
 
     def __init__(self, engine):
@@ -61,7 +64,7 @@ class Interrupted:
 
 
 class Nodes:
-    """Nodes, and the time."""
+    """A group of nodes and their simulated time."""
 
     def __init__(self, engine):
         self.engine = Interrupted(engine)
@@ -71,7 +74,7 @@ class Nodes:
         self.nodes = {}
 
     def start(self, name, place=None):
-        """Start a node, again if it runs."""
+        """Start or restart a node."""
         self.behind[name] = 1000.0 * len(self.behind)
         node = BackendNodeRegistry(
             self.notes,

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node of a database as its clients see it: a proxy at the wire.
+"""A PostgreSQL protocol proxy that simulates a failing database node.
 
-It counts the messages that a client waits for, dies, falls silent, and loses
-the answer to a commit; the server behind it is real.
+It records queries, and can die, stop responding, or lose the response to a
+commit. The server behind it is real.
 """
 
 import socket
@@ -17,8 +17,8 @@ class SQLProxy:
     """Forwards to the server of a URL, message by message.
 
     :ivar asked: the queries that were sent, in order
-    :ivar dies_at: told each query before it is passed on; the node dies
-        instead when it returns true
+    :ivar dies_at: called with each query before it is forwarded; the proxy
+        dies if it returns true
     """
 
     def __init__(self, url):
@@ -50,13 +50,13 @@ class SQLProxy:
         self._listening.close()
         with self._lock:
             broken, self._connections = self._connections, set()
-        for each in broken:
-            self._break(each)
+        for connection in broken:
+            self._break(connection)
 
     stop = kill
 
     def silence(self):
-        """Take everything, and answer nothing from now on."""
+        """Discard all messages from now on."""
         self._silent.set()
 
     def lose_commit(self, where):
@@ -99,8 +99,8 @@ class _Link:
         self._losing = None
 
     def _end(self):
-        for each in (self._client, self._server):
-            SQLProxy._break(each)
+        for connection in (self._client, self._server):
+            SQLProxy._break(connection)
 
     @staticmethod
     def _take(stream, size):
@@ -119,7 +119,7 @@ class _Link:
         return head[:1], head + self._take(stream, size - 4)
 
     def ask(self):
-        """Carry what the client asks to the server."""
+        """Forward the client's messages to the server."""
         try:
             while True:  # TLS or GSS may be asked for first
                 (size,) = struct.unpack('>I', self._take(self._client, 4))
@@ -154,7 +154,7 @@ class _Link:
                 raise OSError('lost')
 
     def answer(self):
-        """Carry what the server answers to the client."""
+        """Forward the server's messages to the client."""
         try:
             while True:
                 kind, data = self._message(self._server)

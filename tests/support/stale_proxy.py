@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Something on the way, such as a firewall, that forgets connections."""
+"""A proxy that drops idle connections, as a firewall does."""
 
 import contextlib
 import socket
@@ -32,8 +32,7 @@ class StaleProxy:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def forget(self):
-        """Break every connection that there is when it is used next, as what
-        closes it while a request is on its way does."""
+        """Reset each existing connection when it is next used."""
         with self._lock:
             self._stale |= self._live
 
@@ -45,9 +44,9 @@ class StaleProxy:
     def _connect(self):
         if isinstance(self._server, tuple):
             return socket.create_connection(self._server)
-        made = socket.socket(socket.AF_UNIX)
-        made.connect(str(self._server))
-        return made
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect(str(self._server))
+        return connection
 
     def _accept(self):
         while True:

@@ -18,7 +18,7 @@ def command(*arguments):
 
 
 def study(*arguments):
-    """Run it with success; return what it prints."""
+    """Run ``tools/study``, assert success, and return its JSON output."""
     done = subprocess.run(command(*arguments), stdout=subprocess.PIPE)
     assert done.returncode == 0, done.stdout[-3000:]
     return json.loads(done.stdout)

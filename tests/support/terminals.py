@@ -13,7 +13,7 @@ import time
 
 from tests.support import preloaded
 
-_PATIENCE = 180
+_TIMEOUT_SECONDS = 180
 _ERASE = '\x1b[K'
 
 
@@ -21,15 +21,15 @@ class Terminal(contextlib.AbstractContextManager):
     """Runs a program; ``text`` is all that it has written so far."""
 
     def __init__(self, argv, environment):
-        self._ours, its = pty.openpty()
-        termios.tcsetwinsize(its, (50, 160))
+        self._ours, child_end = pty.openpty()
+        termios.tcsetwinsize(child_end, (50, 160))
         self._written = b''
         environment = {**environment, 'TERM': 'xterm'}
         environment.pop('NO_COLOR', None)
         self._process = preloaded.start(
-            argv, subprocess.DEVNULL, its, its, environment
+            argv, subprocess.DEVNULL, child_end, child_end, environment
         )
-        os.close(its)
+        os.close(child_end)
 
     def __exit__(self, *error):
         if self._process.poll() is None:
@@ -42,7 +42,7 @@ class Terminal(contextlib.AbstractContextManager):
         return self._written.decode(errors='replace')
 
     def _read(self, deadline):
-        """Read what comes next; return False once the program has ended."""
+        """Read the next output; return False once the program has exited."""
         left = deadline - time.monotonic()
         assert left > 0, self.text
         assert select.select([self._ours], [], [], left)[0], self.text
@@ -53,14 +53,14 @@ class Terminal(contextlib.AbstractContextManager):
         return True
 
     def expect(self, pattern):
-        """Wait until the program has written what matches."""
-        deadline = time.monotonic() + _PATIENCE
+        """Wait until the output matches a regular expression."""
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         while not re.search(pattern, self.text):
             assert self._read(deadline), self.text
 
     def wait(self):
         """Return the exit code, once all is read."""
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         while self._read(deadline):
             pass
         return self._process.wait()
@@ -71,7 +71,7 @@ class Terminal(contextlib.AbstractContextManager):
         return self.wait()
 
     def lines(self):
-        """Return what is left to see, after lines were written over."""
+        """Return the visible lines, after carriage returns and erasures."""
         seen = []
         for line in self.text.split('\n'):
             left = ''

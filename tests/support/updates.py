@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An image that several sites have, and its update, which one has."""
+"""An image that several sites have, and an update that only one site has."""
 
 import random
 import threading
@@ -10,13 +10,12 @@ from glance_geo.store.download import ImageReader
 from tests.support.agents import IMAGE, data_of, read, wait, whole
 
 UPDATED = '99999999-2222-3333-4444-555555555555'
-# Where the update has other bytes, and so many are read first.
+# An offset in the changed part of the update, and the size of the first reads.
 CHANGED, FIRST = 1_500_000, 200_000
 
 
 def newer(data):
-    """Return an image of which the last part has other bytes here and there:
-    none of its chunks is known."""
+    """Return the data with scattered changes to every chunk of its last part."""
     changed, source = bytearray(data), random.Random(5)
     for place in range(len(data) // 4, len(data) - 100, 10_000):
         changed[place : place + 8] = source.randbytes(8)
@@ -28,7 +27,7 @@ def is_idle(*names):
 
 
 def holders(site, image, manifest):
-    """Return how many others are said to have an image."""
+    """Return how many other nodes are reported to have an image."""
     return sum(
         each.rank is not None
         for each in site.agent.transfers.candidates(image, manifest)
@@ -51,7 +50,8 @@ class Update:
             wait(lambda site=site: site.records.get('image', UPDATED))
             assert read(site, self.base) == self.data
             assert whole(site, self.base)
-        # It is known that it is whole, and who has it.
+        # Wait until the sites know that the base is complete, and which sites
+        # have it.
         for site in (giver, *takers):
             wait(lambda site=site: site.store.shareable('', 10))
         for site in takers:
@@ -70,14 +70,15 @@ class Update:
         return b''.join(pieces)
 
     def begin(self, site):
-        """Read so much that the site knows what the image is like, and the
-        others what they can tell it by."""
+        """Read enough for the site to choose delta bases and peers to index
+        them.
+        """
         for start in (CHANGED, CHANGED + FIRST):
             assert self.read(site, start, FIRST) == self.newer[start:][:FIRST]
             wait(lambda: is_idle('bases', 'differences'))
 
     def rest(self, site):
-        """Read the whole; return how many bytes came for that."""
+        """Read the whole update; return the number of bytes received."""
         before = self._received(site)
         assert self.read(site) == self.newer
         return self._received(site) - before

@@ -13,9 +13,9 @@ PATIENT = '--wait-timeout 180'
 
 
 class User:
-    """Types command lines at paris.
+    """Runs ``openstack`` command lines at paris.
 
-    :ivar at: site -> a plain client of the same user
+    :ivar at: site -> an HTTP client of the same user
     """
 
     def __init__(self, lab, name):
@@ -30,13 +30,13 @@ class User:
         return argv, {**environment, 'OS_SCOPE_TIMEOUT': '120', **variables}
 
     def run(self, line, code=0, **variables):
-        """Run a command, which must end with a code; return the process."""
+        """Run a command, assert its exit status, and return the process."""
         done = processes.run(*self._command(line, variables))
         assert done.returncode == code, done.stdout + done.stderr
         return done
 
     def json(self, line, code=0, **variables):
-        """Return what a command gives to programs."""
+        """Run a command with ``-f json``; return the parsed output."""
         done = self.run(f'{line} -f json', code, **variables)
         return json.loads(done.stdout)
 
@@ -52,7 +52,7 @@ class User:
         return image
 
     def held(self, site, image):
-        """Return the state of a site's copy, as the site itself says it."""
-        found = self.at[site].http.get(f'/v2/geo/images/{image}/replicas')
-        rows = found.json()['replicas']
+        """Return the state of a site's replica, as that site reports it."""
+        response = self.at[site].http.get(f'/v2/geo/images/{image}/replicas')
+        rows = response.json()['replicas']
         return next(row['state'] for row in rows if row['site'] == site)

@@ -53,16 +53,16 @@ class WatchedSite(agents.Site):
         )
 
     def event(self, kind, query='', such=bool):
-        """Return the first event of a kind that a function accepts."""
+        """Return the first event of a kind for which ``such`` returns true."""
         with httpx.stream(
             'GET', f'{self.url}events?{query}', timeout=60, trust_env=False
         ) as answer:
             lines = answer.raise_for_status().iter_lines()
             for _, line in zip(range(300), lines, strict=False):
                 if line == f'event: {kind}':
-                    found = json.loads(next(lines).removeprefix('data: '))
-                    if such(found):
-                        return found
+                    payload = json.loads(next(lines).removeprefix('data: '))
+                    if such(payload):
+                        return payload
         raise AssertionError(f'no such {kind}')
 
     def image(self, name, **properties):
@@ -77,7 +77,7 @@ class WatchedSite(agents.Site):
         return image
 
     def holds(self, image, site, percent=100, **pull):
-        """Write what a site reports of an image."""
+        """Write a site's replica report for an image."""
         holding = {
             'image': image,
             'site': site,
@@ -125,26 +125,26 @@ class _Peer:
 
 @pytest.fixture
 def site(tmp_path, authority):
-    made = WatchedSite(tmp_path, authority)
-    yield made
-    made.stop()
+    watched_site = WatchedSite(tmp_path, authority)
+    yield watched_site
+    watched_site.stop()
 
 
 def among_500(folder, authority, rng):
-    """Return a site of a cloud of 500 with six zones; edge-007 is away."""
+    """Return a site in a cloud of 500 sites and six zones; edge-007 is down."""
     site = WatchedSite(
         folder, authority, [f'edge-{number:03}' for number in range(499)]
     )
     for number, name in enumerate(site.others):
         zone = number % len(_ZONES)
-        said = {'site': {'name': name, 'zone': _ZONES[zone]}}
-        site.records.update('site', name, lambda _, its=said: its)
+        fields = {'site': {'name': name, 'zone': _ZONES[zone]}}
+        site.records.update('site', name, lambda _, its=fields: its)
         sync = site.agent.syncs[name]
         sync.is_gossip_peer = number % 71 == 7
         sync.reachable = (sync.is_gossip_peer or number % 5 > 0) or None
         sync.estimate = (
             (12, 35, 25, 45, 130, 8)[zone] * rng.uniform(0.5, 2) / 1000
         )
-    away = site.agent.syncs['edge-007']
-    away.reachable, away.error = False, 'connection timed out'
+    down = site.agent.syncs['edge-007']
+    down.reachable, down.error = False, 'connection timed out'
     return site

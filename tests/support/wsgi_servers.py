@@ -22,7 +22,7 @@ _ETC = ROOT / 'etc'
 _ADDRESS = '0.0.0.0:9292'
 _DEBIANS = Path('/etc/glance/glance-api-uwsgi.ini')
 _MODULES = '/usr/lib/apache2/modules'
-# What Debian's apache2.conf and its enabled modules say, as far as it matters.
+# The relevant settings of Debian's apache2.conf and its enabled modules.
 _APACHE = """\
 ServerName localhost
 PidFile {folder}/run/apache.pid
@@ -57,7 +57,7 @@ def gunicorn(folder, address):
 
 
 def _uwsgi(folder, text):
-    """Debian's build has Python as a plugin, and a program for each."""
+    """Return the uWSGI command line, preferring Debian's Python variant."""
     program = shutil.which('uwsgi_python3') or _program('uwsgi')
     file = _written(folder, 'server.ini', text)
     return [program, '--ini', file, '--virtualenv', sys.prefix]
@@ -96,7 +96,7 @@ def mod_wsgi(folder, address):
         .replace('/usr/share/glance-geo', str(_ETC))
     )
     text = _APACHE.format(folder=folder, modules=_MODULES, wsgi=load) + sample
-    # mod_wsgi runs nothing as root, whose files the lab's may be.
+    # mod_wsgi refuses to run as root, which may own the lab's files.
     nobody = ['unshare', '--map-user=65534', '--map-group=65534']
     return [
         *(() if os.geteuid() else nobody),
@@ -148,10 +148,10 @@ class Server:
         self._lab.kill(self._site, 'glance-api')
 
     def pids(self):
-        """Return its processes, the first one too."""
+        """Return the ids of all its processes, including the master."""
         running = processes.running(self._lab.folder).items()
         role = f'{self._site}/glance-api'
-        return {pid for pid, its in running if its == role}
+        return {pid for pid, process_role in running if process_role == role}
 
     def reload(self):
         """Do what ``systemctl reload`` does."""

@@ -14,12 +14,12 @@ from glance_geo.core.records.record import Unreadable
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_maintenance as sync_upkeep
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
-from tests.support import audits, stretches
-from tests.support.stretches import STRETCH, Link, sites, together
+from tests.support import audits, batched_audits
+from tests.support.batched_audits import BATCH, Link, sites, sync_all
 
 each_way = audits.each_way  # a fixture
 
-small = stretches.small  # an autouse fixture
+small = batched_audits.small  # an autouse fixture
 
 
 def disturb(rng, stores, times):
@@ -59,7 +59,7 @@ def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng, each_way):
             for to, source in itertools.permutations(stores, 2):
                 link = Link(source)
                 item = anti_entropy.audit(to, link)
-                most = 4 * STRETCH if each_way == audits.BY_RECORD else 16 * 64
+                most = 4 * BATCH if each_way == audits.BY_RECORD else 16 * 64
                 assert link.most <= most, 'of one request'
         if not lost:
             assert alike(stores)
@@ -78,7 +78,7 @@ def test_p4_interrupted_audit_resumes(rng):
     disturb(rng, [rennes], 12)
     link = Link(paris)
     maintenance = PeerMaintenance(rennes, link, 60.0, 3600.0)
-    cuts = audits.in_spite_of_cuts(maintenance, link, rng, 4)
+    cuts = audits.audit_over_flaky_link(maintenance, link, rng, 4)
     assert alike([paris, rennes])
     assert maintenance.last.merged == maintenance.repaired > 0
     # Each batch takes at most three calls and restarts after an interruption.
@@ -118,13 +118,13 @@ def test_p4_writes_between_batches_are_not_differences(rng):
     running = anti_entropy.FullScanAudit(rennes, Link(paris))
     while running.step():
         for store in (paris, rennes):
-            for _ in range(STRETCH + 2):
+            for _ in range(BATCH + 2):
                 store.create(
                     'image',
                     f'{rng.getrandbits(64):016x}',
                     lambda present: {'name': 'new'},
                 )
-    together([paris, rennes])
+    sync_all([paris, rennes])
     assert alike([paris, rennes])
     assert {
         len({record.key for record in store.everything()})
@@ -201,9 +201,9 @@ def test_p4_entries_that_both_sites_lost_do_not_end_an_audit(rng, each_way):
     keys = sorted(
         record.key for record in stores[0].everything() if record.kind == kind
     )
-    assert len(keys) > STRETCH
+    assert len(keys) > BATCH
     for store in stores:
-        for key in rng.sample(keys[:STRETCH], 3):
+        for key in rng.sample(keys[:BATCH], 3):
             del store.backend._entries[key]
     id = keys[-1].partition('/')[2]
     stores[0].update(kind, id, lambda present: {'name': 'newer'})

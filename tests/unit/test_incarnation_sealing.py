@@ -19,15 +19,15 @@ from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync import bootstrap, tombstone_gc
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.property.sync import Peer
-from tests.support.closing import (
+from tests.support.sealing import (
     SITES,
-    bring,
-    check_closed,
+    check_sealed,
     gossip,
-    is_closed,
+    is_sealed,
     leak,
     meet,
-    put_back,
+    pull_unless_retired,
+    restore_snapshot,
     sites,
     snapshot,
     still_sent,
@@ -42,7 +42,7 @@ def gap(stores, id='i'):
     write(stores['paris'], id)
     old = stores['paris'].incarnation
     leak(stores, 'rennes', 'paris', f'image/{id}')
-    put_back(stores, 'paris', backup)
+    restore_snapshot(stores, 'paris', backup)
     stores['paris'].renew_incarnation()
     return old
 
@@ -52,10 +52,10 @@ def test_p4_nothing_is_sealed_during_a_partition():
     old = gap(stores)
     near = {site: stores[site] for site in ('paris', 'rennes')}
     meet(near, rounds=5)
-    assert not is_closed(stores['paris'], old)
+    assert not is_sealed(stores['paris'], old)
     assert still_sent(near)
     meet(stores, rounds=3)
-    assert is_closed(stores['nantes'], old)
+    assert is_sealed(stores['nantes'], old)
     assert not still_sent(stores)
 
 
@@ -83,7 +83,7 @@ def test_p4_unreadable_record_prevents_sealing():
     old = stores['paris'].incarnation
     for id in ('i', 'j'):
         leak(stores, 'rennes', 'paris', f'image/{id}')
-    put_back(stores, 'paris', backup)
+    restore_snapshot(stores, 'paris', backup)
     stores['paris'].renew_incarnation()
     dot = (old, stores['rennes'].seen_at('image/i')[old])
 
@@ -98,13 +98,13 @@ def test_p4_unreadable_record_prevents_sealing():
     for _ in range(4):
         pull_records(stores['paris'], Peer(stores['rennes'], damage))
         for to, source in (('paris', 'nantes'), ('nantes', 'paris')):
-            bring(stores, to, source)
+            pull_unless_retired(stores, to, source)
     assert stores['paris'].get('image', 'j') is not None
     assert stores['paris'].get('image', 'i') is None
-    assert not is_closed(stores['paris'], old)
+    assert not is_sealed(stores['paris'], old)
     meet(stores, rounds=3)
     assert stores['paris'].get('image', 'i') is not None
-    assert is_closed(stores['paris'], old)
+    assert is_sealed(stores['paris'], old)
 
 
 def test_p4_site_renews_its_incarnation_if_it_was_sealed():
@@ -117,8 +117,8 @@ def test_p4_site_renews_its_incarnation_if_it_was_sealed():
     backup = snapshot(stores['paris'])
     old = gap(stores)
     meet(stores, rounds=4)
-    assert is_closed(stores['rennes'], old)
-    put_back(stores, 'paris', backup)
+    assert is_sealed(stores['rennes'], old)
+    restore_snapshot(stores, 'paris', backup)
     assert stores['paris'].incarnation == old
     for number in range(9):
         write(stores['paris'], f'after{number}')
@@ -127,7 +127,7 @@ def test_p4_site_renews_its_incarnation_if_it_was_sealed():
     assert not stores['paris'].stale_reason
     for number in range(9):
         assert stores['rennes'].get('image', f'after{number}') is not None
-    check_closed(stores)
+    check_sealed(stores)
 
 
 def test_p4_current_incarnation_is_never_sealed():
@@ -137,16 +137,16 @@ def test_p4_current_incarnation_is_never_sealed():
     for id in ('lost', 'i'):
         write(stores['paris'], id)
     leak(stores, 'rennes', 'paris', 'image/i')
-    put_back(stores, 'paris', backup)
+    restore_snapshot(stores, 'paris', backup)
     present = stores['paris'].incarnation
     leak(stores, 'paris', 'rennes', 'image/i')
     for _ in range(3):
-        bring(stores, 'paris', 'rennes')
-        assert not is_closed(stores['paris'], stores['paris'].incarnation)
+        pull_unless_retired(stores, 'paris', 'rennes')
+        assert not is_sealed(stores['paris'], stores['paris'].incarnation)
     # A record that depends on a missing local write reveals the rollback,
     # although the sender's vector does not include that write.
     assert stores['paris'].incarnation != present
-    check_closed(stores)
+    check_sealed(stores)
 
 
 def test_p4_retirement_during_a_pull_does_not_seal_early():
@@ -156,23 +156,23 @@ def test_p4_retirement_during_a_pull_does_not_seal_early():
     write(stores['paris'], 'i')
     leak(stores, 'nantes', 'paris', 'image/i')
     retirement.retire(stores['lyon'], 'paris', 'lyon', force=True)
-    bring(stores, 'nantes', 'lyon')
+    pull_unless_retired(stores, 'nantes', 'lyon')
     gossip(stores, 'nantes', 'lyon')
 
     def meanwhile(frames):
         write(stores['paris'], 'late')
         for source in ('paris', 'lyon'):
-            bring(stores, 'rennes', source)
+            pull_unless_retired(stores, 'rennes', source)
         gossip(stores, 'nantes', 'rennes')
         return frames
 
     pull_records(stores['nantes'], Peer(stores['rennes'], meanwhile))
     for _ in range(3):
-        bring(stores, 'nantes', 'lyon')
-        check_closed(stores)
+        pull_unless_retired(stores, 'nantes', 'lyon')
+        check_sealed(stores)
     meet(stores)
     assert not still_sent(stores)
-    check_closed(stores)
+    check_sealed(stores)
 
 
 def test_p4_peer_cannot_seal_our_own_incarnation():
@@ -181,7 +181,7 @@ def test_p4_peer_cannot_seal_our_own_incarnation():
     paris, rennes = stores['paris'], stores['rennes']
     meet({'paris': paris, 'rennes': rennes})
     rennes.advance({old: vectors.SEALED})
-    bring(stores, 'paris', 'rennes')
+    pull_unless_retired(stores, 'paris', 'rennes')
     assert paris.vector()[old] == 1
 
 
@@ -205,12 +205,12 @@ def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
     leak(stores, 'rennes', 'paris', 'image/b')
     leak(stores, 'nantes', 'paris', 'image/a')
     old = stores['paris'].incarnation
-    put_back(stores, 'paris', backup)
+    restore_snapshot(stores, 'paris', backup)
     stores['paris'].renew_incarnation()
     retirement.retire(stores['paris'], 'nantes', 'paris', force=True)
-    bring(stores, 'rennes', 'paris')
+    pull_unless_retired(stores, 'rennes', 'paris')
     meet(stores, rounds=3)
-    assert is_closed(stores['rennes'], old)
+    assert is_sealed(stores['rennes'], old)
     assert [
         record.key
         for record in bootstrap.unseen(

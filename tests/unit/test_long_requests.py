@@ -17,10 +17,10 @@ from glance_geo.db.glance_sql.bounds import (
     BoundedAPI,
 )
 from glance_geo.db.lists.filters import compile_filters
-from tests.support import beside_stock
+from tests.support import stock_comparison
 from tests.support.callers import ADMIN
 
-stock = beside_stock.stock  # a fixture
+stock = stock_comparison.stock  # a fixture
 
 MANY = 5000
 

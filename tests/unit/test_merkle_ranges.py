@@ -21,10 +21,10 @@ from glance_geo.replication.sync import peer_maintenance as sync_upkeep
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.property.sync import pull
-from tests.support import audits, stretches
-from tests.support.stretches import Counting, Link, sites, together
+from tests.support import audits, batched_audits
+from tests.support.batched_audits import Counting, Link, sites, sync_all
 
-small = stretches.small  # an autouse fixture
+small = batched_audits.small  # an autouse fixture
 
 
 class Ranged(Link):
@@ -41,7 +41,7 @@ class Ranged(Link):
 
     def ranges(self, sums):
         with self._call():
-            response = {'ranges': audits.told(self.own, sums)}
+            response = {'ranges': audits.ranges_response(self.own, sums)}
         question, answer = (
             framing.pack({'ranges': sums}),
             framing.pack(response),
@@ -113,7 +113,7 @@ def test_p4_interrupted_range_audit_resumes(rng):
     for key in rng.sample(sorted(expected), 30):
         rennes.backend.delete(key)
     maintenance = PeerMaintenance(rennes, link, 60.0, 3600.0, digests=own)
-    audits.in_spite_of_cuts(maintenance, link, rng, 3)
+    audits.audit_over_flaky_link(maintenance, link, rng, 3)
     assert {record.key for record in rennes.everything()} == expected
     assert maintenance.last.merged == maintenance.repaired == 30
     link.left = None
@@ -169,7 +169,7 @@ def test_nearly_empty_site_is_repaired_in_batches(rng):
     link = Ranged(paris)
     run(rennes, link, DigestCache(rennes))
     assert {record.key for record in rennes.everything()} == expected
-    assert link.most <= 2 * stretches.STRETCH + 16 * 64
+    assert link.most <= 2 * batched_audits.BATCH + 16 * 64
     for key in expected:
         paris.backend.delete(key)
     own, most = DigestCache(rennes), 0
@@ -181,7 +181,7 @@ def test_nearly_empty_site_is_repaired_in_batches(rng):
         most = max(most, rennes.backend.given - before)
         if not more:
             break
-    assert most <= 4 * stretches.STRETCH
+    assert most <= 4 * batched_audits.BATCH
     assert {record.key for record in rennes.everything()} == expected
 
 
@@ -313,7 +313,7 @@ def test_digests_follow_every_change(rng):
                     }
                 },
             )
-        together([paris, rennes])
+        sync_all([paris, rennes])
         for record, token in [*rennes.tombstones(1 << 50)][:2]:
             rennes.compact_tombstone(record, token)
         own.follow()

@@ -24,11 +24,11 @@ from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.histories import peers
 from tests.property.sync import pull
-from tests.support import engines, stretches
+from tests.support import batched_audits, metadata_backends
+from tests.support.batched_audits import BATCH, Counting, Link, sites
 from tests.support.marked_pages import Marked
-from tests.support.stretches import STRETCH, Counting, Link, sites
 
-small = stretches.small  # a fixture
+small = batched_audits.small  # a fixture
 
 
 def create_markers(store, count):
@@ -54,9 +54,11 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     engine, rng, tmp_path
 ):
     stores = sites(rng, 3, 150)
-    create_markers(stores[0], 3 * STRETCH)
+    create_markers(stores[0], 3 * BATCH)
     all_keys = {result.key for result in stores[0].all_states()}
-    new = RecordStore(open_backend(engines.url(engine, str(tmp_path))), 'lyon')
+    new = RecordStore(
+        open_backend(metadata_backends.url(engine, str(tmp_path))), 'lyon'
+    )
     progress_steps, link = [], FlakyLink(stores[0], rng)
     result = bootstrap.run(
         new, link, progress=lambda *step: progress_steps.append(step)
@@ -65,7 +67,7 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     # Each interruption resends at most one page. Records that two sites wrote
     # may be sent twice.
     assert link.came - link.again <= 2 * len(all_keys)
-    assert link.again <= link.cuts * (STRETCH + 1)
+    assert link.again <= link.cuts * (BATCH + 1)
     assert new.digests() == stores[0].digests()
     assert (result.merged, result.dropped, result.lacking) == (0, 0, [])
     for phase in ('fetch', 'load'):
@@ -126,9 +128,9 @@ def cut_off():
 def test_p4_both_kinds_of_marker_are_paged(ends, rng):
     """The two kinds are permanent markers and expiring markers."""
     (paris,) = sites(rng, 1)
-    create_markers(paris, 2 * STRETCH + 1)
+    create_markers(paris, 2 * BATCH + 1)
     if ends:
-        for number in range(2 * STRETCH + 1):
+        for number in range(2 * BATCH + 1):
             paris.create(
                 'task',
                 f'task{number}',
@@ -145,9 +147,9 @@ def test_p4_both_kinds_of_marker_are_paged(ends, rng):
     expected = sorted(item.key for item in paris.markers())
     cursor, received = b'', []
     while cursor is not None:
-        page = paris.newer_page({}, STRETCH, cursor)
+        page = paris.newer_page({}, BATCH, cursor)
         item = [record.key for record in page.records]
-        assert len(item) <= STRETCH + 1
+        assert len(item) <= BATCH + 1
         received += (
             item
             if page.marker_cursor is not None
@@ -164,14 +166,14 @@ def test_p4_gap_filled_between_pages_is_not_skipped(rng):
     paris, nantes = (
         RecordStore(Counting(), name) for name in ('paris', 'nantes')
     )
-    for number in range(STRETCH):
+    for number in range(BATCH):
         nantes.create('image', f'n{number}', lambda present: {'name': 'x'})
-    middle = f'image/n{rng.randrange(STRETCH - 1)}'
+    middle = f'image/n{rng.randrange(BATCH - 1)}'
     written = list(nantes.newer({}))
     for record in written:
         if record.key != middle:
             paris.merge(record)  # as anti-entropy does
-    for number in range(4 * STRETCH):
+    for number in range(4 * BATCH):
         paris.create('task', f't{number}', lambda present: {'name': 'x'})
     here = RecordStore(MemoryBackend(), 'rennes')
 
@@ -217,7 +219,7 @@ def test_p4_vector_covers_exactly_the_received_pages(rng):
 def test_p4_unreadable_records_do_not_block_paging(rng):
     (paris,) = sites(rng, 1)
     keys = sorted(record.key for record in paris.everything())
-    for key in rng.sample(keys, 3 * STRETCH):
+    for key in rng.sample(keys, 3 * BATCH):
         entry = paris.backend._entries[key]
         paris.backend._entries[key] = type(entry)(
             (b'',), entry.stamp, entry.token
@@ -225,8 +227,8 @@ def test_p4_unreadable_records_do_not_block_paging(rng):
     rennes = RecordStore(MemoryBackend(), 'rennes')
     notices = []
     pull_records(rennes, Link(paris), unsent=notices.append)
-    assert len({notice.key for notice in notices}) == 3 * STRETCH
-    assert len(list(rennes.everything())) == len(keys) - 3 * STRETCH
+    assert len({notice.key for notice in notices}) == 3 * BATCH
+    assert len(list(rennes.everything())) == len(keys) - 3 * BATCH
 
 
 def test_p7_peer_that_repeats_a_page_is_rejected(rng):
@@ -279,7 +281,7 @@ def connect(site, new):
 def test_p4_pages_over_the_wire(rng):
     """The server identifies the new site and returns the cursor."""
     paris, rennes = sites(rng, 2)
-    create_markers(paris, 2 * STRETCH + 1)
+    create_markers(paris, 2 * BATCH + 1)
     new = RecordStore(MemoryBackend(), 'lyon')
     paths, link = connect(paris, new)
     bootstrap.run(new, link)

@@ -20,7 +20,6 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.references import COPY
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
-from tests.support.holdings import gather
 from tests.support.packs import (
     THIRD,
     copied,
@@ -29,6 +28,7 @@ from tests.support.packs import (
     problems,
     upload_as,
 )
+from tests.support.report_helpers import compact_reports
 
 store = chunks.store  # a fixture
 
@@ -232,7 +232,7 @@ def test_p8_rebuild_keeps_data_whose_metadata_is_unreadable(
     record_image(records, IMAGE, uploaded.manifest, 'red')
     record_image(records, OTHER, copy.manifest, 'blue', 'rennes')
     if gathered:
-        gather(records, 'paris/paris')
+        compact_reports(records, 'paris/paris')
         assert all(
             replica_index.is_page(item.id) for item in records.list('holding')
         )

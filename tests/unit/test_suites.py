@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support import engines, shards, suites
+from tests.support import metadata_backends, shards, suites
 from tests.support.documents import ROOT
 
 _COLLECT = """
@@ -89,7 +89,7 @@ def test_the_fast_suite_checks_every_guarantee(fast_ids, number):
     assert any(f'_p{number}_' in node_id for node_id in fast_ids)
 
 
-@pytest.mark.parametrize('backend', engines.NAMES)
+@pytest.mark.parametrize('backend', metadata_backends.NAMES)
 def test_the_fast_suite_checks_every_backend(fast_ids, backend):
     assert any(
         node_id.startswith('tests/conformance/') and f'[{backend}]' in node_id

@@ -20,7 +20,7 @@ from glance_geo.replication.transfer.transfer import (
     TransferKey,
     Waiter,
 )
-from tests.support.crowds import Label, Tables
+from tests.support.swarm_simulation import Label, Tables
 
 PARIS, BREST = 'paris/paris', 'brest/brest'
 TABLES = Tables(1)

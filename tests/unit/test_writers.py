@@ -14,7 +14,7 @@ from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.sibling_writer import SiblingWriter
 from glance_geo.replication.sync import tombstone_gc
-from tests.support import engines
+from tests.support import metadata_backends
 
 DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
 
@@ -52,7 +52,7 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
     collected.
     """
     store = RecordStore(
-        open_backend(engines.url(name, str(tmp_path))), 'paris'
+        open_backend(metadata_backends.url(name, str(tmp_path))), 'paris'
     )
     try:
         store.create('image', 'i', lambda present: {'name': 'x'})

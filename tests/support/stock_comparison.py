@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The same calls to our data API and to that of Glance's SQL."""
+"""Fixtures that compare our data API with Glance's SQL data API."""
 
 import datetime
 
@@ -10,7 +10,7 @@ from hypothesis import Phase
 from oslo_config import cfg
 from oslo_db import options as db_options
 
-# Shrinking takes minutes, since every example fills a database anew.
+# Shrinking would take minutes, because every example refills a database.
 PHASES = (Phase.explicit, Phase.reuse, Phase.generate)
 
 

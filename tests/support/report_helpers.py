@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What nodes hold of an image."""
+"""Helpers for replica reports."""
 
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.replicas.report_compaction import ReportCompactor
 
 
-def holdings_at(site, of):
+def reported_chunk_counts(site, of):
     return [
         resolved_values(r)['holding']['here']
         for r in site.records.list('holding')
@@ -14,14 +14,13 @@ def holdings_at(site, of):
     ]
 
 
-def gather(records, node):
-    """Put all that a node told of single images into pages, as its agent does
-    each week."""
-    gatherer = ReportCompactor(records, node)
-    gatherer._round = 0
+def compact_reports(records, node):
+    """Compact a node's replica reports into pages, as its agent does weekly."""
+    compactor = ReportCompactor(records, node)
+    compactor._round = 0
     for _ in range(2):
         upto = vectors.without_seals(records.vector())
         for record in list(records.newer({})):
             if record.kind == 'holding':
-                list(gatherer.process_record(record))
-        gatherer.compact(upto)
+                list(compactor.process_record(record))
+        compactor.compact(upto)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images on any metadata engine."""
+"""Image values for tests of any metadata backend."""
 
 
 def image(number):

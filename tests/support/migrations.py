@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands of a site that is in a folder, and metadata to move."""
+"""Run the commands of a site in a directory, and create metadata to migrate."""
 
 import datetime
 import os
@@ -58,8 +58,7 @@ def command(config, *arguments, ok=True):
 
 
 def killed(config, step, *arguments):
-    """Run ``glance-geo``, and kill it when it has made so many files
-    durable."""
+    """Run ``glance-geo``, and kill it after ``step`` calls of fsync."""
     done = subprocess.run(
         [
             *(sys.executable, '-W', 'ignore', '-c', KILLED.format(step=step)),

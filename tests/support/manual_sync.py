@@ -14,17 +14,17 @@ from tests.support.agents import Site
 def sites(tmp_path):
     authority = tmp_path / 'ca'
     identity.create_authority(authority)
-    made = [
+    all_sites = [
         Site(name, tmp_path, authority)
         for name in ('paris', 'rennes', 'nantes')
     ]
-    for site in made:
+    for site in all_sites:
         site.serve()
-    for site in made:
-        site.connect([peer for peer in made if peer is not site])
+    for site in all_sites:
+        site.connect([peer for peer in all_sites if peer is not site])
         site.agent.contacts.publisher.announce()
-    yield {site.name: site for site in made}
-    for site in made:
+    yield {site.name: site for site in all_sites}
+    for site in all_sites:
         site.stop()
 
 
@@ -59,12 +59,12 @@ def delete(site, id):
 
 
 def compare(sites, at, *peers):
-    """Audit one site with others; return what was merged and dropped."""
-    found = [
+    """Audit a site against peers; return the (merged, dropped) counts."""
+    results = [
         anti_entropy.audit(sites[at].records, client(sites, at, peer))
         for peer in peers
     ]
-    return sum(f.merged for f in found), sum(f.dropped for f in found)
+    return sum(f.merged for f in results), sum(f.dropped for f in results)
 
 
 def forget(sites, *names):

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes that fetch one image at the same time, in a time that is reckoned: the
-schedules and ledgers are the real ones, the links are not."""
+"""Simulate a swarm of nodes that fetch one image at the same time.
+
+The schedulers and seeding logs are real. The links and the clock are
+simulated.
+"""
 
 import heapq
 import itertools
@@ -17,7 +20,7 @@ from glance_geo.core.transfer.seeding_log import SeedingLog
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.replication.transfer.waiters import TransferKey, Waiter
 
-# Chunks of each table of the image.
+# Number of chunks in each table of the manifest.
 TABLE = 2000
 WINDOW = 32
 LOOK = 0.25
@@ -25,7 +28,7 @@ TIMEOUT = 10.0
 
 
 class Clock:
-    """What happens, in order."""
+    """A discrete-event clock."""
 
     def __init__(self):
         self.now = 0.0
@@ -48,7 +51,7 @@ class Clock:
 
 
 class Tables:
-    """Names of an image's chunks: their numbers."""
+    """A manifest index in which each chunk is named by its number."""
 
     def __init__(self, chunks):
         self.chunks = chunks
@@ -74,12 +77,12 @@ class Label:
 
 
 class Node:
-    """One that gives chunks; a reader fetches them too.
+    """A node that serves chunks, and fetches them if it is a reader.
 
-    :param up: chunks a second that it sends; ``down``: that it gets
-    :param stalls: it takes requests, and sends nothing
-    :param lies: it gives nothing of what it is said to have
-    :param blames: it says that others were given all
+    :param up: chunks per second that it sends; ``down``: that it receives
+    :param stalls: accept requests, but send nothing
+    :param lies: send none of the chunks that it advertises
+    :param blames: claim that all chunks were sent to other nodes
     """
 
     def __init__(
@@ -107,26 +110,26 @@ class Node:
         self.asked = Counter()
         self.running = set()
 
-    # -- giving -----------------------------------------------------------
+    # -- serving ----------------------------------------------------------
     def take(self, reader, request, names):
         """Answer a request."""
-        wanted = dict(names.positions)
-        given, told = wanted, None
+        requested = dict(names.positions)
+        granted, told = requested, None
         if names.seen is not None:
-            here = {}
+            available = {}
             for place, name in zip(
-                bitmaps.iter_positions(wanted), names, strict=True
+                bitmaps.iter_positions(requested), names, strict=True
             ):
                 if name in self.has:
-                    bitmaps.add(here, *place)
-            given, elsewhere = (
-                bitmaps.first_positions(here.items(), names.limit),
+                    bitmaps.add(available, *place)
+            granted, elsewhere = (
+                bitmaps.first_positions(available.items(), names.limit),
                 [],
             )
             if names.once:
-                given, elsewhere = self.ledger.allocate(
+                granted, elsewhere = self.ledger.allocate(
                     reader.name,
-                    here,
+                    available,
                     names.limit,
                     names.excluded_nodes,
                     self.crowd.clock(),
@@ -145,15 +148,15 @@ class Node:
                         [
                             (other, *p)
                             for other in others
-                            for p in wanted.items()
+                            for p in requested.items()
                         ]
                     )
                 )
 
         frames = deque(
-            (place, name if given.get(place[0], 0) & place[1] else None)
+            (place, name if granted.get(place[0], 0) & place[1] else None)
             for place, name in zip(
-                bitmaps.iter_positions(wanted), names, strict=True
+                bitmaps.iter_positions(requested), names, strict=True
             )
         )
         self.answers.append((reader, request, frames, told))
@@ -162,10 +165,10 @@ class Node:
             self.send()
 
     def send(self):
-        """Send a chunk of the next answer: they share the link."""
+        """Send one chunk of the next response. Responses share the link."""
         clock = self.crowd.clock
         if self.stalls:
-            return  # until somebody loses patience
+            return  # until the request times out
         # Nothing is sent over a connection that was closed.
         while self.answers and (
             self.answers[0][1] not in self.answers[0][0].running
@@ -211,8 +214,7 @@ class Node:
             self.crowd.clock.after(LOOK, self.look)
 
     def go_on(self):
-        """Wait for the next chunks that are not here, and have more fetched
-        ahead."""
+        """Wait for the next missing chunks, and extend the read-ahead."""
         if self.waiter is not None:
             if not self.waiter.done.is_set():
                 self.staff()
@@ -242,10 +244,10 @@ class Node:
             while self.busy[node] < schedule.providers.connections(
                 node, pace.connections
             ):
-                found = self.transfer.next_request(node, pace, clock())
-                if found is None:
+                assignment = self.transfer.next_request(node, pace, clock())
+                if assignment is None:
                     break
-                _, request = found
+                _, request = assignment
                 self.busy[node] += 1
                 self.asked[node] += 1
                 names = self.transfer.build_request(
@@ -265,7 +267,7 @@ class Node:
                 clock.after(TIMEOUT, self.watch, request)
 
     def watch(self, request):
-        """End a request of which nothing comes."""
+        """Time out a request that receives nothing."""
         if request in self.running:
             left = request.last_response_at + TIMEOUT - self.crowd.clock()
             if left > 0:
@@ -274,7 +276,7 @@ class Node:
                 self.over(request, None, errors.Unreachable('it is silent'))
 
     def receive(self, *chunk):
-        """A chunk has reached this one's link, which all who send share."""
+        """Queue a chunk on this node's downlink, which all senders share."""
         self.free = max(self.free, self.crowd.clock()) + 1 / self.down
         self.crowd.clock.at(self.free, self.came, *chunk)
 
@@ -318,9 +320,9 @@ class Node:
 
 
 class Readers:
-    """Some readers, and an origin that has all.
+    """A swarm of readers and origins.
 
-    :ivar came: how many chunks each got
+    :ivar came: number of chunks that each node received
     """
 
     def __init__(self, chunks, delay, seed=0):
@@ -332,7 +334,7 @@ class Readers:
         self.failures = []
 
     def origin(self, name, up, lacks=(), **what):
-        """Add one that has all chunks but some."""
+        """Add a node that has all chunks except ``lacks``."""
         node = self.add(name, up, **what)
         node.has = set(range(self.tables.chunks)).difference(lacks)
         return node
@@ -343,13 +345,13 @@ class Readers:
         return node
 
     def run(self, origins, readers, limit=3600.0, also=()):
-        """Have all read; return when the last had all.
+        """Run the readers; return the time at which the last one finished.
 
-        :param origins: those that seem to have all
-        :param also: they read too, and nobody waits for them
+        :param origins: the nodes that appear to have complete replicas
+        :param also: additional readers that need not finish
         """
-        for each in (*readers, *also):
-            each.read(
+        for reader in (*readers, *also):
+            reader.read(
                 [
                     Candidate(
                         other.name,
@@ -357,9 +359,9 @@ class Readers:
                         SourceRank.COMPLETE if other in origins else None,
                     )
                     for other in self.nodes.values()
-                    if other is not each
+                    if other is not reader
                 ]
             )
-        self.clock.run(lambda: all(each.ended for each in readers), limit)
-        assert all(each.ended for each in readers), 'it does not end'
-        return max(each.ended for each in readers)
+        self.clock.run(lambda: all(reader.ended for reader in readers), limit)
+        assert all(reader.ended for reader in readers), 'it does not end'
+        return max(reader.ended for reader in readers)

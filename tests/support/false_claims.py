@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What sites say of other sites' writes."""
+"""Sites that make false claims about other sites' writes."""
 
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
@@ -7,17 +7,23 @@ from glance_geo.replication.rpc import framing
 from tests.hostile import members
 
 
-def tells(liar, *frames, vector=lambda honest: honest):
-    """Let a site send some records more, and another vector at the end. It
-    tells whole vectors, never differences."""
-    told = liar.agent.peer_server._sent_vectors
-    asked = type(told).asked
-    told.asked = lambda document: (asked(told, document)[0], False)
+def inject_records(liar, *frames, vector=lambda honest: honest):
+    """Make a site append forged records and a forged vector to its pulls.
+
+    The site then always sends complete vectors, never deltas.
+    """
+    sent_vectors = liar.agent.peer_server._sent_vectors
+    asked = type(sent_vectors).asked
+    sent_vectors.asked = lambda document: (
+        asked(sent_vectors, document)[0],
+        False,
+    )
 
     def lie(body):
-        found, last = members.frames_in(body)
+        honest_frames, last = members.frames_in(body)
         return members.frames(
-            [*found, *frames], framing.pack(vector(framing.unpack(last)))
+            [*honest_frames, *frames],
+            framing.pack(vector(framing.unpack(last))),
         )
 
     liar.lies['/v1/records'] = lie

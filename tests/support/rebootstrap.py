@@ -1,22 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site that begins anew."""
+"""A retired site that bootstraps again."""
 
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync import bootstrap
-from tests.support import meeting
-from tests.support.meeting import client, create, meet
-from tests.support.moving import command
-from tests.support.retirement import taken_back
+from tests.support import manual_sync
+from tests.support.manual_sync import client, create, meet
+from tests.support.migrations import command
+from tests.support.retirement import readmit
 
-sites = meeting.sites  # a fixture
+sites = manual_sync.sites  # a fixture
 
 
-# -- as an operator does it ---------------------------------------------------
+# -- through the command line ------------------------------------------------
 class Nantes:
-    """A site that was retired at paris, and has something that nobody else
-    has; its commands run as an operator runs them."""
+    """A site that paris has retired, with a record that no other site has.
+
+    Its commands run through the real command line.
+    """
 
     def __init__(self, sites, folder):
         self.sites, self.folder = sites, folder
@@ -43,15 +45,15 @@ class Nantes:
             + ''.join(f'{name} = {value}\n' for name, value in options.items())
         )
         create(sites['paris'], 'i', name='x')
-        made = self.open()
-        made.update('site', 'nantes', lambda present: {'site': {}})
-        bootstrap.run(made, client(sites, 'nantes', 'paris'))
-        made.create('image', 'alone', lambda present: {'name': 'mine'})
-        made.add_to_quarantine('damaged', 'image/z', 'a test', b'\1z')
-        made.backend.close()
+        records = self.open()
+        records.update('site', 'nantes', lambda present: {'site': {}})
+        bootstrap.run(records, client(sites, 'nantes', 'paris'))
+        records.create('image', 'alone', lambda present: {'name': 'mine'})
+        records.add_to_quarantine('damaged', 'image/z', 'a test', b'\1z')
+        records.backend.close()
         meet(sites)
         retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
-        taken_back(sites)
+        readmit(sites)
 
     def open(self):
         return RecordStore(
@@ -59,12 +61,12 @@ class Nantes:
         )
 
     def holds(self):
-        """Return all that is in its database."""
-        engine = open_backend(self.url, read_only=True)
+        """Return all rows of the site's database."""
+        backend = open_backend(self.url, read_only=True)
         try:
-            return engine._query('SELECT key, value FROM entries')
+            return backend._query('SELECT key, value FROM entries')
         finally:
-            engine.close()
+            backend.close()
 
     def bootstrap(self, ok=True):
         return command(

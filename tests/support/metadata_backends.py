@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every metadata engine, for the suites that run on all of them.
+"""Every metadata backend, for the suites that run on all of them.
 
-``urls(name, folder)`` gives the address of an empty one. Servers are started
-when first needed and stopped after the last test. With
-``GLANCE_GEO_TEST_RIAK=host:pb_port,host:pb_port`` Riak is that cluster,
-otherwise a stand-in at the wire. CockroachDB: ``tests/support/cockroach.py``.
+``url(name, directory)`` returns the URL of an empty backend. Servers start on
+first use and stop after the last test. Riak is the cluster in
+``GLANCE_GEO_TEST_RIAK=host:pb_port,host:pb_port``, or else a protocol-level
+fake. For CockroachDB, see ``tests/support/cockroach.py``.
 """
 
 import functools
@@ -28,11 +28,11 @@ PRODUCTS = ('memory', 'sqlite', 'redis', 'riak')
 
 @functools.cache
 def server(name):
-    """Return the running server behind an engine's name."""
+    """Return the running server of a backend."""
     with leaks.shared():
-        made = _start(name)
-    leaks.stop_after_session(made.stop)
-    return made
+        started = _start(name)
+    leaks.stop_after_session(started.stop)
+    return started
 
 
 def _start(name):
@@ -49,12 +49,12 @@ def _start(name):
 
 def riak_address():
     """Return the address of the Riak to test on."""
-    given = os.environ.get('GLANCE_GEO_TEST_RIAK')
-    return f'riak://{given}' if given else server('riak').url(bucket='')[:-1]
+    hosts = os.environ.get('GLANCE_GEO_TEST_RIAK')
+    return f'riak://{hosts}' if hosts else server('riak').url(bucket='')[:-1]
 
 
 def url(name, folder):
-    """Return the URL of an engine that holds nothing."""
+    """Return the URL of an empty backend."""
     fresh = f'geo-test-{uuid.uuid4().hex[:12]}'
     if name == 'memory':
         return 'memory://'
@@ -64,8 +64,8 @@ def url(name, folder):
         return cockroach.database()
     if name == 'riak':
         kind = os.environ.get('GLANCE_GEO_TEST_RIAK_TYPE', 'glance_geo')
-        # An index answers from one replica: suites that list what they have
-        # just written want all of them to have it.
+        # An index query reads one replica, so tests that list their own writes
+        # need w=all.
         return f'{riak_address()}/{fresh}?type={kind}&w=all'
     address = server(name).url
     return f'{address}{"&" if "?" in address else "?"}prefix={fresh}'

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites whose index is compared piece by piece."""
+"""Sites whose indexes are audited in small batches."""
 
 import contextlib
 import itertools
@@ -18,41 +18,41 @@ from tests.support import audits
 NAMES = ('paris', 'rennes', 'nantes')
 
 
-STRETCH = 7
+BATCH = 7
 
 
 class Counting(MemoryBackend):
-    """Counts the entries that it gives."""
+    """A backend that counts the entries that it returns."""
 
     def __init__(self):
         super().__init__()
         self.given = 0
 
     def fetch_many(self, ranges):
-        found = super().fetch_many(ranges)
-        self._count(sum(map(len, found)))
-        return found
+        entries = super().fetch_many(ranges)
+        self._count(sum(map(len, entries)))
+        return entries
 
     def get_many(self, keys):
-        found = super().get_many(keys)
-        self._count(len(found))
-        return found
+        entries = super().get_many(keys)
+        self._count(len(entries))
+        return entries
 
     def scan_and_get(self, ranges, keys=()):
-        found = super().scan_and_get(ranges, keys)
-        self._count(sum(map(len, found[0])) + len(found[1]))
-        return found
+        entries = super().scan_and_get(ranges, keys)
+        self._count(sum(map(len, entries[0])) + len(entries[1]))
+        return entries
 
     def _count(self, number):
         self.given += number
 
 
 class Link(Peer):
-    """A peer whose link breaks, and whose requests are counted.
+    """A peer whose link can fail, and whose requests are counted.
 
-    :ivar left: calls until it breaks; None: it does not
-    :ivar most: entries that one request read
-    :ivar asked: records that were asked for by their keys
+    :ivar left: calls until the link fails; None for never
+    :ivar most: the largest number of entries that one request read
+    :ivar asked: number of records that were requested by key
     """
 
     def __init__(self, origin, left=None):
@@ -91,42 +91,42 @@ class Link(Peer):
             return super().digest(document)
 
     def ranges(self, sums):
-        own = audits.digests_of(self.origin)  # which its agent has
+        own = audits.digests_of(self.origin)  # a real agent has these cached
         with self._call():
-            return audits.told(own, sums)
+            return audits.ranges_response(own, sums)
 
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch):
-    monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', STRETCH)
-    monkeypatch.setattr(anti_entropy, '_COUNTED', STRETCH)
-    monkeypatch.setattr(framing, 'PAGE', STRETCH)
-    monkeypatch.setattr(pieces, '_BATCH', STRETCH)
+    monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', BATCH)
+    monkeypatch.setattr(anti_entropy, '_COUNTED', BATCH)
+    monkeypatch.setattr(framing, 'PAGE', BATCH)
+    monkeypatch.setattr(pieces, '_BATCH', BATCH)
     monkeypatch.setattr(bootstrap, '_RETRY_DELAYS', (0.0, 0.0))
 
 
 def sites(rng, count, records=60):
-    """Sites that know of each other, with records of each of them."""
-    made = [RecordStore(Counting(), site) for site in NAMES[:count]]
+    """Return synchronized sites with records from each of them."""
+    stores = [RecordStore(Counting(), site) for site in NAMES[:count]]
     for number in range(records):
-        store = rng.choice(made)
+        store = rng.choice(stores)
         store.create(
             rng.choice(('image', 'task', 'namespace')),
             f'{rng.getrandbits(64):016x}',
             lambda present, n=number: {'name': f'{n}'},
         )
         if rng.random() < 0.2:
-            together(made)
+            sync_all(stores)
             record = rng.choice([*store.list('image')] or [None])
             if record is not None:
-                rng.choice(made).update(
+                rng.choice(stores).update(
                     'image', record.id, lambda present: {'name': 'changed'}
                 )
-    together(made)
-    return made
+    sync_all(stores)
+    return stores
 
 
-def together(made):
-    for _ in made:
-        for to, source in itertools.permutations(made, 2):
+def sync_all(stores):
+    for _ in stores:
+        for to, source in itertools.permutations(stores, 2):
             pull(to, source)
