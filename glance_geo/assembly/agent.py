@@ -231,7 +231,7 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         _nodes(conf),
     )
     agent.transfers.traffic.set_limits(*transfers)
-    agent.contacts.status.zone = group.zone
+    agent.contacts.publisher.zone = group.zone
     agent.chunks.filler.default_mode = group.geo_fill
     agent.storage.quota.quotas = placement_options.replica_quotas(conf)
     agent.exchange.dead_sites.dead_after = group.site_dead_after_hours * 3600
