@@ -7,20 +7,21 @@ from pathlib import Path
 from benchlib import cutoff, placement, wancli
 
 _LOAD = """\
-1 to 32 clients at once against a real glance-api: on embedded and Redis
-metadata, and on Glance's SQL.
+Run 1 to 32 concurrent clients against a real glance-api, on the SQLite and
+Redis metadata backends and on Glance's SQL database.
 
-Loads: writes (create images, update them, delete them all), shows, lists (of
-25), mixed, small (create, PUT of 256 KiB, GET, delete).
+Workloads: writes (create images, update them, then delete them all), shows,
+lists (of 25 images), mixed, small (create, PUT of 256 KiB, GET, delete).
 
-The summary compares embedded metadata to the best of SQL; each figure is the
-worst of all ways of serving and numbers of clients:
-  create_p99_vs_sql   99th percentile of a create's time: ours / SQL's
-  delete_p99_vs_sql   the same of a delete
-  create_rate_vs_sql  images created in a second: ours / SQL's
-  show_rate_vs_sql    images shown in a second: ours / SQL's
-  list_rate_vs_sql    lists in a second: ours / SQL's
-  fairness            requests of the slowest client / the mean client's, ours
+The summary compares the SQLite backend with the best SQL database. Each figure
+is the worst over all server configurations and numbers of clients:
+
+  create_p99_vs_sql   99th percentile of create latency: SQLite backend / SQL
+  delete_p99_vs_sql   the same for deletes
+  create_rate_vs_sql  images created per second: SQLite backend / SQL
+  show_rate_vs_sql    images shown per second: SQLite backend / SQL
+  list_rate_vs_sql    lists per second: SQLite backend / SQL
+  fairness            requests of the slowest client / mean, SQLite backend
 """
 
 
@@ -129,7 +130,7 @@ def parser():
             500_000,
             'number of chunks in an image that is being downloaded',
         ),
-        ('packs', 4000, ''),
+        ('packs', 4000, 'number of pack files'),
     ):
         upkeep.add_argument(
             f'--{name}',

@@ -321,7 +321,7 @@ KINDS = {
     'sql-postgresql': PostgreSQL,
     'sql-mariadb': MariaDB,
 }
-#: Measured when asked for, and compared with no goal.
+#: Measured only on request, and not compared with a goal.
 RIAK = {'geo-riak': GeoRiak}
 
 

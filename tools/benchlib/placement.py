@@ -62,7 +62,7 @@ def add(which: Any) -> argparse.ArgumentParser:
         'placement',
         help='compare the replica planner with random, best-fit and optimal '
         "placement on topohub's networks and on synthetic ones",
-        description='The summary, each the median of all networks:\n'
+        description='The summary shows the median over all networks:\n'
         + '\n'.join(f'  {name}  {text}' for name, text in MEANINGS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -9,17 +9,19 @@ from typing import Any
 from benchlib import wanfigures, wanimages
 
 _DESCRIPTION = """\
-A first image, the same after an update, a third that is like it, and a long
-one that nothing makes smaller, read at one site from another over 100 Mbit/s;
-and one image read by a crowd of sites at once, over 10 Mbit/s. And the trials:
-ranges as a guest reads them, ten cuts of a link, a series of eight images, and
-the memory that agents take for an enormous one.
+Download four images from another site over a 100 Mbit/s link: an original, its
+updated version, a similar image, and a long incompressible one. Then download
+one image at many sites at once (a "crowd") over 10 Mbit/s links.
 
-The summary, the worst of each:
+Further trials measure the range reads of a booting guest, ten link cuts, a
+series of eight images, and the agents' memory use for a very large image.
+
+The summary shows the worst value of each figure:
+
 {meanings}
 
-"void" names those that were measured while this machine's processors were busy
-for more than 80 % of the time.
+"void" lists the figures that are invalid because this machine's CPU load was
+above 80 % during the measurement.
 """
 _TRIALS = 'ranges', 'cuts', 'series', 'memory'
 
@@ -45,9 +47,14 @@ def add(which: Any) -> argparse.ArgumentParser:
         'minutes',
     )
     for name, default, metavar, text in (
-        ('delays', '0,25,100,300', 'MS,MS', 'each way; "": no such links '),
-        ('losses', '0,0.1,1', '%,%', ''),
-        ('cc', 'cubic,bbr', 'NAME,NAME', 'congestion controls '),
+        (
+            'delays',
+            '0,25,100,300',
+            'MS,MS',
+            'one-way delays; "" skips the link grid ',
+        ),
+        ('losses', '0,0.1,1', '%,%', 'packet loss rates '),
+        ('cc', 'cubic,bbr', 'NAME,NAME', 'TCP congestion control algorithms '),
     ):
         parser.add_argument(
             f'--{name}',

@@ -27,22 +27,21 @@ GOALS = {
     'memory_mib': 128,
 }
 MEANINGS = {
-    'bytes_first': 'bytes over the link / bytes that are not zero, a first '
-    'image',
-    'bytes_updated': 'the same of the image after an update',
-    'bytes_third': 'the same of a third image, which is like it',
-    'goodput_cubic': "share of the link's rate, 100 ms each way, 1 % lost",
+    'bytes_first': 'bytes over the link / non-zero bytes, for a first image',
+    'bytes_updated': 'the same for the updated image',
+    'bytes_third': 'the same for a third, similar image',
+    'goodput_cubic': 'fraction of the link rate at 100 ms each way, 1 % loss',
     'goodput_bbr': 'the same under BBR',
     'crowd_origin': 'bytes that the origin sends to a crowd / to one site',
-    'crowd_time': 'time until the last of a crowd has it / one site alone',
-    'crowd_killed': 'the worse of these two with one killed / without',
+    'crowd_time': 'download time of the whole crowd / of one site alone',
+    'crowd_killed': 'the worse of these two with one site killed / without',
     'first_byte_rtts': 'round trips until the first byte, less 200 ms',
-    'bytes_rebuilt': 'bytes / those not zero, a cloud image built again',
-    'bytes_upgraded': 'the same of that image upgraded in place',
-    'bytes_series': 'the same of eight images, one after the other',
+    'bytes_rebuilt': 'bytes / non-zero bytes, for a rebuilt cloud image',
+    'bytes_upgraded': 'the same for that image upgraded in place',
+    'bytes_series': 'the same for a series of eight images',
     'bytes_ranges': "bytes for a boot's ranges / stored bytes of their chunks",
-    'bytes_cuts': 'bytes with ten cuts of a second / without',
-    'memory_mib': 'MiB that an agent takes above idle for an enormous image',
+    'bytes_cuts': 'bytes with ten one-second link cuts / without',
+    'memory_mib': "an agent's MiB above idle for a very large image",
 }
 _ALLOWED_SECONDS = 0.2
 
