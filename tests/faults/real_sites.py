@@ -92,7 +92,7 @@ class Node(nodes.RunningNode):
         return processes.memory(self.process.pid, 'VmHWM')
 
     def forget_memory(self):
-        processes.forget_peak_memory(self.process.pid)
+        processes.reset_peak_memory(self.process.pid)
 
 
 class Cloud:

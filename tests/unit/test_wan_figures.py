@@ -4,7 +4,7 @@
 import pytest
 import zstandard
 from benchlib import wanfigures, wanreport
-from benchlib.wanimages import REBUILT, SERIES, UPGRADED, Disguised
+from benchlib.wanimages import REBUILT, SERIES, UPGRADED, SubstitutedFile
 from benchlib.wanreadings import goodput
 
 
@@ -115,7 +115,7 @@ def test_disguised_image_differs_but_compresses_alike(tmp_path):
     path.write_bytes(data)
 
     def disguised(seed):
-        source = Disguised(path, seed)
+        source = SubstitutedFile(path, seed)
         try:
             return b''.join(iter(lambda: source.read(10_000), b''))
         finally:

@@ -21,7 +21,7 @@ import time
 import uuid
 from pathlib import Path
 
-from benchlib import Unavailable, storehttp, storerivals
+from benchlib import Unavailable, storebaselines, storehttp
 from benchlib.storeinputs import debian, local
 
 _RANGE = 4 * 1024 * 1024
@@ -244,7 +244,7 @@ def _stored(stores, inputs, folder, progress):
     }
     index = stores.chunks.directory.index.stat().st_size
     chunks = stores.chunks.index.totals()[0]
-    for kind in storerivals.RIVALS:
+    for kind in storebaselines.RIVALS:
         if kind.installed():
             progress(f'stored bytes: {kind.program}')
             rival = kind(folder)

@@ -90,8 +90,8 @@ def _fill(folder, images, others, progress):
         synthetic.record(records, home, id, number, manifest)
         if number % 1000 == 0:
             progress(f'{number:,} of {images:,} images')
-    synthetic.hold(store, manifests, copies=list(manifests)[1::2])
-    synthetic.tell(records, 'paris', manifests)
+    synthetic.add_references(store, manifests, copies=list(manifests)[1::2])
+    synthetic.write_replica_index(records, 'paris', manifests)
     for number, id in zip(
         range(others), itertools.cycle(manifests), strict=False
     ):

@@ -19,10 +19,10 @@ from geolab.layout import GEO
 from geolab.processes import LabError
 
 from benchlib import Unavailable, storeinputs, wantrials
+from benchlib.wanbaselines import RIVALS, Command, TransferBaseline
 from benchlib.wanfigures import OURS, Row
 from benchlib.wanimages import IMAGES, LONG, SERIES, Images
 from benchlib.wanreadings import RATE, Reading, goodput
-from benchlib.wanrivals import RIVALS, Command, Rival
 from benchlib.wansites import Site, new_lab
 
 GOODPUT_AT = (100.0, 1.0)
@@ -67,7 +67,7 @@ class Plan:
     algorithms: tuple[str, ...] = ('cubic', 'bbr')
     crowd: int = 10
     limit: float = 60.0
-    rivals: tuple[type[Rival], ...] = RIVALS
+    rivals: tuple[type[TransferBaseline], ...] = RIVALS
     trials: tuple[str, ...] = ()
     made: Path = Path()
     enormous: int = 0
@@ -147,7 +147,9 @@ class Pair:
                 goodput=round(rate / RATE, 3),
             )
 
-    def others(self, cell: Cell, kind: type[Rival]) -> Iterator[Row]:
+    def others(
+        self, cell: Cell, kind: type[TransferBaseline]
+    ) -> Iterator[Row]:
         """Yield a baseline tool's results for the same images."""
         rival = kind(self._lab, _ORIGIN, self._images.first.parent)
         for what in IMAGES:

@@ -130,11 +130,16 @@ def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
     :raises Unavailable: this machine lacks a requirement
     """
     from benchlib import wan
-    from benchlib.wanrivals import RIVALS, Rival, Rsync, WebDownload
+    from benchlib.wanbaselines import (
+        RIVALS,
+        Rsync,
+        TransferBaseline,
+        WebDownload,
+    )
 
     if options.quick:
         cells, limit, crowd = wan.QUICK if options.delays else (), 12.0, 6
-        rivals: tuple[type[Rival], ...] = (WebDownload, Rsync)
+        rivals: tuple[type[TransferBaseline], ...] = (WebDownload, Rsync)
     else:
         delays, losses = (
             [float(number) for number in text.split(',') if number]

@@ -99,7 +99,7 @@ def generated(work: Path, mib: int, long_mib: int, seed: int) -> Images:
     return Images(first, updated, third, _long(work, long_mib, seed))
 
 
-class Disguised:
+class SubstitutedFile:
     """Reads a file through a seeded byte substitution.
 
     Every non-zero byte value is mapped to another. This preserves similarity

@@ -18,7 +18,7 @@ from typing import Any
 from geolab.lab import Lab
 from geolab.processes import LabError, wait_for
 
-from benchlib.wanimages import Disguised, Noise
+from benchlib.wanimages import Noise, SubstitutedFile
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
@@ -65,7 +65,7 @@ class _Node:
 
     def put(self, path: Path, seed: str) -> Image:
         """Store a file as an image, with a seeded byte substitution."""
-        with contextlib.closing(Disguised(path, seed)) as source:
+        with contextlib.closing(SubstitutedFile(path, seed)) as source:
             return self._put(path.name, source, path.stat().st_size)
 
     def put_noise(self, size: int) -> Image:

@@ -180,7 +180,7 @@ def memory(work: Path, size: int) -> dict[str, Any]:
             for name, pid in agents.items()
         }
         for pid in agents.values():
-            processes.forget_peak_memory(pid)
+            processes.reset_peak_memory(pid)
         image = sites[0].ask('put_noise', size)
         sites[1].ask('wait', image[0])
         return {

@@ -201,7 +201,7 @@ class Lab:
         if name in self.sites:
             raise LabError(f'site {name} already exists')
         self._site(by)
-        site, folder = planning.newcomer(), self.folder / name
+        site, folder = planning.joining_site(), self.folder / name
         layout.write_site(
             folder,
             name,

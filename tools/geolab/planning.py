@@ -79,7 +79,7 @@ def relay(names):
     }
 
 
-def newcomer():
+def joining_site():
     """Return the plan of a site that joins a loopback lab.
 
     The site connects to the others directly, so its links cannot be cut.

@@ -144,7 +144,7 @@ def memory(pid, name):
     return 1024 * int(line.split()[1])
 
 
-def forget_peak_memory(pid):
+def reset_peak_memory(pid):
     """Reset a process's peak memory counter, ``VmHWM``."""
     Path(f'/proc/{pid}/clear_refs').write_text('5')
 

@@ -118,7 +118,7 @@ def ids(count: int) -> list[str]:
     )
 
 
-def described(number: int) -> dict[str, Any]:
+def user_fields(number: int) -> dict[str, Any]:
     """Return realistic user-supplied fields and timestamps for an image."""
     return {
         'name': f'image-{number}',
@@ -143,7 +143,7 @@ def record(
         id,
         lambda present: {
             **uploads.fields(home, id, manifest, SIZE + number + 1),
-            **described(number),
+            **user_fields(number),
         },
     )
 
@@ -174,7 +174,7 @@ def manifests(store: ChunkStore, images: int) -> list[bytes]:
     return manifest_ids
 
 
-def hold(
+def add_references(
     store: ChunkStore, images: Mapping[str, bytes], copies: Iterable[str] = ()
 ) -> None:
     """Add references to images to a chunk store.
@@ -193,7 +193,7 @@ def hold(
         )
 
 
-def settle(store: ChunkStore) -> None:
+def mark_complete(store: ChunkStore) -> None:
     """Mark all images in a store as verified and complete."""
     with store.index.transaction(durable=False) as connection:
         connection.execute('DELETE FROM unsettled')
@@ -204,12 +204,16 @@ def settle(store: ChunkStore) -> None:
         )
 
 
-def write(records: RecordStore, holding: str, fields: dict[str, Any]) -> None:
+def write(
+    records: RecordStore, report_id: str, fields: dict[str, Any]
+) -> None:
     """Write the fields of a replica report record unconditionally."""
-    records.update('holding', holding, lambda present: fields)
+    records.update('holding', report_id, lambda present: fields)
 
 
-def tell(records: RecordStore, site: str, images: Mapping[str, bytes]) -> None:
+def write_replica_index(
+    records: RecordStore, site: str, images: Mapping[str, bytes]
+) -> None:
     """Write the replica index pages that report a site's images.
 
     :param images: image ID -> manifest
@@ -277,14 +281,14 @@ def cloud(
             record(records, name, id, number, manifest)
         all_images |= site_images
         if position:
-            tell(records, name, site_images)
+            write_replica_index(records, name, site_images)
             vector[records.incarnation] = backend.last_number()
             backend.delete(records.local_state.key('identity'))
         else:
             at_home = frozenset(site_images)
-    tell(local_records, names[0], all_images)
+    write_replica_index(local_records, names[0], all_images)
     local_records.advance(vector)
     backend.close()
-    hold(store, all_images, all_images.keys() - at_home)
-    settle(store)
+    add_references(store, all_images, all_images.keys() - at_home)
+    mark_complete(store)
     store.close()

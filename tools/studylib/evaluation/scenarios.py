@@ -142,7 +142,7 @@ def distribution(cloud, cell, wan):
     figures, images = {}, []
     for version in ('first', 'updated'):
         path = _images(cloud.folder.parent / 'images').path(version)
-        disguised = wanimages.Disguised(path, str(cell.point))
+        disguised = wanimages.SubstitutedFile(path, str(cell.point))
         with contextlib.closing(disguised):
             data = disguised.read()
         images.append(cloud.user(CORE).create(data))

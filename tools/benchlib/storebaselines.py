@@ -15,7 +15,7 @@ def disk_bytes(folder):
     )
 
 
-class Rival:
+class StorageBaseline:
     """A backup tool and its repository.
 
     :ivar program: the command, which must be on PATH
@@ -52,7 +52,7 @@ class Rival:
         return disk_bytes(self.repository)
 
 
-class Borg(Rival):
+class Borg(StorageBaseline):
     program = 'borg'
 
     def start(self):
@@ -72,7 +72,7 @@ class Borg(Rival):
         )
 
 
-class Restic(Rival):
+class Restic(StorageBaseline):
     program = 'restic'
 
     def start(self):
@@ -86,7 +86,7 @@ class Restic(Rival):
         self.run('backup', '--force', path)
 
 
-class Desync(Rival):
+class Desync(StorageBaseline):
     program = 'desync'
 
     def start(self):
@@ -103,7 +103,7 @@ class Desync(Rival):
         )
 
 
-class Casync(Rival):
+class Casync(StorageBaseline):
     program = 'casync'
 
     def start(self):

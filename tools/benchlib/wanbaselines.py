@@ -74,7 +74,7 @@ class Command:
         self._process.wait()
 
 
-class Rival:
+class TransferBaseline:
     """A baseline tool that downloads images from a site of a lab.
 
     :param images: directory of the images
@@ -129,7 +129,7 @@ class Rival:
         raise NotImplementedError
 
 
-class WebDownload(Rival):
+class WebDownload(TransferBaseline):
     name = 'web-download'
 
     def start(self) -> None:
@@ -144,7 +144,7 @@ class WebDownload(Rival):
         return [sys.executable, '-c', _DOWNLOAD, url, str(self.target)]
 
 
-class Rsync(Rival):
+class Rsync(TransferBaseline):
     """Uses the previously downloaded image as its delta base."""
 
     name = 'rsync -z'
@@ -169,7 +169,7 @@ class Rsync(Rival):
         return ['rsync', '-z', url, str(self.target)]
 
 
-class Kubo(Rival):
+class Kubo(TransferBaseline):
     """Downloads through the IPFS node of each site."""
 
     name = 'Kubo'
@@ -199,4 +199,4 @@ class Kubo(Rival):
         ]
 
 
-RIVALS: tuple[type[Rival], ...] = (WebDownload, Rsync, Kubo)
+RIVALS: tuple[type[TransferBaseline], ...] = (WebDownload, Rsync, Kubo)
