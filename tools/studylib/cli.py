@@ -17,39 +17,32 @@ from studylib.evaluation import cli as evaluation
 from studylib.history import cli as history
 
 _FAILURES = (errors.GeoError, LabError, RuntimeError, TimeoutError, ValueError)
-_SCALE = (
-    'Simulate hundreds of sites in one process. The simulation runs the '
-    'real record\n'
-    'store, replication, audit and membership code on a simulated network '
-    'and clock.\n'
-    '\n'
-    'Summary fields:\n'
-    '  idle_bytes_per_s       mean idle traffic per site and direction, '
-    'with audits\n'
-    '  spread_hops            hops until a change reaches the last site\n'
-    '  spread_seconds         seconds until a change reaches the last site\n'
-    '  spread_sends_per_site  transfers of the changed record, per site\n'
-    '  spread_questions       most write verification requests that one '
-    'site served\n'
-    '  audit_bytes            traffic of an audit that finds one differing '
-    'record\n'
-    '  memory_mb              memory of one real agent (null without '
-    '--images)\n'
-    '\n'
-    'Exits with status 1 if a change is lost or the sites do not converge.\n'
-)
+_SCALE = """\
+Simulate hundreds of sites in one process. The simulation runs the real record
+store, replication, audit and membership code on a simulated network and clock.
 
-_REAL = (
-    'Run real agents as separate processes, with the same latencies as the '
-    'simulated sites, and compare the results with the simulation. Takes '
-    'minutes.\n'
-    '\n'
-    "The kernel counts the traffic, and hops are read from the agents' "
-    'logs. The simulation ignores computing time, so the results are '
-    'invalid if CPU usage exceeds 80 %.\n'
-    '\n'
-    'Exits with status 1 if the results are invalid or a change is lost.\n'
-)
+Summary fields:
+  idle_bytes_per_s       mean idle traffic per site and direction, with audits
+  spread_hops            hops until a change reaches the last site
+  spread_seconds         seconds until a change reaches the last site
+  spread_sends_per_site  transfers of the changed record, per site
+  spread_questions       most write verification requests that one site served
+  audit_bytes            traffic of an audit that finds one differing record
+  memory_mb              memory of one real agent (null without --images)
+
+Exits with status 1 if a change is lost or the sites do not converge.
+"""
+
+_REAL = """\
+Run real agents as separate processes, with the same latencies as the simulated
+sites, and compare the results with the simulation. Takes minutes.
+
+The kernel counts the traffic, and hops are read from the agents' logs. The
+simulation ignores computing time, so the results are invalid if CPU usage
+exceeds 80 %.
+
+Exits with status 1 if the results are invalid or a change is lost.
+"""
 
 
 def _parser() -> argparse.ArgumentParser:

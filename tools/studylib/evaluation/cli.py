@@ -20,28 +20,25 @@ from studylib import scratch
 from studylib.evaluation import matrix
 from studylib.evaluation.results import Results
 
-_WAN = (
-    'Run every combination of scenario, round-trip time, packet loss, '
-    'backend and number of sites on real sites behind shaped links, and '
-    'write a report. Needs root. Each combination (a cell) is saved in its '
-    'own file, so the same command resumes an interrupted run, and a '
-    'different command adds to the report.\n'
-    '\n'
-    'examples:\n'
-    '  tools/study wan --sites 3 --budget 20m\n'
-    '  tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 '
-    '--dry-run\n'
-    '\n'
-    'Exits with status 1 if a cell failed.\n'
-)
-_COMPARE = (
-    'Send the same requests to two commits in turn, and report which kinds '
-    'of request changed significantly. Exits with status 1 if any became '
-    'slower.\n'
-    '\n'
-    'example:\n'
-    '  tools/study compare HEAD~1 HEAD\n'
-)
+_WAN = """\
+Run every combination of scenario, round-trip time, packet loss, backend and
+number of sites on real sites behind shaped links, and write a report. Needs
+root. Each combination (a cell) is saved in its own file, so the same command
+resumes an interrupted run, and a different command adds to the report.
+
+examples:
+  tools/study wan --sites 3 --budget 20m
+  tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 --dry-run
+
+Exits with status 1 if a cell failed.
+"""
+_COMPARE = """\
+Send the same requests to two commits in turn, and report which kinds of
+request changed significantly. Exits with status 1 if any became slower.
+
+example:
+  tools/study compare HEAD~1 HEAD
+"""
 
 
 def _listed(each):

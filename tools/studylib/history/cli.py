@@ -15,16 +15,15 @@ from tqdm import tqdm
 from studylib import scratch
 from studylib.history import events, nemeses, register, runs
 
-_PARTITIONS = (
-    'Run six clients at three real sites on the same images while a nemesis '
-    'injects faults, and check all responses for consistency. Needs root '
-    'and Go.\n'
-    '\n'
-    'example, to repeat a failed run:\n'
-    '  tools/study partitions --nemesis kill --runs 1 --seed 1234\n'
-    '\n'
-    'Exits with status 1 if a rule was violated.\n'
-)
+_PARTITIONS = """\
+Run six clients at three real sites on the same images while a nemesis injects
+faults, and check all responses for consistency. Needs root and Go.
+
+example, to repeat a failed run:
+  tools/study partitions --nemesis kill --runs 1 --seed 1234
+
+Exits with status 1 if a rule was violated.
+"""
 
 
 def add(which):
