@@ -125,7 +125,7 @@ def _use(folder, seed):
 
 
 def run(logical, progress):
-    """Measure the index for ``logical`` bytes of images; return the results."""
+    """Measure the index for ``logical`` bytes of images; return results."""
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
     folder = Path(

@@ -199,7 +199,7 @@ def _round(kind, lab, files):
 
 
 def _crowd(kind, folder, count, path, rounds, progress):
-    """Download one image at all other sites at once; return seconds and bytes."""
+    """Read an image at all other sites at once; return seconds and bytes."""
     lab = Lab(folder)
     names = ['paris', *(f'site{number}' for number in range(1, count))]
     lab.up(names, stores=KINDS[kind])

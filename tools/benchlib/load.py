@@ -43,7 +43,7 @@ class Figures:
         self._rates, self._slowest, self._kinds = [], [], {}
 
     def add(self, done, took):
-        """Add an interval: each client's [(kind, seconds)], and its duration."""
+        """Add an interval: [(kind, seconds)] per client, and its length."""
         counts = [len(client_samples) for client_samples in done]
         self._rates.append(sum(counts) / took)
         self._slowest.append(min(counts) / statistics.mean(counts))

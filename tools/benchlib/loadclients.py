@@ -28,7 +28,7 @@ _OCTET_STREAM = 'application/octet-stream'
 
 
 class Connection:
-    """A connection to glance-api that reconnects after the server closes it."""
+    """A connection to glance-api that is reopened if the server closes it."""
 
     def __init__(self, endpoint):
         at = urlsplit(endpoint)

@@ -189,7 +189,7 @@ class _Trial:
         }
 
     def _far(self, places: Places) -> float:
-        """Return the RTT in ms from the farthest site to its nearest replica."""
+        """Return the RTT in ms from the worst-placed site to a replica."""
         return max(map(min, *(self._rtt[site] for site in places)))
 
     def _worst(self, plans: list[Places]) -> float:

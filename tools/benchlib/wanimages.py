@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The WAN benchmark's images: original, updated, similar and incompressible."""
+"""WAN benchmark images: original, updated, similar and incompressible."""
 
 import dataclasses
 import os

@@ -71,9 +71,9 @@ def _series(series: dict[str, Any]) -> list[str]:
     return [
         'One image after the other: seconds, MiB, and of what is not zero',
         *(
-            f'{name:20}{_cell({**entry, "whole": True})}'
-            f'{entry["bytes"] / entry["not_zero"]:8.3f}'
-            for name, entry in series.items()
+            f'{name:20}{_cell({**info, "whole": True})}'
+            f'{info["bytes"] / info["not_zero"]:8.3f}'
+            for name, info in series.items()
         ),
         '',
     ]
@@ -121,9 +121,9 @@ def _failures(results: dict[str, Any]) -> list[str]:
 
 def _notes(results: dict[str, Any]) -> list[str]:
     images = ', '.join(
-        f'{what} {entry["size"] / _MIB:.0f} MiB ({entry["not_zero"] / _MIB:.0f} '
+        f'{what} {info["size"] / _MIB:.0f} MiB ({info["not_zero"] / _MIB:.0f} '
         f'not zero)'
-        for what, entry in results['images'].items()
+        for what, info in results['images'].items()
     )
     notes = [
         f'Images: {images}.',

@@ -116,7 +116,7 @@ class _Node:
         )
 
     def wait_whole(self, image: str, manifest: str) -> None:
-        """Wait until the replica is complete, so it can serve as a delta base."""
+        """Wait until the replica is complete and usable as a delta base."""
         wait_for(
             lambda: self.store.cached_count(image, bytes.fromhex(manifest)),
             f'the replica of {image} is not complete',
@@ -143,7 +143,7 @@ class _Node:
         start: int = 0,
         length: int | None = None,
     ) -> tuple[float, float]:
-        """Read an image or a range; return seconds to the first and last byte."""
+        """Read an image or range; return seconds to first and last byte."""
         started = time.monotonic()
         reader = ImageReader(
             self.store, image, bytes.fromhex(manifest), self.agent
@@ -237,7 +237,7 @@ def new_lab(folder: Path) -> Lab:
 
 
 def publish(sites: Sequence[Site], path: Path, seed: str) -> Image:
-    """Store an image at the first site; wait until all sites have its record."""
+    """Store an image at the first site; wait until all have its record."""
     image: Image = sites[0].ask('put', path, seed)
     for site in sites[1:]:
         site.ask('wait', image[0])

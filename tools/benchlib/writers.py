@@ -21,7 +21,7 @@ _TIMES = ('p50', 'p95', 'p99', 'max')
 
 
 class _Creators(Helper):
-    """The parent of one backend's creator processes (``benchlib.creators``)."""
+    """Parent of one backend's creator processes (``benchlib.creators``)."""
 
     def __init__(self, backend):
         super().__init__(

@@ -29,7 +29,7 @@ OURS = 'Namespaces'
 
 
 def provider(testbed):
-    """Return an EnOSlib provider, such as ``G5k``, without reserving machines."""
+    """Return an EnOSlib provider, such as ``G5k``; reserve no machines."""
     name = testbed['provider']
     if not hasattr(en, f'{name}Conf'):
         raise ValueError(

@@ -64,7 +64,7 @@ class Links:
         en.netem_htb(sources(*self._machines, self._shape))
 
     def sent(self):
-        """Return {site: bytes sent to other sites since the last link change}."""
+        """Return {site: bytes sent to other sites since the last change}."""
         outputs = self._everywhere('tc -s class show dev {{ geo_device }}')
         return {
             site: sum(map(int, re.findall(r'Sent (\d+) bytes', text)))

@@ -155,7 +155,7 @@ def start_redis(lab, name):
 
 
 def _prepare_user(user, folder):
-    """Create a user's directory; return a command prefix to run as that user."""
+    """Create a user's directory; return a prefix to run as that user."""
     folder.mkdir(exist_ok=True, mode=0o700)
     shutil.chown(folder, user, user)
     return ['setpriv', '--reuid', user, '--regid', user, '--clear-groups']

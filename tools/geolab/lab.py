@@ -407,7 +407,7 @@ class Lab:
         return [(a, b)]
 
     def cut(self, a, b, one_way=False):
-        """Cut a link, or with ``one_way`` only traffic from ``a`` to ``b``."""
+        """Cut a link, or with ``one_way`` only from ``a`` to ``b``."""
         self.links.cut(self._pairs(a, b), one_way)
 
     def isolate(self, a):
@@ -419,7 +419,7 @@ class Lab:
         self.links.heal(self._pairs(a, b))
 
     def link(self, a, b, shape, one_way=False):
-        """Shape a link, or with ``one_way`` only traffic from ``a`` to ``b``."""
+        """Shape a link, or with ``one_way`` only from ``a`` to ``b``."""
         self._pairs(a, b)
         self.links.shape(a, b, Shape.parse(','.join(shape)), one_way)
 

@@ -151,7 +151,7 @@ class WanLinks:
         return f'{link["net"]}.{link["ends"].index(site) + 1}'
 
     def _devices(self):
-        """Return {link: {site: device name before it enters the namespace}}."""
+        """Return {link: {site: device name outside the namespace}}."""
         return {
             name: {
                 site: f'g{self._state["mark"]}l{link["number"]}{end}'
@@ -204,7 +204,7 @@ class WanLinks:
             _ip(commands, self.netns(site))
 
     def route_to(self, site):
-        """Route a site's own address from the other sites over their links."""
+        """Route the other sites to a site's address over their links."""
         address = self._state['sites'][site]['address']
         for other in self._state['sites'].keys() - {site}:
             via = self.address(link_name(site, other), site)

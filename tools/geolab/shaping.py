@@ -121,7 +121,7 @@ class Direction:
         return int(math.log(1 - self._random.random()) / math.log(1 - share))
 
     def send(self, packet: bytes, now: float) -> list[Carried]:
-        """Send a packet; return the parts that are neither dropped nor lost."""
+        """Send a packet; return the parts that are not dropped or lost."""
         size, count = segments.measure(packet)
         shape = self._shape
         sent = now
