@@ -415,7 +415,7 @@ class Lab:
         self.links.cut(self._pairs(a))
 
     def heal(self, a=None, b=None):
-        """Restore the link a-b, all links of ``a``, or by default all links."""
+        """Restore the link a-b, all links of ``a``, or all links."""
         self.links.heal(self._pairs(a, b))
 
     def link(self, a, b, shape, one_way=False):
