@@ -188,9 +188,9 @@ class WanLinks:
         moves = []
         for name, ends in self._devices().items():
             device = f'wan{self._state["links"][name]["number"]}'
-            for site, tun_name in ends.items():
+            for site, tun in ends.items():
                 moves.append(
-                    f'link set {tun_name} netns {self.netns(site)} name {device}'
+                    f'link set {tun} netns {self.netns(site)} name {device}'
                 )
                 inside[site] += [
                     # Else an idle link would carry the kernel's own packets.
