@@ -28,11 +28,11 @@ from tests.support.bundles import (
     chunk_files,
     create,
     delete,
+    import_at,
     is_listed,
     make,
     opened,
     read,
-    take,
 )
 from tests.support.migrations import command, killed
 from tests.support.packs import flip_data
@@ -55,14 +55,14 @@ def test_a_medium_gets_the_images_that_fit(sites, tmp_path, monkeypatch):
     done = make(paris, rennes, tmp_path / 'usb')
     assert (done.images, done.omitted) == (1, [IMAGE])
     assert 300_000 < done.chunk_bytes < 310_000
-    assert take(rennes, tmp_path / 'usb', 'paris').images == [OTHER]
+    assert import_at(rennes, tmp_path / 'usb', 'paris').images == [OTHER]
     # On another medium, with what the site has by then.
     monkeypatch.undo()
     has = tmp_path / 'has.geo'
     site_inventory.write(has, 'rennes', rennes.records, rennes.store)
     done = make(paris, rennes, tmp_path / 'next', holdings=has)
     assert 900_000 < done.chunk_bytes < 910_000 and not done.omitted
-    assert IMAGE in take(rennes, tmp_path / 'next', 'paris').images
+    assert IMAGE in import_at(rennes, tmp_path / 'next', 'paris').images
 
 
 def test_a_site_that_can_not_sign_writes_no_image(
@@ -89,7 +89,7 @@ def test_p9_what_is_damaged_where_a_bundle_is_made_is_named(
     flip_data(paris.store.directory.packs, data, 200_000)
     done = make(paris, rennes, tmp_path / 'usb')
     assert (done.images, done.unavailable) == (2, [IMAGE])
-    assert take(rennes, tmp_path / 'usb', 'paris').incomplete == [IMAGE]
+    assert import_at(rennes, tmp_path / 'usb', 'paris').incomplete == [IMAGE]
 
 
 def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
@@ -113,7 +113,7 @@ def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
         return SimpleNamespace(name=file.name, read=read, close=file.close)
 
     monkeypatch.setattr(bundle_files, 'open_file', opened)
-    done = take(rennes, tmp_path / 'usb', 'paris')
+    done = import_at(rennes, tmp_path / 'usb', 'paris')
     assert done.damaged == [f'{worn}: Input/output error']
     assert done.incomplete and done.stored_bytes > 300_000
     # Where it is made, another file takes its place.
@@ -121,7 +121,7 @@ def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
     make(paris, rennes, tmp_path / 'usb')
     assert len(chunk_files(tmp_path / 'usb')) == size
     monkeypatch.undo()
-    done = take(rennes, tmp_path / 'usb', 'paris')
+    done = import_at(rennes, tmp_path / 'usb', 'paris')
     assert {*done.images} == {IMAGE, OTHER} and not done.damaged
 
 
@@ -153,7 +153,7 @@ def test_a_bundle_goes_on_where_its_medium_was_full(
     assert 700_000 < done.reused_bytes < done.chunk_bytes
     now = {p.name: p.stat().st_ino for p in chunk_files(tmp_path / 'usb')}
     assert there.items() < now.items()
-    take(rennes, tmp_path / 'usb', 'paris')
+    import_at(rennes, tmp_path / 'usb', 'paris')
     assert read(rennes, IMAGE) == data
 
 
@@ -163,13 +163,13 @@ def test_p3_what_does_not_fit_is_not_begun(sites, tmp_path):
     create(paris, OTHER, data_of(200_000)[::-1], geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'usb')
     rennes.store.limit = 2_000_000
-    done = take(rennes, tmp_path / 'usb', 'paris')
+    done = import_at(rennes, tmp_path / 'usb', 'paris')
     assert done.images == [OTHER]
     assert 'is free for replicas' in done.rejected[IMAGE]
     assert done.stored_bytes < 210_000
     assert rennes.store.find_image_id([IMAGE], large) is None
     rennes.store.limit = 0
-    assert set(take(rennes, tmp_path / 'usb', 'paris').images) == {
+    assert set(import_at(rennes, tmp_path / 'usb', 'paris').images) == {
         IMAGE,
         OTHER,
     }
@@ -180,12 +180,12 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     paris, rennes = sites
     create(paris, IMAGE, data_of(900_000), geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'usb')
-    take(rennes, tmp_path / 'usb', 'paris')
+    import_at(rennes, tmp_path / 'usb', 'paris')
     delete(paris, IMAGE)
     create(paris, OTHER, data_of(300_000)[::-1], geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'next')
     rennes.store.limit = 500_000
-    done = take(rennes, tmp_path / 'next', 'paris')
+    done = import_at(rennes, tmp_path / 'next', 'paris')
     assert (
         'reserved for uploads' in done.store_full_error
         or 'is reached' in done.store_full_error
@@ -195,7 +195,7 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     rennes.store.collect()
     rennes.store.open_packs.close()
     rennes.store.compact()
-    assert take(rennes, tmp_path / 'next', 'paris').images == [OTHER]
+    assert import_at(rennes, tmp_path / 'next', 'paris').images == [OTHER]
 
 
 class Cut(BaseException):
@@ -222,7 +222,7 @@ def test_p1_an_import_that_is_cut_off_is_repeated(
     for allowed in itertools.count(5):
         left[0] = allowed
         try:
-            done = take(rennes, tmp_path / 'usb', 'paris')
+            done = import_at(rennes, tmp_path / 'usb', 'paris')
             break
         except Cut:
             # Nothing is listed before it can be read, nor collected then.

@@ -6,7 +6,7 @@ import shutil
 import pytest
 from studylib.history import events, nemeses
 
-from tests.support import planted
+from tests.support import history_faults
 from tests.support.studies import needs_root, study
 
 
@@ -20,5 +20,7 @@ def test_p1_p2_p4_hold_in_ten_runs(nemesis, rng, tmp_path):
     assert found['summary']['runs'] == 10
     # These histories have enough in them for every fault to show.
     histories = [events.read(path) for path in tmp_path.glob('*.jsonl')]
-    for fault, rule in planted.FAULTS:
-        assert sum(planted.check_found(its, fault, rule) for its in histories)
+    for fault, rule in history_faults.FAULTS:
+        assert sum(
+            history_faults.check_found(its, fault, rule) for its in histories
+        )

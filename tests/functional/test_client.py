@@ -5,7 +5,7 @@ import pytest
 
 from tests.support import geo_api
 from tests.support.labs import wait
-from tests.support.users import PATIENT, User
+from tests.support.users import LONG_WAIT, User
 
 
 def column(rows, name):
@@ -85,10 +85,12 @@ def test_what_a_partition_left_is_settled(keystone_lab):
         'nantes': 'by nantes',
     }
     admin.run(
-        f'image conflict resolve {renamed} name --keep paris {PATIENT}',
+        f'image conflict resolve {renamed} name --keep paris {LONG_WAIT}',
         OS_SCOPE='*',
     )
     assert nantes.show(renamed)['name'] == 'by paris'
     assert deleted in admin.run('image trash list').stdout
-    back = admin.json(f'image trash restore {deleted} {PATIENT}', OS_SCOPE='*')
+    back = admin.json(
+        f'image trash restore {deleted} {LONG_WAIT}', OS_SCOPE='*'
+    )
     assert nantes.read(back['id']).content == b'data'

@@ -23,9 +23,9 @@ from glance_geo.db.cockroachdb import plugin
 from tests.support import cockroach, glance_database
 from tests.support.glance_database import (
     ADMIN,
-    at_once,
     new_image,
     new_task,
+    run_concurrently,
     through,
 )
 from tests.support.sql_proxy import SQLProxy
@@ -62,7 +62,7 @@ def conditional_updates(api, writers, turns):
             left.append(state)
             return
 
-    assert not at_once(writers, turns, flip)
+    assert not run_concurrently(writers, turns, flip)
     assert len({left.count(state) for state in states}) == 1
     return len(left), api.image_get(ADMIN, image)
 
@@ -99,7 +99,7 @@ def test_p1_one_of_many_takes_the_import_lock(api):
             return
         won.append(turn)
 
-    assert not at_once(6, 10, take)
+    assert not run_concurrently(6, 10, take)
     assert sorted(won) == list(range(10))
 
 
@@ -235,7 +235,7 @@ def test_another_node_takes_over(connect, database, proxy):
     turning = threading.Thread(target=turn_them_off)
     turning.start()
     try:
-        failed = at_once(
+        failed = run_concurrently(
             4,
             25,
             lambda writer, turn: api.image_tag_create(

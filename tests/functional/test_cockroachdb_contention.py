@@ -14,9 +14,9 @@ from glance.common import exception
 from tests.support import cockroach, glance_database
 from tests.support.glance_database import (
     ADMIN,
-    at_once,
     new_image,
     new_task,
+    run_concurrently,
     through,
 )
 from tests.support.sql_proxy import SQLProxy
@@ -248,7 +248,7 @@ def test_p1_every_function_succeeds_under_contention(api, rng):
             'owner': 't',
         },
     )
-    failed = at_once(
+    failed = run_concurrently(
         6,
         3,
         lambda writer, turn: [

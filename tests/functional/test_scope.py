@@ -10,7 +10,7 @@ from geolab import processes
 from geolab.tokens import project_id
 
 from tests.support.labs import wait
-from tests.support.users import PATIENT, User
+from tests.support.users import LONG_WAIT, User
 
 BOTH = '--os-scope "rennes & nantes" image'
 EITHER = """--os-scope '{"image": "nantes | rennes"}' image"""
@@ -29,7 +29,7 @@ def file(tmp_path, rng):
 
 
 def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
-    made = alice.json(f'{BOTH} create --file {file} two --wait {PATIENT}')
+    made = alice.json(f'{BOTH} create --file {file} two --wait {LONG_WAIT}')
     image = made['id']
     assert alice.held('nantes', image) == 'complete'
     placed = alice.json(f'image placement show {image}', OS_SCOPE='nantes')
@@ -38,7 +38,7 @@ def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
     saved = file.with_suffix('.saved')
     assert not alice.run(f'{BOTH} save --file {saved} {image}').stderr
     assert saved.read_bytes() == file.read_bytes()
-    alice.run(f'{BOTH} del {image} {PATIENT}')  # abbreviated
+    alice.run(f'{BOTH} del {image} {LONG_WAIT}')  # abbreviated
     assert alice.at['nantes'].show(image) is None
 
 
@@ -62,7 +62,7 @@ def test_a_site_that_is_cut_off_is_seen_to_be_behind(alice, keystone_lab):
     assert row['Site'] == ['rennes', 'nantes']
     assert row['Differs At'] == ['nantes']
     keystone_lab.heal()
-    alice.run(f'{BOTH} set --tag healed {image} {PATIENT}')
+    alice.run(f'{BOTH} set --tag healed {image} {LONG_WAIT}')
     assert alice.at['nantes'].show(image)['tags'] == ['healed']
 
 
@@ -130,7 +130,7 @@ def test_around_goes_by_what_is_measured(alice):
 @pytest.mark.long
 def test_a_spread_image_is_read_at_both_sites(alice, file):
     made = alice.json(
-        f'image create --file {file} spread --wait {PATIENT}',
+        f'image create --file {file} spread --wait {LONG_WAIT}',
         OS_SCOPE='rennes % nantes',
     )
     assert made['properties']['geo_policy'] == 'spread'
@@ -161,18 +161,18 @@ def test_an_import_is_awaited(alice, file):
     image = alice.at['rennes'].create(
         'imported', geo_policy='sites', geo_sites='rennes,nantes'
     )
-    alice.run(f'{BOTH} stage --file {file} {image} {PATIENT}')
-    alice.run(f'{BOTH} import {image} --wait {PATIENT}')
+    alice.run(f'{BOTH} stage --file {file} {image} {LONG_WAIT}')
+    alice.run(f'{BOTH} import {image} --wait {LONG_WAIT}')
     assert alice.held('nantes', image) == 'complete'
     done = alice.run(
-        f'{BOTH} import {alice.at["rennes"].create("lost")} --wait {PATIENT} '
+        f'{BOTH} import {alice.at["rennes"].create("lost")} --wait {LONG_WAIT} '
         f'--method web-download --uri https://127.0.0.1/none',
         1,
     )
     assert done.stderr.startswith('rennes: ') and '400' in done.stderr
     wrong = alice.at['rennes'].create('no qcow2', disk_format='qcow2')
     alice.run(f'--os-scope rennes image stage --file {file} {wrong}')
-    done = alice.run(f'{BOTH} import {wrong} --wait {PATIENT}', 1)
+    done = alice.run(f'{BOTH} import {wrong} --wait {LONG_WAIT}', 1)
     assert 'has failed' in done.stderr
 
 
@@ -190,9 +190,9 @@ def test_members_and_definitions_have_barriers_too(keystone_lab):
     (row,) = admin.json(f'{BOTH} member list {image}')
     assert row['Site'] == ['rennes']
     keystone_lab.heal()
-    admin.run(f'{BOTH} metadef namespace set OS::Scoped --public {PATIENT}')
+    admin.run(f'{BOTH} metadef namespace set OS::Scoped --public {LONG_WAIT}')
     path = '/v2/metadefs/namespaces/OS::Scoped'
     assert admin.at['nantes'].http.get(path).json()['visibility'] == 'public'
-    admin.run(f'{BOTH} metadef namespace delete OS::Scoped {PATIENT}')
+    admin.run(f'{BOTH} metadef namespace delete OS::Scoped {LONG_WAIT}')
     assert admin.at['nantes'].http.get(path).status_code == 404
-    admin.run(f'{BOTH} delete {image} {PATIENT}')
+    admin.run(f'{BOTH} delete {image} {LONG_WAIT}')

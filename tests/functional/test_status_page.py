@@ -7,11 +7,11 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from tests.support import agents, browsers, watched
+from tests.support import agents, browsers, status_sites
 
 expect = pytest.importorskip('playwright.sync_api').expect
 authority = agents.authority  # a fixture
-site = watched.site  # a fixture
+site = status_sites.site  # a fixture
 
 MARKUP = '"><img src=x onerror=alert(1)><script>alert(1)</script>'
 
@@ -117,7 +117,7 @@ def test_old_news_does_not_pass_for_the_present(browser, site, monkeypatch):
 def test_one_site_in_trouble_is_found_among_500(
     browser, tmp_path, authority, rng, request
 ):
-    site = watched.among_500(tmp_path, authority, rng)
+    site = status_sites.among_500(tmp_path, authority, rng)
     request.addfinalizer(site.stop)
     image = site.image('debian', geo_policy='everywhere')
     site.holds(image, 'edge-007', 5, state='failed', error='no route')

@@ -28,7 +28,13 @@ from glance_geo.replication.sync.pull import pull
 from tests.hostile import speakers
 from tests.support import manual_sync
 from tests.support.agents import IMAGE, wait
-from tests.support.manual_sync import client, create, forget, meet, sync
+from tests.support.manual_sync import (
+    client,
+    collect_tombstones,
+    create,
+    sync,
+    sync_sites,
+)
 
 sites = manual_sync.sites  # a fixture
 
@@ -87,21 +93,21 @@ def test_p7_a_retired_sites_key_reads_its_own_record_and_nothing_else(
         home='paris',
         data={'status': 'queued', 'bound': False},
     )
-    meet(sites)
+    sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     assert len(answers(paris, thief)) > 5
     retirement.retire(paris.records, 'nantes', 'paris', True)
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     for at in (paris, rennes):
         assert answers(at, thief) == {STANDING}
     # Nor once the site is admitted, and begins anew with keys of its own.
     membership.admit(rennes.records, 'nantes', 'rennes')
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     assert answers(paris, thief) == {STANDING}
     assert membership.retired(paris.records.get('site', 'nantes'))
     sites['nantes'].renew_keys()
     bootstrap.run(sites['nantes'].records, client(sites, 'nantes', 'paris'))
-    meet(sites)
+    sync_sites(sites)
     assert not membership.retired(rennes.records.get('site', 'nantes'))
     for at in (paris, rennes):
         assert answers(at, thief) == {STANDING}
@@ -109,12 +115,12 @@ def test_p7_a_retired_sites_key_reads_its_own_record_and_nothing_else(
 
 
 def test_p7_a_stolen_key_is_revoked_and_its_site_goes_on(sites, thief):
-    meet(sites)
+    sync_sites(sites)
     paris, nantes = sites['paris'], sites['nantes']
     nantes.renew_keys()
     assert len(answers(paris, thief)) > 5  # nobody said a word yet
     membership.revoke(paris.records, nantes.credentials.certificate)
-    meet(sites)
+    sync_sites(sites)
     for at in (paris, sites['rennes']):
         assert answers(at, thief) == {STANDING}
         assert len(answers(at, nantes)) > 5
@@ -122,7 +128,7 @@ def test_p7_a_stolen_key_is_revoked_and_its_site_goes_on(sites, thief):
 
 def test_p7_nobody_begins_anew_who_was_not_admitted(sites):
     """Not with new keys either: the authority does not decide that."""
-    meet(sites)
+    sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
     sites['nantes'].renew_keys()
     with pytest.raises(
@@ -137,7 +143,7 @@ def test_p7_nobody_begins_anew_who_was_not_admitted(sites):
 
 def test_p7_who_shows_a_revoked_certificate_is_not_heard(sites, thief):
     """As a server, at the address of the site whose key it has."""
-    meet(sites)
+    sync_sites(sites)
     thief.connect([])
     thief.serve()
     paris = sites['paris']
@@ -229,7 +235,7 @@ def test_p7_no_record_makes_a_revoked_certificate_count_again(
     sites, thief, forge
 ):
     """Sent by one that has not heard of it, and passed on by all."""
-    meet(sites)
+    sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     retirement.retire(paris.records, 'nantes', 'paris', True)
     forged = forge(paris.records.get('site', 'nantes'))
@@ -246,17 +252,17 @@ def test_p7_no_record_makes_a_revoked_certificate_count_again(
     sync(sites, 'paris', 'rennes')
     rennes.records.newer_page = honest
     assert paris.records.get('image', IMAGE)  # it held nothing up
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     for at in (paris, rennes):
         assert answers(at, thief) == {STANDING}
 
 
 def test_p7_a_retirement_is_not_forgotten_like_a_deleted_record(sites, thief):
     """Whatever is written into it."""
-    meet(sites)
+    sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     retirement.retire(paris.records, 'nantes', 'paris', True)
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     rennes.records.update(
         'site',
         'nantes',
@@ -269,15 +275,15 @@ def test_p7_a_retirement_is_not_forgotten_like_a_deleted_record(sites, thief):
         },
     )
     for _ in range(2):
-        meet(sites, 'paris', 'rennes')
-        forget(sites, 'paris', 'rennes')
+        sync_sites(sites, 'paris', 'rennes')
+        collect_tombstones(sites, 'paris', 'rennes')
     for at in (paris, rennes):
         assert answers(at, thief) == {STANDING}
 
 
 def test_p7_nobody_revokes_what_is_yet_to_be_issued(sites):
     """It could not be undone: a site could never come back."""
-    meet(sites)
+    sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     now_us = time.time_ns() // 1000
     rennes.records.update(
@@ -307,7 +313,7 @@ def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):
     now = [0.0]
     for site in sites.values():
         site.agent.contacts.admission._clock = lambda: now[0]
-    meet(sites)
+    sync_sites(sites)
 
     def gets_in(site):
         now[0] += 60

@@ -20,13 +20,13 @@ from tests.support import bundles
 from tests.support.agents import IMAGE, Site, data_of
 from tests.support.bundles import (
     OTHER,
+    builder_for,
     chunk_files,
     create,
+    import_at,
     make,
-    maker,
     opened,
     read,
-    take,
 )
 
 authority, sites = bundles.authority, bundles.sites  # fixtures
@@ -66,9 +66,9 @@ def test_a_bundle_for_another_site_is_refused(sites, tmp_path, authority):
     with pytest.raises(errors.BundleInvalid, match='is for site rennes'):
         opened(paris, tmp_path / 'usb', 'rennes')
     with pytest.raises(errors.ConfigurationInvalid, match='no other site'):
-        maker(paris, 'rennes').plan('rennse')
+        builder_for(paris, 'rennes').plan('rennse')
     with pytest.raises(errors.ConfigurationInvalid, match='no other site'):
-        maker(paris, 'rennes').plan('paris')
+        builder_for(paris, 'rennes').plan('paris')
 
 
 def test_a_folder_without_a_whole_bundle_is_named(sites, tmp_path):
@@ -146,7 +146,7 @@ def test_p2_whatever_became_of_a_bundle_nothing_wrong_is_read(
     for _ in range(40):
         said = damage(rng, rng.choice(sorted(good)))
         try:
-            done = take(rennes, tmp_path / 'usb', 'paris', tell=False)
+            done = import_at(rennes, tmp_path / 'usb', 'paris', tell=False)
         except errors.GeoError as error:
             assert isinstance(
                 error, errors.BundleInvalid | errors.PeerRefused
@@ -160,7 +160,7 @@ def test_p2_whatever_became_of_a_bundle_nothing_wrong_is_read(
         for copy in manifests.items():
             rennes.store.drop_replica(*copy)
         rennes.store.collect()
-    done = take(rennes, tmp_path / 'usb', 'paris')
+    done = import_at(rennes, tmp_path / 'usb', 'paris')
     assert set(done.images) == set(contents) and not done.damaged
     for image, data in contents.items():
         assert read(rennes, image) == data
@@ -187,7 +187,7 @@ def test_p4_a_bundle_hides_nothing_that_a_site_writes_next(met, tmp_path):
         tmp_path / 'usb',
         vector={**bundle.vector, name: bundle.vector.get(name, 0) + 1000},
     )
-    take(paris, tmp_path / 'usb', 'nantes')
+    import_at(paris, tmp_path / 'usb', 'nantes')
     members.is_well(paris, rennes, 1)
     # Its own site did not have to begin anew for it.
     assert rennes.records.incarnation == name
@@ -236,7 +236,7 @@ def test_p7_links_and_pipes_on_the_medium_are_not_followed(sites, tmp_path):
     (path,) = chunk_files(usb)
     path.unlink()
     os.mkfifo(path)
-    done = take(rennes, usb, 'paris')
+    done = import_at(rennes, usb, 'paris')
     assert (
         done.incomplete == [IMAGE]
         and 'is not a regular file' in done.damaged[0]

@@ -12,7 +12,13 @@ from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import PositionedNames, SwarmInfo
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 
 pytestmark = pytest.mark.system
 
@@ -112,7 +118,7 @@ def test_p2_who_gives_no_chunks_or_false_ones_is_done_without(
     rennes.agent.transfers.fetcher._streams.transfers.clear()
     try:
         assert read(rennes, manifest) == data
-        assert whole(rennes, manifest)
+        assert has_complete_replica(rennes, manifest)
         # Nor is it asked again and again: there are 190 chunks.
         assert 0 < bad.asked < 200
     finally:

@@ -12,11 +12,11 @@ import pytest
 
 from glance_geo.replication.monitoring.board import WATCHERS_MAXIMUM, Board
 from glance_geo.replication.monitoring.catalogue import View
-from tests.support import agents, watched
+from tests.support import agents, status_sites
 from tests.support.labs import wait
 
 authority = agents.authority  # a fixture
-site = watched.site  # a fixture
+site = status_sites.site  # a fixture
 
 
 def watch(site, stack):

@@ -28,7 +28,7 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import migrations
 from tests.support.callers import ADMIN
-from tests.support.conflicts import meet
+from tests.support.conflicts import merge_all
 from tests.support.migrations import Files
 
 sql = migrations.sql  # a fixture
@@ -269,7 +269,7 @@ def test_a_second_region_adopts_the_same_image_as_a_replica(
     second = Site(tmp_path / 'rennes', data, 'rennes')
     image = site.image(id='00000000-0000-4000-8000-000000000000')
     assert site.copy(image) == ['copied']
-    meet(site.api, second.api)
+    merge_all(site.api, second.api)
     engine = sa.create_engine(sql.removeprefix('sql+'))
     with engine.begin() as connection:
         connection.execute(

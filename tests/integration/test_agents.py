@@ -17,7 +17,14 @@ from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import agents
-from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    Site,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
@@ -98,7 +105,7 @@ def test_placement_everywhere_is_pulled_without_a_reader(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(3_000_000), geo_policy='everywhere')
     for site in (rennes, nantes):
-        wait(lambda s=site: whole(s, manifest))
+        wait(lambda s=site: has_complete_replica(s, manifest))
 
 
 def test_placement_sites_reach_only_the_named(sites):
@@ -106,7 +113,7 @@ def test_placement_sites_reach_only_the_named(sites):
     manifest = paris.create(
         data_of(1_000_000), geo_policy='sites', geo_sites='rennes'
     )
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     wait(lambda: nantes.records.get('image', IMAGE))
     with pytest.raises(errors.PlacementForbidden, match='rennes'):
         read(nantes, manifest)
@@ -268,7 +275,7 @@ def test_p8_metadata_that_is_older_than_the_store_frees_nothing(sites):
     paris.records.backend.reset()  # as restored from before the image was
     for _ in range(3):
         paris.agent.chunks.collector.collect()
-    assert whole(paris, manifest)
+    assert has_complete_replica(paris, manifest)
 
 
 def test_home_moves_only_while_queued(sites):

@@ -16,7 +16,7 @@ from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.replication.transfer.stats import TransferTracker
 from glance_geo.store.download import ImageReader
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, wait, whole
+from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 
 pytestmark = pytest.mark.system
 
@@ -114,7 +114,12 @@ def test_p9_a_read_over_http_is_a_line_at_each_end(sites, said, tmp_path):
 def test_p9_a_pull_is_a_line_at_each_end_and_a_deletion_one(sites, said):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(3_000_000), geo_policy='everywhere')
-    wait(lambda: whole(rennes, manifest) and whole(nantes, manifest))
+    wait(
+        lambda: (
+            has_complete_replica(rennes, manifest)
+            and has_complete_replica(nantes, manifest)
+        )
+    )
     wait(lambda: len(said(IMAGE, 'is whole', 'bytes received from')) == 2)
     paris.records.update(
         'image',

@@ -21,7 +21,7 @@ from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
 from tests.support.damage import damage
-from tests.support.manual_sync import client, create, meet
+from tests.support.manual_sync import client, create, sync_sites
 from tests.support.rebootstrap import Nantes
 from tests.support.retirement import readmit
 
@@ -93,7 +93,7 @@ def test_p1_nothing_goes_before_what_takes_its_place_is_here(
 ):
     nantes, paris = sites['nantes'].records, sites['paris']
     create(paris, 'i', name='x')
-    meet(sites)
+    sync_sites(sites)
     create(sites['nantes'], 'alone', name='mine')
     retirement.retire(paris.records, 'nantes', 'paris', True)
     readmit(sites)
@@ -123,7 +123,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
     """The second exchange fails: nothing is lacking, the rest is said."""
     nantes, paris = sites['nantes'].records, sites['paris']
     create(paris, 'i', name='x')
-    meet(sites)
+    sync_sites(sites)
     retirement.retire(paris.records, 'nantes', 'paris', True)
     readmit(sites)
     asked = []
@@ -150,7 +150,7 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
 # -- other commands -----------------------------------------------------------
 def test_p8_a_site_is_not_retired_by_what_can_not_be_read(sites):
     """A record that can't be read may be of an image that it alone holds."""
-    meet(sites)
+    sync_sites(sites)
     create(
         sites['nantes'],
         'k',
@@ -158,7 +158,7 @@ def test_p8_a_site_is_not_retired_by_what_can_not_be_read(sites):
         home='nantes',
         data={'status': 'active', 'bound': True, 'size': 5},
     )
-    meet(sites)
+    sync_sites(sites)
     paris = sites['paris'].records
     damage(paris, 'image/k', 'cut short')
     with pytest.raises(errors.PeerRefused, match='image k.*--force'):

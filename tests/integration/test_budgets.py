@@ -19,7 +19,13 @@ from glance_geo.replication.rpc.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.replication.transfer.pauses import ALL, Pauses
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 
 pytestmark = pytest.mark.system
 
@@ -180,7 +186,7 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
     own.agent.transfers.traffic.pause(asked)
     reader.join(120)
     assert 'paused' in failed[0]
-    assert not whole(rennes, manifest)
+    assert not has_complete_replica(rennes, manifest)
     own.agent.transfers.traffic.resume(asked if kind == 'site' else {})
     rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
     assert read(rennes, manifest) == data

@@ -9,17 +9,23 @@ from glance_geo.operations import bundle_files, bundle_import, site_inventory
 from glance_geo.operations.bundles import BundleBuilder
 from glance_geo.replication.replicas import replica_status
 from tests.support import bundles, deletions
-from tests.support.agents import IMAGE, Site, data_of, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    Site,
+    data_of,
+    has_complete_replica,
+    wait,
+)
 from tests.support.bundles import (
     OTHER,
+    builder_for,
     create,
     delete,
+    import_at,
     is_listed,
     make,
-    maker,
     opened,
     read,
-    take,
 )
 from tests.support.packs import THIRD
 
@@ -43,7 +49,7 @@ def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
     done = make(paris, rennes, tmp_path / 'usb')
     assert (done.images, done.unavailable) == (1, [])
     assert 3_000_000 < done.chunk_bytes < 3_100_000
-    taken = take(rennes, tmp_path / 'usb', 'paris')
+    taken = import_at(rennes, tmp_path / 'usb', 'paris')
     assert (taken.source_site, taken.images, taken.rejected) == (
         'paris',
         [IMAGE],
@@ -60,7 +66,7 @@ def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
             and rennes.agent.syncs['paris'].reachable
         )
     )
-    assert whole(rennes, manifest)
+    assert has_complete_replica(rennes, manifest)
     assert not paris.agent.peer_server.chunks_sent
     assert not rennes.agent.transfers.fetcher.chunks_received
     assert is_listed(rennes, OTHER)
@@ -71,7 +77,7 @@ def test_p5_the_next_bundle_has_only_what_is_new(sites, tmp_path):
     data = data_of(3_000_000)
     create(paris, IMAGE, data, geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'usb')
-    take(rennes, tmp_path / 'usb', 'paris')
+    import_at(rennes, tmp_path / 'usb', 'paris')
     changed = data[:1_500_000] + b'new' + data[1_500_000:]
     create(paris, OTHER, changed, geo_policy='everywhere')
     # Nobody has told paris what rennes has by now.
@@ -82,7 +88,7 @@ def test_p5_the_next_bundle_has_only_what_is_new(sites, tmp_path):
     assert images == 1 and chunks > 50
     done = make(paris, rennes, tmp_path / 'next', holdings=listed)
     assert done.chunk_bytes < 400_000 and done.records == 1
-    taken = take(rennes, tmp_path / 'next', 'paris')
+    taken = import_at(rennes, tmp_path / 'next', 'paris')
     assert taken.images == [IMAGE, OTHER] and taken.records == 1
     assert taken.stored_bytes < 400_000
     assert read(rennes, OTHER) == changed
@@ -115,7 +121,7 @@ def test_images_that_nobody_wants_there_come_if_somebody_says_so(
     with pytest.raises(errors.ConfigurationInvalid, match='is not active'):
         make(paris, rennes, tmp_path / 'usb', [IMAGE, THIRD])
     assert make(paris, rennes, tmp_path / 'usb', [IMAGE]).images == 1
-    assert take(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]
+    assert import_at(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]
     assert read(rennes, IMAGE) == data_of(100_000)
 
 
@@ -128,7 +134,7 @@ def test_p7_projects_do_not_share_chunks_that_came_once(sites, tmp_path):
         paris.store.share(image, owner)
     done = make(paris, rennes, tmp_path / 'usb')
     assert done.images == 2 and done.chunk_bytes < 510_000
-    taken = take(rennes, tmp_path / 'usb', 'paris')
+    taken = import_at(rennes, tmp_path / 'usb', 'paris')
     assert taken.images == [IMAGE, OTHER]
     assert 1_000_000 < taken.stored_bytes < 1_020_000
     assert read(rennes, IMAGE) == read(rennes, OTHER) == data
@@ -143,9 +149,9 @@ def test_p5_an_image_that_was_on_its_way_is_fetched_no_more(sites, tmp_path):
     ask('/pause', {'kind': 'site', 'name': '', 'names': []})
     manifest = paris.create(data_of(1_000_000), geo_policy='everywhere')
     wait(lambda: rennes.agent.chunks.puller.attempts.has_failed(IMAGE))
-    assert not whole(rennes, manifest)
+    assert not has_complete_replica(rennes, manifest)
     make(paris, rennes, tmp_path / 'usb')
-    assert take(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]
+    assert import_at(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]
     wait(lambda: site_holds(paris, 'rennes', IMAGE))
     ask('/resume', {'kind': 'site', 'name': ''})
     wait(lambda: not rennes.agent.chunks.puller.attempts.states())
@@ -167,7 +173,7 @@ def test_any_site_carries_what_it_can_fetch(sites, tmp_path, authority):
     )
     paris.agent.exchange.written()
     wait(lambda: rennes.records.get('image', OTHER))
-    making = maker(rennes, 'nantes')
+    making = builder_for(rennes, 'nantes')
     found = making.plan('nantes')
     assert IMAGE in found.unavailable
     failed = making.fetch(found, rennes.agent.storage)
@@ -175,7 +181,7 @@ def test_any_site_carries_what_it_can_fetch(sites, tmp_path, authority):
     done = make(rennes, nantes, tmp_path / 'usb')
     assert (done.images, done.unavailable) == (1, [IMAGE])
     nantes.connect([])
-    assert take(nantes, tmp_path / 'usb', 'rennes').images == [OTHER]
+    assert import_at(nantes, tmp_path / 'usb', 'rennes').images == [OTHER]
     assert read(nantes, OTHER) == b'x' * 9000
     nantes.store.close()
 
@@ -224,7 +230,7 @@ def test_p5_p7_a_bundle_has_exactly_what_its_site_lacks(sites, tmp_path, rng):
         folder = tmp_path / f'usb-{trip}'
         make(paris, rennes, folder, holdings=listed)
         assert sorted(names_in(folder)) == sorted(lacking)
-        done = take(rennes, folder, 'paris')
+        done = import_at(rennes, folder, 'paris')
         assert set(done.images) == contents.keys()
         for image, data in contents.items():
             assert read(rennes, image) == data
@@ -239,12 +245,12 @@ def test_p4_a_deletion_travels_and_an_old_bundle_revives_nothing(
     paris, rennes = sites
     create(paris, IMAGE, data_of(300_000), geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'old')
-    take(rennes, tmp_path / 'old', 'paris')
+    import_at(rennes, tmp_path / 'old', 'paris')
     delete(paris, IMAGE)
     assert not make(paris, rennes, tmp_path / 'new').images
-    assert take(rennes, tmp_path / 'new', 'paris').records == 1
+    assert import_at(rennes, tmp_path / 'new', 'paris').records == 1
     assert not is_listed(rennes, IMAGE)
-    again = take(rennes, tmp_path / 'old', 'paris')
+    again = import_at(rennes, tmp_path / 'old', 'paris')
     assert list(again.rejected) == [IMAGE] and not again.records
     assert not is_listed(rennes, IMAGE)
 
@@ -257,7 +263,7 @@ def test_p4_a_bundle_says_nothing_of_what_it_presumes(sites, tmp_path):
     site_inventory.write(listed, 'paris', paris.records, paris.store)
     create(paris, OTHER, b'second')
     found = site_inventory.read(listed, 'paris')
-    making = maker(paris, 'rennes')
+    making = builder_for(paris, 'rennes')
     making.create(
         tmp_path / 'usb',
         'rennes',
@@ -265,7 +271,7 @@ def test_p4_a_bundle_says_nothing_of_what_it_presumes(sites, tmp_path):
         paris.credentials.signer,
         found,
     )
-    assert take(rennes, tmp_path / 'usb', 'paris').records == 1
+    assert import_at(rennes, tmp_path / 'usb', 'paris').records == 1
     assert is_listed(rennes, OTHER)
     assert {
         record.id for record in paris.records.newer(rennes.records.vector())
@@ -315,7 +321,7 @@ def test_p4_a_site_that_went_backwards_takes_no_bundle(
     with pytest.raises(errors.SiteStale, match='site resume'):
         opened(rennes, tmp_path / 'usb', 'paris')
     with pytest.raises(errors.SiteStale, match='at another site'):
-        maker(paris, 'rennes').plan('rennes')
+        builder_for(paris, 'rennes').plan('rennes')
 
 
 def test_a_bundle_is_made_on_a_new_file_system(sites, tmp_path):
@@ -323,5 +329,5 @@ def test_a_bundle_is_made_on_a_new_file_system(sites, tmp_path):
     create(paris, IMAGE, b'data', geo_policy='everywhere')
     (tmp_path / 'disk' / 'lost+found').mkdir(parents=True)
     make(paris, rennes, tmp_path / 'disk')
-    take(rennes, tmp_path / 'disk', 'paris')
+    import_at(rennes, tmp_path / 'disk', 'paris')
     assert read(rennes, IMAGE) == b'data'

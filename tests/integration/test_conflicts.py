@@ -15,7 +15,13 @@ from glance_geo.core.records.resolution import (
 from glance_geo.db import api
 from glance_geo.db.calls import rows
 from tests.support.callers import ADMIN, caller
-from tests.support.conflicts import ID, delayed_deletion, meet, scrub, trashed
+from tests.support.conflicts import (
+    ID,
+    delayed_deletion,
+    merge_all,
+    scrub,
+    trashed,
+)
 from tests.support.migrations import command, configure
 
 
@@ -37,14 +43,14 @@ def sites(tmp_path):
             'properties': {'os': 'linux'},
         },
     )
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     paris.image_update(
         ADMIN, ID, {'name': 'by-paris', 'properties': {'os': 'a'}}
     )
     rennes.image_update(
         ADMIN, ID, {'name': 'by-rennes', 'properties': {'os': 'b'}}
     )
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     yield made
     for data_api in made:
         data_api.close()
@@ -107,7 +113,7 @@ def test_the_commands_list_show_and_resolve(sites, tmp_path):
         config, 'conflicts', 'resolve', ID, 'os', '--keep', 'paris', ok=False
     )
     assert 'no conflict' in text
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for data_api in sites:
         image = data_api.image_get(ADMIN, ID)
         assert image['name'] == 'by-paris'
@@ -133,7 +139,7 @@ def test_an_image_that_moved_aside_says_so_until_it_is_seen_to(tmp_path):
                 'visibility': 'public',
             },
         )
-    meet(*made)
+    merge_all(*made)
     config = configure(tmp_path, f'sqlite:///{tmp_path}/paris.db')
     (row,) = json.loads(command(config, 'conflicts', 'list', '-f', 'json'))
     assert (row['field'], row['value'], row['state']) == (
@@ -153,13 +159,13 @@ def test_a_deletion_that_met_a_change_leaves_the_bits_in_the_trash(sites):
     paris.image_location_add(
         ADMIN, ID, {'url': url, 'metadata': {}, 'status': 'active'}
     )
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     (location,) = paris.image_get(ADMIN, ID)['locations']
     paris.image_location_delete(ADMIN, ID, location['id'], 'deleted')
     paris.image_destroy(ADMIN, ID)
     assert conflicting_deletion_time(paris.records.get('image', ID)) is None
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for data_api in sites:
         record = data_api.records.get('image', ID)
         assert resolved_values(record)['deletion']['deleted']  # deletion wins
@@ -177,7 +183,7 @@ def test_p4_an_image_copied_at_both_sides_of_a_cut_has_no_conflict(
     """Each site took the lock of its own import away."""
     paris, rennes = sites
     paris.image_update(ADMIN, ID, {'status': 'active'})
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for data_api in sites:
         lock = data_api.records.site
         data_api.image_set_property_atomic(ID, 'os_glance_import_task', lock)
@@ -198,7 +204,7 @@ def test_p4_an_image_copied_at_both_sides_of_a_cut_has_no_conflict(
         data_api.image_delete_property_atomic(
             ID, 'os_glance_import_task', lock
         )
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     config = configure(tmp_path, f'sqlite:///{tmp_path}/paris.db')
     assert json.loads(command(config, 'conflicts', 'list', '-f', 'json')) == []
     for data_api in sites:
@@ -228,7 +234,7 @@ def stored(sites):
             'locations': [{'url': url, 'metadata': {}, 'status': 'active'}],
         },
     )
-    meet(*sites)
+    merge_all(*sites)
     return sites
 
 
@@ -236,7 +242,7 @@ def test_p8_what_a_scrubber_removed_is_not_in_the_trash(stored):
     """What a scrubber notes comes after the deletion: it met nothing."""
     paris, rennes = stored
     delayed_deletion(paris)
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for data_api in stored:
         assert not read_image_info(data_api.records.get('image', ID)).deleted
     # Each site's scrubber finds it, and neither knows of the other.
@@ -244,7 +250,7 @@ def test_p8_what_a_scrubber_removed_is_not_in_the_trash(stored):
     scrub(rennes)
     for data_api in stored:
         assert not trashed(data_api)
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for data_api in stored:
         assert not trashed(data_api)
 
@@ -256,7 +262,7 @@ def test_p4_what_a_scrubber_removed_stays_if_a_change_met_it(stored, met):
     delayed_deletion(paris)
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})
     if met == 'before':
-        meet(paris, rennes)
+        merge_all(paris, rennes)
         scrub(paris)
         scrub(rennes)
     elif met == 'between':
@@ -264,6 +270,6 @@ def test_p4_what_a_scrubber_removed_stays_if_a_change_met_it(stored, met):
     else:
         scrub(paris)
         paris.image_tag_set_all(ADMIN, ID, ['late'])
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for data_api in stored:
         assert trashed(data_api)

@@ -10,7 +10,13 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.placement_sites import chosen, holders, starting
 
 pytestmark = pytest.mark.system
@@ -146,7 +152,7 @@ def test_p9_another_site_decides_while_the_home_is_silent(start):
     wait(lambda: all(map(chosen, others)), 60)
     assert len(chosen(others[0]).sites) == 3
     assert not membership.retired(others[0].records.get('site', 'paris'))
-    assert whole(paris, manifest)
+    assert has_complete_replica(paris, manifest)
 
 
 def test_sites_tell_their_room_in_steps(start):

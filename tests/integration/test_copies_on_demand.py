@@ -15,7 +15,7 @@ from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
 from glance_geo.core import errors
 from glance_geo.operations import pulls, transfers
 from tests.support import agents, commands
-from tests.support.agents import IMAGE, data_of, read, whole
+from tests.support.agents import IMAGE, data_of, has_complete_replica, read
 
 pytestmark = pytest.mark.system
 
@@ -50,7 +50,12 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
     manifest = created(sites)
     run(ImagePull, rennes, IMAGE)
     rennes.agent.exchange.written()
-    wait(lambda: whole(rennes, manifest) and not run(PullList, rennes))
+    wait(
+        lambda: (
+            has_complete_replica(rennes, manifest)
+            and not run(PullList, rennes)
+        )
+    )
     for site, why in ((paris, 'its home'), (rennes, 'prefetch cancel')):
         with pytest.raises(errors.ReplicaRequired, match=why):
             run(ImageEvict, site, IMAGE)
@@ -78,7 +83,7 @@ def test_p8_of_the_last_two_copies_one_stays_whoever_asks_at_once(sites):
         errors.ReplicaRequired
     }
     assert any(
-        site.store.cached_replicas() and whole(site, manifest)
+        site.store.cached_replicas() and has_complete_replica(site, manifest)
         for site in others
     )
 
@@ -110,7 +115,12 @@ def test_p9_what_fails_is_listed_and_retried_on_demand(sites, run):
     wait(lambda: run(PullList, rennes)[0]['next_attempt'])
     transfers.resume(agent_of(rennes))
     wait(lambda: run(PullRetry, rennes) == {'retried': 0})
-    wait(lambda: whole(rennes, manifest) and not run(PullList, rennes))
+    wait(
+        lambda: (
+            has_complete_replica(rennes, manifest)
+            and not run(PullList, rennes)
+        )
+    )
     wait(lambda: not run(ImageList, rennes, '--at-risk'))
     assert not run(ImageList, rennes, '--missing')
 

@@ -17,7 +17,14 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import drain as handing_on
 from glance_geo.replication.replicas import eviction, leases
 from tests.support import agents
-from tests.support.agents import IMAGE, Commands, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    Commands,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.report_helpers import reported_chunk_counts
 
 pytestmark = pytest.mark.system
@@ -65,7 +72,11 @@ def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
     agent = Commands(paris)
     done = drain.drain(agent, ignore_progress, True)
     assert (done.images, done.handed_off, done.safe) == (1, 1, True)
-    (heir,) = [site for site in (rennes, nantes) if whole(site, manifest)]
+    (heir,) = [
+        site
+        for site in (rennes, nantes)
+        if has_complete_replica(site, manifest)
+    ]
     assert keeps(heir, manifest)
     assert (
         resolved_values(heir.records.get('image', IMAGE))['home'] == heir.name
@@ -97,7 +108,9 @@ def test_p8_a_site_that_leaves_is_relied_on_by_nobody(sites):
     paris.agent.storage.drain.begin()
     # … and so paris has to find another one, and promises nothing more.
     wait(lambda: is_safe(paris), 60)
-    assert whole(rennes, manifest) or whole(nantes, manifest)
+    assert has_complete_replica(rennes, manifest) or has_complete_replica(
+        nantes, manifest
+    )
     with pytest.raises(errors.PeerRefused, match='about to leave'):
         rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
@@ -111,7 +124,9 @@ def test_p8_a_site_leaves_all_parts_of_a_spread_image_to_others(
     done, by = drain.leave(Commands(paris), ignore_progress)
     assert done.safe and by in ('rennes', 'nantes')
     paris.stop()
-    assert not whole(rennes, manifest) or not whole(nantes, manifest)
+    assert not has_complete_replica(
+        rennes, manifest
+    ) or not has_complete_replica(nantes, manifest)
     for site in (rennes, nantes):
         assert read(site, manifest) == DATA
 
@@ -122,7 +137,7 @@ def test_p8_two_that_leave_at_once_do_not_rely_on_each_other(sites):
     for site in (paris, rennes):
         site.agent.storage.drain.begin()
     wait(lambda: is_safe(paris) and is_safe(rennes), 60)
-    assert whole(nantes, manifest) and keeps(nantes, manifest)
+    assert has_complete_replica(nantes, manifest) and keeps(nantes, manifest)
 
 
 def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
@@ -131,7 +146,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest, length=1000)
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    assert not whole(rennes, manifest)
+    assert not has_complete_replica(rennes, manifest)
     # Paris is about to leave too, and has not begun to hand it on.
     membership.set_leaving(paris.records, 'paris', True)
     paris.agent.exchange.written()
@@ -139,7 +154,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
     wait(lambda: reported_chunk_counts(rennes, 'paris'))
     rennes.agent.storage.drain.begin()
     wait(lambda: is_safe(rennes), 60)
-    assert not whole(nantes, manifest)
+    assert not has_complete_replica(nantes, manifest)
 
 
 def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
@@ -154,7 +169,9 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     assert (
         done.stuck == {IMAGE: why} and done.blocked_reason == f'1 image: {why}'
     )
-    assert not whole(rennes, manifest) and not whole(nantes, manifest)
+    assert not has_complete_replica(
+        rennes, manifest
+    ) and not has_complete_replica(nantes, manifest)
 
     def refusal():
         with pytest.raises(errors.PeerRefused) as refused:
@@ -174,7 +191,9 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     )
     paris.agent.exchange.written()
     wait(lambda: is_safe(paris), 60)
-    assert whole(nantes, manifest) and not whole(rennes, manifest)
+    assert has_complete_replica(nantes, manifest) and not has_complete_replica(
+        rennes, manifest
+    )
 
 
 def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
@@ -194,7 +213,9 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
     for site in (rennes, nantes):
         site.serve(site.port)
     wait(lambda: is_safe(paris), 60)
-    assert whole(rennes, manifest) or whole(nantes, manifest)
+    assert has_complete_replica(rennes, manifest) or has_complete_replica(
+        nantes, manifest
+    )
 
 
 def test_a_site_that_is_full_takes_nothing(sites):
@@ -209,7 +230,9 @@ def test_a_site_that_is_full_takes_nothing(sites):
     for site in (rennes, nantes):
         site.store.limit = 0
     wait(lambda: is_safe(paris), 60)
-    assert whole(nantes, manifest) or whole(rennes, manifest)
+    assert has_complete_replica(nantes, manifest) or has_complete_replica(
+        rennes, manifest
+    )
 
 
 def test_a_site_may_stay_after_all(sites):
@@ -221,7 +244,7 @@ def test_a_site_may_stay_after_all(sites):
     drain.cancel(agent)
     assert paris.agent.storage.drain.status() is None
     wait(lambda: not membership.leaving(rennes.records.get('site', 'paris')))
-    assert whole(paris, manifest)
+    assert has_complete_replica(paris, manifest)
     rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
 
@@ -252,7 +275,7 @@ def test_p8_many_images_are_promised_together(sites, monkeypatch):
 def test_p8_what_is_being_read_is_promised_later(sites, monkeypatch):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
     verifier = rennes.agent.storage.evictor._verifier
     reads_well, read_on = verifier._reads_well, threading.Event()

@@ -178,7 +178,7 @@ def bundle_import(world, offer):
     world.forge(offer)
     folder = world.folder / offer.id
     bundles.make(world.other, world.site, folder)
-    bundles.take(world.site, folder, world.other.name, tell=False)
+    bundles.import_at(world.site, folder, world.other.name, tell=False)
 
 
 def replication(world, offer):
@@ -372,7 +372,7 @@ def test_p7_a_bundle_brings_no_data_outside_its_zones(world):
     assert bundles.make(other, site, world.folder / 'bundle').images
     site.records.merge(other.records.get('image', image))
     site.place(geo_zones=other.name)
-    bundles.take(site, world.folder / 'bundle', other.name, tell=False)
+    bundles.import_at(site, world.folder / 'bundle', other.name, tell=False)
     assert not site.store.replicas()
 
 

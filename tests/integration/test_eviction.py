@@ -9,7 +9,13 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.placement_sites import chosen
 from tests.support.report_helpers import reported_chunk_counts
 
@@ -25,7 +31,7 @@ def fetched(sites, **properties):
         wait(lambda s=site: s.records.get('image', IMAGE))
         read(site, manifest)
         site.agent.transfers.fetcher.close_idle_sessions(force=True)
-        assert whole(site, manifest)
+        assert has_complete_replica(site, manifest)
     return manifest
 
 
@@ -75,7 +81,7 @@ def test_p8_cut_off_nothing_is_evicted(sites):
         site.serving = None
     with pytest.raises(errors.ImageDataUnavailable, match='promises'):
         evict(rennes)
-    assert whole(rennes, manifest)
+    assert has_complete_replica(rennes, manifest)
 
 
 def test_p8_a_copy_stays_while_fewer_are_elsewhere_than_asked_for(sites):
@@ -165,7 +171,7 @@ def test_p8_a_part_promises_nothing(sites):
         wait(lambda s=site: s.records.get('image', IMAGE))
     read(rennes, manifest)
     read(nantes, manifest, start=0, length=4096)
-    assert not whole(nantes, manifest)
+    assert not has_complete_replica(nantes, manifest)
     with pytest.raises(errors.PeerRefused, match='whole'):
         nantes.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
 
@@ -190,7 +196,7 @@ def test_make_room_takes_the_least_recently_read_and_no_more(sites):
     manifest = fetched(sites)
     rennes.store.limit = 100 << 20
     rennes.agent.chunks.collector.collect()
-    assert whole(rennes, manifest)
+    assert has_complete_replica(rennes, manifest)
     rennes.store.limit = 1 << 20
     rennes.agent.chunks.collector.collect()
     assert not rennes.store.replicas()
@@ -211,6 +217,6 @@ def test_what_is_dead_is_compacted_and_evicts_nothing(sites):
     rennes.store.collect()
     rennes.store.limit = int(rennes.store.live_bytes() / 0.85)
     rennes.agent.chunks.collector.collect()
-    assert whole(rennes, manifest)
+    assert has_complete_replica(rennes, manifest)
     rennes.store.compact()
     assert rennes.store.used_bytes() <= rennes.store.limit

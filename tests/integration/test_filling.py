@@ -11,7 +11,13 @@ from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas import fill, replica_status, watcher
 from glance_geo.store.download import ImageReader
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.small_stores import SMALL, create, fetch
 
 pytestmark = pytest.mark.system
@@ -108,7 +114,7 @@ def test_p5_the_rest_comes_if_the_image_says_so(sites, fill, do, comes):
     assert found[0] == (fill if comes else None)
     if comes:
         slow(rennes, 50_000_000)
-        wait(lambda: whole(rennes, manifest))
+        wait(lambda: has_complete_replica(rennes, manifest))
         wait(lambda: not rennes.agent.chunks.filler.attempts.states())
         assert moved(rennes) > 0
     else:
@@ -124,7 +130,7 @@ def test_an_image_goes_before_what_is_usual_at_a_site(sites):
     read_part(rennes, manifest)
     found = decided(nantes)
     read_part(nantes, manifest)
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     wait(lambda: found)
     assert found == [None]
     # It may go like any copy that was read.
@@ -167,7 +173,7 @@ def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
         assert 'paused' in attempts.states()[IMAGE].error
         slow(rennes, 50_000_000)
         traffic.resume({})
-        wait(lambda: whole(rennes, manifest))
+        wait(lambda: has_complete_replica(rennes, manifest))
         return
     change = {
         'policy': {'prop:geo_fill': {'value': 'never', 'removed': False}},
@@ -186,7 +192,7 @@ def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
             )
         )
     )
-    assert not whole(rennes, manifest)
+    assert not has_complete_replica(rennes, manifest)
 
 
 def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
@@ -205,4 +211,4 @@ def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
     assert rennes.agent.storage.evictor.stats.replicas == 0
     rennes.store.limit = 20_000_000
     rennes.agent.chunks.retry_now()
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))

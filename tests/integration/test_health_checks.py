@@ -18,13 +18,13 @@ from glance_geo.operations import conflicts
 from glance_geo.replication.monitoring import healthz, metrics
 from glance_geo.replication.monitoring.probe import Probe
 from glance_geo.replication.monitoring.systemd import Notifier
-from tests.support import agents, nodes, servers, watched
+from tests.support import agents, nodes, servers, status_sites
 from tests.support.labs import wait
 
 pytestmark = pytest.mark.system
 
 authority = agents.authority  # a fixture
-site = watched.site  # a fixture
+site = status_sites.site  # a fixture
 
 _ANOTHER_PROCESS = """\
 import sys

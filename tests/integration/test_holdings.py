@@ -16,7 +16,13 @@ from glance_geo.replication.replicas import eviction
 from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.packs import flip
 from tests.support.report_helpers import reported_chunk_counts
 
@@ -74,7 +80,7 @@ def test_p9_a_wanted_copy_comes_back_by_itself(sites, empty):
     paris, rennes, nantes = sites
     manifest = copied(sites, geo_policy='everywhere')
     restart(rennes, [paris, nantes], empty=empty)
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     assert read(rennes, manifest) == data_of(1_500_000)
 
 
@@ -100,7 +106,7 @@ def test_p9_what_is_lost_under_a_running_agent_is_found_by_a_collection(
     rennes.agent.chunks.collector.collect(always=False)
     assert reported_chunk_counts(rennes, 'rennes') == [0]
     if wanted:
-        wait(lambda: whole(rennes, manifest))
+        wait(lambda: has_complete_replica(rennes, manifest))
     else:
         wait(lambda: reported_chunk_counts(paris, 'rennes') == [0])
     assert read(rennes, manifest) == data_of(1_500_000)
@@ -217,7 +223,7 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
     monkeypatch.setattr(gc, '_begin', begun)
     rennes.store.collect()
     monkeypatch.undo()
-    assert whole(rennes, manifest)
+    assert has_complete_replica(rennes, manifest)
 
 
 def test_p9_store_check_asks_metadata_what_is_here(sites):

@@ -14,7 +14,7 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.placement import health as placement_health
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, wait, whole
+from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.packs import flip_data
 from tests.support.placement_sites import chosen, holders, starting
 
@@ -64,7 +64,9 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
         site.agent.storage.health._release_entry = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
-    (lost,) = (site for site in sites[1:] if whole(site, manifest))
+    (lost,) = (
+        site for site in sites[1:] if has_complete_replica(site, manifest)
+    )
     left = [site for site in sites if site is not lost]
     lost.agent.syncs.stop()
     lost.serving.stop()
@@ -121,14 +123,14 @@ def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     for site in sites:
-        if whole(site, manifest):
+        if has_complete_replica(site, manifest):
             site.agent.chunks.collector.collect()
             flip_data(site.store.directory.packs, DATA, 200_000)
             assert site.store.scrub(1 << 30).damaged == 1
-            assert not whole(site, manifest)
+            assert not has_complete_replica(site, manifest)
             # As ``Scrubber`` has it done.
             site.agent.chunks.maintenance.worker.wake()
-            wait(lambda s=site: whole(s, manifest))
+            wait(lambda s=site: has_complete_replica(s, manifest))
     wait(lambda: not paris.agent.status()['store']['damaged'])
 
 

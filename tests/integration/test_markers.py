@@ -28,7 +28,13 @@ from tests.support import manual_sync, metadata_backends
 from tests.support.agents import Site
 from tests.support.backend_images import image
 from tests.support.callers import ADMIN
-from tests.support.manual_sync import compare, create, delete, forget, meet
+from tests.support.manual_sync import (
+    collect_tombstones,
+    compare,
+    create,
+    delete,
+    sync_sites,
+)
 from tests.support.markers import ID
 
 sites = manual_sync.sites  # a fixture
@@ -55,9 +61,9 @@ def take(site, owner='another project', id=ID):
 
 def deleted_everywhere(sites, id=ID):
     create(sites['paris'], id, name='x', owner='one project')
-    meet(sites)
+    sync_sites(sites)
     delete(sites['rennes'], id)
-    meet(sites)
+    sync_sites(sites)
 
 
 # -- A5, OSSN-0075 ------------------------------------------------------------
@@ -69,15 +75,15 @@ def test_p7_a_deleted_images_id_is_taken_at_every_site(sites, forgetful):
     """Whoever of the sites has forgotten the tombstone, and for good."""
     deleted_everywhere(sites)
     if forgetful:
-        forget(sites, *forgetful)
+        collect_tombstones(sites, *forgetful)
     for _ in range(2):
         for site in sites.values():
             with pytest.raises(exception.Duplicate, match='already exists'):
                 take(site)
-        meet(sites)
+        sync_sites(sites)
         for name in sites:
             compare(sites, name, *(other for other in sites if other != name))
-        forget(sites)
+        collect_tombstones(sites)
     assert len({site.records.digests() for site in sites.values()}) == 1
     for site in sites.values():
         with pytest.raises(exception.ImageNotFound):
@@ -88,7 +94,7 @@ def test_p7_a_deleted_images_id_is_taken_at_every_site(sites, forgetful):
 
 def test_p7_a_site_that_begins_later_has_heard_of_it(sites, tmp_path):
     deleted_everywhere(sites)
-    forget(sites)
+    collect_tombstones(sites)
     for name, begin in (
         ('lyon', bootstrap.run),
         ('lille', lambda log, peer: sync_from(log, peer)),
@@ -112,7 +118,7 @@ def sync_from(log, peer):
 def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
     """The id's old users must not get other bytes."""
     deleted_everywhere(sites)
-    forget(sites)
+    collect_tombstones(sites)
     new = Site('lyon', tmp_path, tmp_path / 'ca')
     take(new)
     (record,) = new.records.list('image')
@@ -134,15 +140,15 @@ def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
 def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
     """Also if it was changed since; it is kept for review."""
     create(sites['paris'], ID, name='x')
-    meet(sites)
+    sync_sites(sites)
     rennes = sites['rennes'].records
     stale = codec.decode(
         rennes.backend.get(f'image/{ID}').values[0],
         rennes.backend.get(f'image/{ID}').stamp,
     )
     delete(sites['paris'], ID)
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     assert rennes.is_marked(f'image/{ID}', stale.creation)
     assert not rennes.is_marked(f'image/{ID}', Creation(1, 'x', 'other'))
     assert not rennes.is_marked('image/unknown', stale.creation)
@@ -154,7 +160,7 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
         index_terms.of(stale),
     )
     rennes.update('image', ID, lambda present: {'name': 'patched'})
-    meet(sites)
+    sync_sites(sites)
     for name in ('paris', 'nantes'):
         assert sites[name].records.get('image', ID) is None
     assert compare(sites, 'rennes', 'paris')[0] == 1
@@ -172,13 +178,13 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
 def test_p7_of_an_id_taken_twice_both_are_remembered(sites):
     create(sites['paris'], ID, name='x', owner='p')
     create(sites['rennes'], ID, name='y', owner='q')
-    meet(sites)
+    sync_sites(sites)
     ids = [record.id for record in sites['nantes'].records.list('image')]
     assert len(ids) == 2
     for id in ids:
         delete(sites['nantes'], id)
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     for site, id in itertools.product(sites.values(), ids):
         with pytest.raises(exception.Duplicate):
             take(site, id=id)
@@ -196,18 +202,18 @@ def test_a_namespaces_name_is_free_again_but_not_its_past(sites):
         'display_name': 'first',
     }
     paris.metadef_namespace_create(ADMIN, values)
-    meet(sites)
+    sync_sites(sites)
     stale = sites['rennes'].records.get('namespace', 'OS::X')
     data_api(sites['nantes']).metadef_namespace_delete(ADMIN, 'OS::X')
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     rennes = sites['rennes'].records
     assert rennes.is_marked('namespace/OS::X', stale.creation)
     assert list(rennes.list('namespace')) == []
     paris.metadef_namespace_create(ADMIN, {**values, 'display_name': 'second'})
     assert sites['paris'].records.is_marked('namespace/OS::X', stale.creation)
     sites['nantes'].records.merge(stale)
-    meet(sites)
+    sync_sites(sites)
     for site in sites.values():
         (found,) = site.records.list('namespace')
         assert resolved_values(found)['display_name'] == 'second'

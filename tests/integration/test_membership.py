@@ -19,12 +19,12 @@ from tests.support.agents import Site, wait
 from tests.support.damage import damage
 from tests.support.manual_sync import (
     client,
+    collect_tombstones,
     compare,
     create,
     delete,
-    forget,
-    meet,
     sync,
+    sync_sites,
 )
 
 each_way = audits.each_way  # a fixture, of every test
@@ -35,7 +35,7 @@ sites = manual_sync.sites  # a fixture
 
 def test_p4_an_audit_of_equal_sites_finds_nothing(sites):
     create(sites['paris'], 'i', name='x')
-    meet(sites)
+    sync_sites(sites)
     found = anti_entropy.audit(
         sites['rennes'].records, client(sites, 'rennes', 'paris')
     )
@@ -46,7 +46,7 @@ def test_p4_an_audit_of_equal_sites_finds_nothing(sites):
 def test_p4_an_audit_heals_a_damaged_database(sites):
     for number in range(50):
         create(sites['paris'], f'i{number}', name='x')
-    meet(sites)
+    sync_sites(sites)
     engine = sites['rennes'].records.backend
     engine.delete('image/i7')
     engine.put('image/i9', b'\1broken', engine.get('image/i9').token, ())
@@ -60,10 +60,10 @@ def test_p4_an_audit_heals_a_damaged_database(sites):
 
 def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     create(sites['paris'], 'i', name='x')
-    meet(sites)
+    sync_sites(sites)
     delete(sites['paris'], 'i')
-    meet(sites, 'paris', 'rennes')
-    forget(sites, 'paris')
+    sync_sites(sites, 'paris', 'rennes')
+    collect_tombstones(sites, 'paris')
     found = sites['paris'].agent.exchange.tombstones
     assert (found.waiting, found.collected) == (1, 0)
     assert found.blocked_by == {'nantes': 1}
@@ -76,13 +76,13 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
         )
         == 1
     )
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     for site in sites.values():
         assert site.records.get('image', 'i') is None
         assert site.agent.exchange.tombstones.collected == 1
     # Nothing comes back, however often they meet and compare.
-    meet(sites)
+    sync_sites(sites)
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
     assert all(
         site.records.get('image', 'i') is None for site in sites.values()
@@ -93,13 +93,13 @@ def test_p4_tombstones_of_what_moved_aside_are_forgotten_too(sites):
     """No vector covers the dots that moving made: no site wrote them."""
     create(sites['paris'], 'i', name='x')
     create(sites['rennes'], 'i', name='y')
-    meet(sites)
+    sync_sites(sites)
     ids = [record.id for record in sites['nantes'].records.list('image')]
     assert len(ids) == 2
     for id in ids:
         delete(sites['nantes'], id)
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     assert not list(sites['paris'].records.list('image'))
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
 
@@ -107,15 +107,15 @@ def test_p4_tombstones_of_what_moved_aside_are_forgotten_too(sites):
 def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     create(sites['paris'], 'i', name='x')
     create(sites['paris'], 'k', name='stays')
-    meet(sites)
+    sync_sites(sites)
     rennes = sites['rennes'].records
     kept = {
         key: rennes.backend.get(key)
         for key in ('image/i', 'local/rennes/vector')
     }
     delete(sites['nantes'], 'i')
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     # The backup of rennes: the image is there, its tombstone never was.
     from glance_geo.db.records import index_terms
 
@@ -130,7 +130,7 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     rennes.backend.put(
         at, kept[at].values[0], rennes.backend.get(at).token, ()
     )
-    meet(sites)
+    sync_sites(sites)
     assert sites['paris'].records.get('image', 'i') is None
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
     assert sites['paris'].records.get('image', 'i') is None
@@ -148,7 +148,7 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
 
 
 def test_p4_an_audit_does_not_take_an_unsynced_record_for_a_deletion(sites):
-    meet(sites)
+    sync_sites(sites)
     create(sites['rennes'], 'new', name='x')
     assert compare(sites, 'rennes', 'paris', 'nantes') == (0, 0)
     assert sites['rennes'].records.get('image', 'new')
@@ -156,14 +156,14 @@ def test_p4_an_audit_does_not_take_an_unsynced_record_for_a_deletion(sites):
 
 def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
     create(sites['paris'], 'i', name='x')
-    meet(sites)
+    sync_sites(sites)
     create(sites['nantes'], 'alone', name='only-here')
     delete(sites['paris'], 'i')
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     paris = sites['paris'].records
     retirement.retire(paris, 'nantes', 'paris', force=True)
-    meet(sites, 'paris', 'rennes')
-    forget(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
+    collect_tombstones(sites, 'paris', 'rennes')
     assert paris.get('image', 'i') is None
     assert sites['paris'].agent.syncs.members() == ['paris', 'rennes']
     # It comes back: it is told what to do, and nobody takes from it.
@@ -205,20 +205,20 @@ def test_expired_tasks_are_forgotten_like_deleted_ones(sites):
             id,
             lambda present, at=at: {'expires_at': at, 'deleted': False},
         )
-    meet(sites)
-    forget(sites)
+    sync_sites(sites)
+    collect_tombstones(sites)
     assert [r.id for r in sites['rennes'].records.list('task')] == ['new']
 
 
 def test_p4_a_site_is_not_retired_while_it_may_have_more(sites):
-    meet(sites)
+    sync_sites(sites)
     create(sites['nantes'], 'alone', name='x')
     has = client(sites, 'paris', 'nantes').digest({})['vector']
     with pytest.raises(errors.PeerRefused, match='--force'):
         retirement.retire(
             sites['paris'].records, 'nantes', 'paris', False, has
         )
-    meet(sites)
+    sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
     with pytest.raises(errors.PeerRefused, match='itself'):
         retirement.retire(sites['paris'].records, 'paris', 'paris', True)
@@ -266,7 +266,7 @@ def test_hints_and_pulls_use_one_connection(sites, monkeypatch):
 def test_a_new_site_begins_from_any_one(sites, tmp_path):
     for number in range(30):
         create(sites['paris'], f'i{number}', name='x')
-    meet(sites)
+    sync_sites(sites)
     lyon = Site('lyon', tmp_path, tmp_path / 'ca')
     peer = lyon.client('nantes', sites['nantes'].port)
     with pytest.raises(errors.PeerRefused, match='peers'):
@@ -316,7 +316,7 @@ def test_bucket_digests_do_not_depend_on_order():
 
 def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
     create(sites['paris'], 'i', name='x')
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     paris, nantes = sites['paris'].records, sites['nantes'].records
     good = paris.get('image', 'i')
     damage(paris, 'image/i', 'cut short')
@@ -337,7 +337,7 @@ def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
 
 def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
     """With two sites nobody else could bring it back."""
-    meet(sites)
+    sync_sites(sites)
     paris = sites['paris']
     damage(paris.records, 'site/rennes', 'cut short')
     sync = paris.agent.syncs['rennes']
@@ -351,10 +351,10 @@ def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
 def test_p4_tombstones_wait_while_a_sites_record_is_damaged(sites):
     """Whose record could not be read took no part, and was not waited for."""
     create(sites['paris'], 'i', name='x')
-    meet(sites)
+    sync_sites(sites)
     delete(sites['paris'], 'i')
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     damage(sites['paris'].records, 'site/nantes', 'empty')
     with pytest.raises(errors.RecordCorrupt, match='nantes'):
-        forget(sites, 'paris')
+        collect_tombstones(sites, 'paris')
     assert sites['paris'].records.get('image', 'i')

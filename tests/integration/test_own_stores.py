@@ -23,7 +23,13 @@ from glance_geo.replication.sync import tombstone_gc
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.callers import ADMIN, caller
-from tests.support.conflicts import ID, delayed_deletion, meet, scrub, trashed
+from tests.support.conflicts import (
+    ID,
+    delayed_deletion,
+    merge_all,
+    scrub,
+    trashed,
+)
 from tests.support.locations import FILE, GEO, create, location, seen, urls
 
 authority = agents.authority  # fixtures
@@ -69,7 +75,7 @@ def freed_by(data_api, free=None, trash_days=0.0):
 def test_p9_other_sites_say_where_the_bits_are(sites):
     paris, rennes = sites
     create(paris, FILE)
-    meet(*sites)
+    merge_all(*sites)
     assert urls(paris) == {FILE}
     (there,) = seen(rennes)
     assert geo_location.is_remote(there['url'])
@@ -86,7 +92,7 @@ def test_p9_other_sites_say_where_the_bits_are(sites):
 def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
     paris, rennes = sites
     create(paris, FILE)
-    meet(*sites)
+    merge_all(*sites)
     before = resolved_values(rennes.records.get('image', ID))
     (there,) = seen(rennes)
     rennes.image_update(ADMIN, ID, {'name': 'y', 'locations': [there]})
@@ -109,7 +115,7 @@ def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
     # A location of its own takes its place.
     rennes.image_update(ADMIN, ID, {'locations': [there, location(GEO)]})
     assert urls(rennes) == {GEO}
-    meet(*sites)
+    merge_all(*sites)
     assert urls(paris) == {FILE, GEO}
 
 
@@ -117,16 +123,16 @@ def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
 def test_nothing_stands_for_bits_that_are_not_there_yet(sites, status):
     paris, rennes = sites
     create(paris, FILE, status=status)
-    meet(*sites)
+    merge_all(*sites)
     assert seen(rennes) == []
 
 
 def test_quotas_count_the_locations_of_all_sites(sites):
     paris, rennes = sites
     create(paris, GEO, FILE)
-    meet(*sites)
+    merge_all(*sites)
     rennes.image_location_add(ADMIN, ID, location(FILE))
-    meet(*sites)
+    merge_all(*sites)
     for data_api in sites:
         context = caller('one')
         assert data_api.user_get_storage_usage(context, 'one') == 15
@@ -138,14 +144,14 @@ def test_quotas_count_the_locations_of_all_sites(sites):
 def test_what_is_deleted_elsewhere_is_freed_where_it_is(sites):
     paris, rennes = sites
     create(paris, GEO, FILE)
-    meet(*sites)
+    merge_all(*sites)
     delete(rennes)
     assert freed_by(rennes) == []
-    meet(*sites)
+    merge_all(*sites)
     assert freed_by(paris) == [(FILE, 'file')]
     assert freed_by(paris) == []  # once
     assert not trashed(paris)
-    meet(*sites)
+    merge_all(*sites)
     assert not trashed(rennes)
 
 
@@ -153,9 +159,9 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
     """... and its tombstone is kept until then."""
     paris, rennes = sites
     create(paris, FILE)
-    meet(*sites)
+    merge_all(*sites)
     delete(rennes)
-    meet(*sites)
+    merge_all(*sites)
     tried = threading.Event()
 
     def busy(url, store):
@@ -191,10 +197,10 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
 def test_bits_in_the_trash_are_freed_when_they_leave_it(sites):
     paris, rennes = sites
     create(paris, FILE)
-    meet(*sites)
+    merge_all(*sites)
     delete(rennes)
     paris.image_update(ADMIN, ID, {'name': 'in use'})
-    meet(*sites)
+    merge_all(*sites)
     assert freed_by(paris, trash_days=1.0) == []
     assert freed_by(paris) == [(FILE, 'file')]
 
@@ -202,10 +208,10 @@ def test_bits_in_the_trash_are_freed_when_they_leave_it(sites):
 def test_a_scrubber_frees_what_waits_for_it_at_its_site(sites):
     paris, rennes = sites
     create(paris, FILE)
-    meet(*sites)
+    merge_all(*sites)
     delayed_deletion(rennes)
     assert freed_by(rennes) == []
-    meet(*sites)
+    merge_all(*sites)
     assert freed_by(paris) == []  # it may be restored still
     from glance.context import get_admin_context
 
@@ -218,7 +224,7 @@ def test_a_scrubber_frees_what_waits_for_it_at_its_site(sites):
     ]
     scrub(paris)
     assert freed_by(paris) == []
-    meet(*sites)
+    merge_all(*sites)
     assert not trashed(rennes)
 
 

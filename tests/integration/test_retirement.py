@@ -18,7 +18,7 @@ from tests.support.agents import wait
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID
 from tests.support.locations import FILE, GEO, SWARM, location
-from tests.support.manual_sync import client, create, meet, sync
+from tests.support.manual_sync import client, create, sync, sync_sites
 from tests.support.retirement import readmit
 
 sites = manual_sync.sites  # a fixture
@@ -94,13 +94,13 @@ def test_p8_a_site_is_not_retired_with_the_only_copy(sites, case):
     others = [each for each in locations if each[1:] == ('paris',)]
     image(sites['nantes'], *(each for each in locations if each not in others))
     if others:
-        meet(sites)
+        sync_sites(sites)
         sites['paris'].records.update(
             'image', ID, lambda present: {'loc:9': row(*others[0])}
         )
     for site, here in held:
         hold(sites[site], site, here)
-    meet(sites)
+    sync_sites(sites)
     paris = sites['paris'].records
     if goes:
         with pytest.raises(errors.PeerRefused, match=ID):
@@ -114,7 +114,7 @@ def test_p8_a_site_is_not_retired_with_the_only_copy(sites, case):
 
 def test_what_it_holds_is_named_also_while_writes_are_missing(sites):
     image(sites['nantes'], SHARED)
-    meet(sites)
+    sync_sites(sites)
     create(sites['nantes'], 'more', name='y')
     has = client(sites, 'paris', 'nantes').digest({})['vector']
     with pytest.raises(errors.PeerRefused, match=f'writes.*{ID}'):
@@ -125,7 +125,7 @@ def test_what_it_holds_is_named_also_while_writes_are_missing(sites):
 
 def test_what_another_site_alone_holds_keeps_nobody_here(sites):
     image(sites['paris'], SHARED, home='paris')
-    meet(sites)
+    sync_sites(sites)
     assert (
         retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
         == []
@@ -136,7 +136,7 @@ def test_p8_a_copy_at_a_retired_site_counts_no_more(sites):
     image(sites['nantes'], SHARED)
     for site in ('nantes', 'rennes'):
         hold(sites[site], site)
-    meet(sites)
+    sync_sites(sites)
     paris = sites['paris'].records
     assert retirement.retire(paris, 'rennes', 'paris', False) == []
     with pytest.raises(errors.PeerRefused, match=ID):
@@ -147,9 +147,9 @@ def test_p9_the_holdings_of_a_retired_site_end(sites):
     image(sites['nantes'], SHARED, (SWARM,))
     hold(sites['nantes'], 'nantes')
     hold(sites['rennes'], 'rennes')
-    meet(sites)
+    sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     for name in ('paris', 'rennes'):
         assert [
             holding['site']
@@ -161,7 +161,7 @@ def test_p8_no_promise_of_a_retired_site_counts(sites):
     """A copy is evicted once another site promised to keep its own: that
     site must not be one that left."""
     image(sites['paris'], SHARED, home='paris')
-    meet(sites)
+    sync_sites(sites)
     agent = sites['paris'].agent
     manifest = bytes.fromhex(MANIFEST)
     assert {p.site for p in agent.transfers.lease_grantors(ID, manifest)} == {
@@ -218,12 +218,12 @@ WRITES = {
 
 def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     image(sites['nantes'], (HTTP,))
-    meet(sites)
+    sync_sites(sites)
     data_api = at_site(sites['nantes'], tmp_path)
     data_api.image_update(ADMIN, ID, {'name': 'still'})
-    meet(sites)
+    sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     with pytest.raises(errors.SiteRetired):
         sites['nantes'].agent.syncs['rennes'].once()
     for name, write in WRITES.items():
@@ -248,10 +248,10 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     sites, tmp_path
 ):
     """It refuses the site until it hears that it was taken back."""
-    meet(sites)
+    sync_sites(sites)
     data_api = at_site(sites['nantes'], tmp_path)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     readmit(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
@@ -261,7 +261,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
         sites['nantes'].agent.syncs['rennes'].once()
     assert not membership.retired(nantes.get('site', 'nantes'))
     data_api.image_create(ADMIN, {'status': 'queued'})
-    meet(sites, 'paris', 'rennes')
+    sync_sites(sites, 'paris', 'rennes')
     sync(sites, 'nantes', 'rennes')
     for site in sites.values():
         assert not membership.retired(site.records.get('site', 'nantes'))
@@ -306,7 +306,7 @@ def test_where_the_engine_replicates_an_admitted_site_takes_part_at_once(
     sites, monkeypatch
 ):
     """It has all that there is; only its keys have to be new."""
-    meet(sites)
+    sync_sites(sites)
     paris = sites['paris'].records
     retirement.retire(paris, 'nantes', 'paris', True)
     monkeypatch.setattr(type(paris), 'replicates', True)
@@ -323,7 +323,7 @@ def test_where_the_engine_replicates_an_admitted_site_takes_part_at_once(
 
 
 def test_p7_a_site_retired_without_revocation_needs_new_keys_too(sites):
-    meet(sites)
+    sync_sites(sites)
     paris = sites['paris'].records
     paris.update(
         'site', 'nantes', lambda present: {'retired': {'by': 'paris', 'at': 1}}

@@ -20,7 +20,14 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import fill, remote_progress, watcher
 from glance_geo.replication.rpc import http_client
 from tests.support import agents
-from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    Site,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.commands import answer
 
 pytestmark = pytest.mark.system
@@ -89,7 +96,7 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     manifest = a.create(DATA)
     assert read(b, manifest) == DATA
     # Placement wants an image at its home, at each node.
-    wait(lambda: whole(b, manifest), 60)
+    wait(lambda: has_complete_replica(b, manifest), 60)
     wait(lambda: b.agent.status()['pulls']['pulling'] == 0, 60)
     assert not b.agent.chunks.inventory.damaged
 
@@ -99,7 +106,13 @@ def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA, geo_policy='everywhere')
-    wait(lambda: whole(a, manifest) and whole(b, manifest), 60)
+    wait(
+        lambda: (
+            has_complete_replica(a, manifest)
+            and has_complete_replica(b, manifest)
+        ),
+        60,
+    )
     total = a.store.view([IMAGE], manifest).chunk_counts()[1]
     assert rennes.agent.peer_server.chunks_sent <= total + 1
 
@@ -177,8 +190,8 @@ def test_p8_the_node_that_has_a_copy_promises_to_keep_it(make):
     departure = paris.agent.storage.drain
     departure.begin()
     wait(lambda: departure.progress and departure.progress.safe, 60)
-    assert whole(b, manifest) and b.store.refs.leases()
-    assert not whole(a, manifest) and not a.store.refs.leases()
+    assert has_complete_replica(b, manifest) and b.store.refs.leases()
+    assert not has_complete_replica(a, manifest) and not a.store.refs.leases()
 
 
 def test_p8_a_site_that_leaves_hands_on_what_any_of_its_nodes_has(make):
@@ -198,7 +211,7 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
     manifest = a.create(DATA)
-    wait(lambda: whole(b, manifest), 60)
+    wait(lambda: has_complete_replica(b, manifest), 60)
     wait(lambda: rennes.records.get('image', IMAGE), 60)
     # rennes has this one in ``peers``.
     stop(a)
@@ -272,7 +285,7 @@ def test_a_node_that_will_not_return_is_removed(make):
     a, b = make('paris/a', 'paris/b')
     beside(a), beside(b)
     manifest = b.create(DATA)
-    wait(lambda: whole(a, manifest), 60)
+    wait(lambda: has_complete_replica(a, manifest), 60)
     wait(lambda: _told(a, 'paris/a') and _told(a, 'paris/b'), 60)
     agent = types.SimpleNamespace(call=lambda path, asked: a.agent.status())
     with pytest.raises(errors.PeerRefused, match='runs'):
@@ -332,6 +345,6 @@ def test_p5_the_rest_of_what_two_nodes_read_in_part_comes_to_one(
         wait(lambda site=site: site.records.get('image', IMAGE))
     for site in (b, a):
         assert read(site, manifest, start=10, length=5) == DATA[10:15]
-    wait(lambda: whole(a, manifest), 60)
+    wait(lambda: has_complete_replica(a, manifest), 60)
     wait(lambda: not b.agent.chunks.filler.attempts.states())
-    assert not whole(b, manifest)
+    assert not has_complete_replica(b, manifest)

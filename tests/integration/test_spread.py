@@ -11,7 +11,13 @@ from glance_geo.core.images.replica_reports import is_healthy
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 from tests.support.placement_sites import chosen
 
 pytestmark = pytest.mark.system
@@ -81,7 +87,7 @@ def test_what_another_image_has_too_counts_as_no_room(spread):
     paris, other = sites[0], 'aaaaaaaa-2222-3333-4444-555555555555'
     uploads.create(paris.records, paris.store, 'paris', other, DATA)
     assert give_up(paris) > 1_000_000
-    assert whole(paris, manifest)
+    assert has_complete_replica(paris, manifest)
     assert not give_up(paris)
 
 
@@ -93,7 +99,7 @@ def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
         paris.records, images, ['nantes'], PrefetchRequest(1 << 52)
     )
     paris.agent.exchange.written()
-    wait(lambda: whole(nantes, manifest), 60)
+    wait(lambda: has_complete_replica(nantes, manifest), 60)
     prefetch.cancel(paris.records, [IMAGE])
     paris.agent.exchange.written()
     wait(lambda: IMAGE in nantes.agent.storage.evictor.sharded, 60)
@@ -129,7 +135,7 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
     with pytest.raises(errors.ImageDataUnavailable, match='has not read all'):
         paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
-    assert whole(paris, manifest)
+    assert has_complete_replica(paris, manifest)
 
 
 def bits_of(site):
@@ -170,4 +176,4 @@ def test_p8_all_of_it_comes_back_when_it_is_spread_no_more(spread):
     )
     sites[0].agent.exchange.written()
     for site in sites:
-        wait(lambda s=site: whole(s, manifest))
+        wait(lambda s=site: has_complete_replica(s, manifest))

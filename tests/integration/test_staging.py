@@ -17,7 +17,7 @@ from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import prefetch, prefetch_status
 from glance_geo.replication.replicas import puller as replicas_puller
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, wait, whole
+from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.commands import answer, at_site
 
 pytestmark = pytest.mark.system
@@ -59,7 +59,7 @@ def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
     known(sites)
     # At any site, for any other.
     stage(nantes, 'rennes', by=2)
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     wait(lambda: look(paris)['rennes'].is_complete)
     assert not nantes.store.replicas()
     evictor = rennes.agent.storage.evictor
@@ -67,7 +67,7 @@ def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
     prefetch.cancel(paris.records)
     paris.agent.exchange.written()
     wait(lambda: len(evictor.evictable()) == 1)
-    assert whole(rennes, manifest)
+    assert has_complete_replica(rennes, manifest)
     wait(lambda: not look(rennes))
 
 
@@ -86,7 +86,7 @@ def test_a_site_that_was_down_gets_it_when_it_is_back(sites):
     rennes.connect([site for site in sites if site is not rennes])
     rennes.serve(port)
     rennes.run()
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     wait(lambda: look(paris)['rennes'].is_complete)
 
 
@@ -115,7 +115,7 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working and not queue._waiting, 8)
     assert (
-        not whole(rennes, manifest)
+        not has_complete_replica(rennes, manifest)
         and not rennes.agent.status()['prefetches_late']
     )
 
@@ -133,7 +133,7 @@ def test_narrower_zones_end_it(sites):
     wait(lambda: look(rennes)['rennes'].excluded_reason)
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working, 8)
-    assert not whole(rennes, manifest)
+    assert not has_complete_replica(rennes, manifest)
     with pytest.raises(errors.ConfigurationInvalid, match='geo_zones=paris'):
         stage(paris, 'rennes')
 
@@ -154,7 +154,9 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
         *('--property', 'os=linux', '--sites', 'rennes,nant*'),
         *('--by', '06:00', '--wait'),
     )
-    assert whole(rennes, manifest) and whole(nantes, manifest)
+    assert has_complete_replica(rennes, manifest) and has_complete_replica(
+        nantes, manifest
+    )
     assert {(row['site'], row['state'], row['late']) for row in found} == {
         ('rennes', 'complete', False),
         ('nantes', 'complete', False),

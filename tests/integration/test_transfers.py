@@ -16,7 +16,14 @@ from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import agents
-from tests.support.agents import IMAGE, Site, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    Site,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 
 authority = agents.authority  # fixtures
 sites = agents.sites
@@ -57,7 +64,7 @@ def test_p5_a_read_waits_in_its_middle_for_the_only_holder(sites, caplog):
     caplog.set_level(logging.INFO)
     first, rest = begin(rennes, manifest)
     paris.serving.stop()
-    assert not whole(rennes, manifest)
+    assert not has_complete_replica(rennes, manifest)
     back = threading.Timer(2.0, paris.serve, [paris.port])
     back.start()
     assert first + b''.join(rest) == data

@@ -7,7 +7,13 @@ from glance_geo.core import errors
 from glance_geo.core.decisions import zone_of
 from glance_geo.replication.rpc import chunk_handlers
 from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 
 authority = agents.authority  # fixtures
 sites = agents.sites
@@ -60,7 +66,7 @@ def test_no_other_policy_brings_them_elsewhere(zoned):
     manifest = paris.create(
         data_of(300_000), geo_policy='everywhere', geo_zones='eu-*'
     )
-    wait(lambda: whole(rennes, manifest))
+    wait(lambda: has_complete_replica(rennes, manifest))
     wait(lambda: nantes.records.get('image', IMAGE))
     assert not nantes.store.replicas()
 

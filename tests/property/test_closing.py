@@ -9,12 +9,12 @@ from tests.support.sealing import (
     check_sealed,
     gossip,
     leak,
-    meet,
+    pending_transfers,
     pull_unless_retired,
     restore_snapshot,
     sites,
     snapshot,
-    still_sent,
+    sync_stores,
     write,
 )
 
@@ -49,6 +49,6 @@ def test_p4_what_is_closed_is_here_whole(rng, ends):
                 for source in made:
                     if to != source:
                         gossip(made, to, source)
-            meet(made, rounds=3)
+            sync_stores(made, rounds=3)
             check_sealed(made)
-        assert not still_sent(made), (old, still_sent(made))
+        assert not pending_transfers(made), (old, pending_transfers(made))

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from glance_geo.core import errors
 from glance_geo.db import api
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 
 
 def location(name):
@@ -58,7 +58,7 @@ def sites():
         },
     )
     made[0].image_tag_set_all(ADMIN, ID, ['old'])
-    meet(*made)
+    merge_all(*made)
     yield made, [db.ImageRepo(ADMIN, each) for each in made]
     for each in made:
         each.close()
@@ -83,7 +83,7 @@ def test_p4_a_save_undoes_nothing_that_came_since_its_read(edits):
             EDITS[name](expected)
             EDITS[name](read[name])
             repositories[at].save(read[name])
-            meet(*made)
+            merge_all(*made)
         for repository in repositories:
             assert view(repository.get(ID)) == view(expected)
 

@@ -19,12 +19,12 @@ from tests.support.sealing import (
     SITES,
     gossip,
     leak,
-    meet,
+    pending_transfers,
     pull_unless_retired,
     restore_snapshot,
     sites,
     snapshot,
-    still_sent,
+    sync_stores,
     write,
 )
 
@@ -75,7 +75,7 @@ def boot_past_abandoned_incarnations(made):
     for store in made.values():
         while has_abandoned_incarnation(store):
             store.renew_incarnation()
-            meet(made, rounds=8)
+            sync_stores(made, rounds=8)
             check_settled(made)
 
 
@@ -124,15 +124,15 @@ def test_p4_vectors_do_not_grow_with_boots(rng, restores):
     for _ in range(20):
         made = sites(*SITES[: rng.randint(2, 4)])
         needs_audit = run_random_history(made, rng, restores)
-        meet(made, rounds=8)
+        sync_stores(made, rounds=8)
         if needs_audit:
             for store, peer in itertools.permutations(made.values(), 2):
                 audit(store, Peer(peer))
-            meet(made, rounds=8)
+            sync_stores(made, rounds=8)
         check_settled(made)
         if restores:
             boot_past_abandoned_incarnations(made)
-        assert not still_sent(made)
+        assert not pending_transfers(made)
         assert len({repr(store.digests()) for store in made.values()}) == 1
         for store in made.values():
             per_site = [incarnation_site(name) for name in store.vector()]
@@ -153,15 +153,15 @@ def test_p4_an_incarnation_that_no_vector_names_is_not_settled_too_early():
         pull_unless_retired(made, 'rennes', 'paris')
         gossip(made, 'paris', 'rennes')
         gossip(made, 'rennes', 'paris')
-    meet(made, rounds=8)
+    sync_stores(made, rounds=8)
     assert made['paris'].get('image', 'i0')
     check_settled(made)
-    assert not still_sent(made)
+    assert not pending_transfers(made)
 
 
 def test_p4_a_round_from_before_a_restore_settles_no_later_incarnation():
     made = sites('paris', 'rennes')
-    meet(made, rounds=8)  # no round is in progress afterwards
+    sync_stores(made, rounds=8)  # no round is in progress afterwards
     made['paris'].renew_incarnation()
     pull_unless_retired(made, 'rennes', 'paris')
     finished = made['rennes'].join_round(
@@ -173,7 +173,7 @@ def test_p4_a_round_from_before_a_restore_settles_no_later_incarnation():
     restore_snapshot(made, 'paris', kept)
     made['paris'].renew_incarnation()
     made['paris'].join_round(finished, 'rennes')
-    meet(made, rounds=8)
+    sync_stores(made, rounds=8)
     assert made['paris'].get('image', 'i0')
     check_settled(made)
 
@@ -190,7 +190,7 @@ def test_p4_the_present_name_is_never_settled():
     later = f'{SITES[0]}.9-{0:012x}'
     for store in made.values():
         store.advance({later: 1})
-    meet(made, rounds=8)
+    sync_stores(made, rounds=8)
     assert site.vector().get(former) == vectors.PRUNED
     check_settled(made)
 

@@ -227,7 +227,7 @@ def read(site, manifest, **arguments):
     )
 
 
-def whole(site, manifest):
+def has_complete_replica(site, manifest):
     present, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
     return total and present == total
 

@@ -17,7 +17,7 @@ OTHER = '22222222-2222-3333-4444-555555555555'
 authority = agents.authority  # a fixture
 
 
-def maker(site, *known):
+def builder_for(site, *known):
     return bundles.BundleBuilder(site.name, site.records, site.store, known)
 
 
@@ -26,7 +26,7 @@ def make(site, target, folder, others=(), holdings=None):
 
     :param holdings: the target's inventory file
     """
-    builder = maker(site, target.name)
+    builder = builder_for(site, target.name)
     inventory = holdings and site_inventory.read(holdings, target.name)
     plan = builder.plan(target.name, others, inventory)
     return builder.create(
@@ -49,7 +49,7 @@ def opened(site, folder, *named):
     )
 
 
-def take(site, folder, *named, tell=True):
+def import_at(site, folder, *named, tell=True):
     """Import a bundle at a site while its agent is running."""
     bundle = opened(site, folder, *named)
     agent = SimpleNamespace(call=site.agent.local_server._dispatch)

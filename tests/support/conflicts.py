@@ -9,7 +9,7 @@ from tests.support.callers import ADMIN
 ID = '00000000-0000-4000-8000-000000000000'
 
 
-def meet(*data_apis):
+def merge_all(*data_apis):
     for to in data_apis:
         for source in data_apis:
             for record in list(source.records.everything()):

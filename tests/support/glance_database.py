@@ -91,7 +91,7 @@ def new_image(api, **values):
     )['id']
 
 
-def at_once(writers, turns, call):
+def run_concurrently(writers, turns, call):
     """Run ``call(writer, turn)`` in threads; return the failures."""
     failed = []
 

@@ -2,7 +2,7 @@
 """Locations of images in stores of several kinds."""
 
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 
 GEO = f'geo://geo/{ID}/{"a" * 64}/{"0" * 16}/k1.{"b" * 40}'
 
@@ -58,7 +58,7 @@ def announce(*data_apis):
             data_api.records.site,
             lambda present: {'site': {'name': 'x'}},
         )
-    meet(*data_apis)
+    merge_all(*data_apis)
 
 
 def remove(data_api, url):

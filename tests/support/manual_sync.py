@@ -36,7 +36,7 @@ def sync(sites, at, to):
     return pull(sites[at].records, client(sites, at, to))
 
 
-def meet(sites, *names):
+def sync_sites(sites, *names):
     for _ in range(2):
         for at in names or sites:
             for to in names or sites:
@@ -67,7 +67,7 @@ def compare(sites, at, *peers):
     return sum(f.merged for f in results), sum(f.dropped for f in results)
 
 
-def forget(sites, *names):
+def collect_tombstones(sites, *names):
     for name in names or sites:
         agent = sites[name].agent
         from glance_geo.replication.sync import tombstone_gc

@@ -5,7 +5,7 @@ import contextlib
 
 from glance_geo.core import decisions
 from glance_geo.replication.placement import controller
-from tests.support.agents import IMAGE, Site, wait, whole
+from tests.support.agents import IMAGE, Site, has_complete_replica, wait
 
 NAMES = ('paris', 'rennes', 'nantes', 'lyon')
 
@@ -53,4 +53,6 @@ def chosen(site, image=IMAGE):
 
 def holders(sites, manifest):
     """Return the names of the sites that have a complete replica."""
-    return {site.name for site in sites if whole(site, manifest)}
+    return {
+        site.name for site in sites if has_complete_replica(site, manifest)
+    }

@@ -6,7 +6,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
-from tests.support.manual_sync import client, create, meet
+from tests.support.manual_sync import client, create, sync_sites
 from tests.support.migrations import command
 from tests.support.retirement import readmit
 
@@ -51,7 +51,7 @@ class Nantes:
         records.create('image', 'alone', lambda present: {'name': 'mine'})
         records.add_to_quarantine('damaged', 'image/z', 'a test', b'\1z')
         records.backend.close()
-        meet(sites)
+        sync_sites(sites)
         retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
         readmit(sites)
 

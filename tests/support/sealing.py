@@ -29,7 +29,7 @@ def sites(*names):
     stores = {name: RecordStore(MemoryBackend(), name) for name in names}
     for store in stores.values():
         announce(store)
-    meet(stores)
+    sync_stores(stores)
     return stores
 
 
@@ -43,7 +43,7 @@ def pull_unless_retired(stores, to, source):
         pull(stores[to], stores[source])
 
 
-def meet(stores, rounds=2):
+def sync_stores(stores, rounds=2):
     for _ in range(rounds):
         for to in stores:
             for source in stores:
@@ -79,7 +79,7 @@ def restore_snapshot(stores, site, backup):
     stores[site] = RecordStore(stores[site].backend, site)
 
 
-def still_sent(stores):
+def pending_transfers(stores):
     """Return the records that a pull between the sites would still transfer."""
     return [
         (source, to, record.key)
@@ -92,8 +92,8 @@ def still_sent(stores):
     ]
 
 
-def is_sealed(store, name):
-    return vectors.is_sealed(store.vector().get(name, 0))
+def is_sealed(store, incarnation):
+    return vectors.is_sealed(store.vector().get(incarnation, 0))
 
 
 def check_sealed(stores):

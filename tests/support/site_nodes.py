@@ -50,9 +50,9 @@ class Interrupted:
         return getattr(self._engine, name)
 
     def _interrupt(self):
-        happens, self.meanwhile = self.meanwhile, None
-        if happens:
-            happens()
+        callback, self.meanwhile = self.meanwhile, None
+        if callback:
+            callback()
 
     def put(self, *what, **how):
         self._interrupt()

@@ -23,7 +23,7 @@ from glance_geo.replication.transfer.waiters import TransferKey, Waiter
 # Number of chunks in each table of the manifest.
 TABLE = 2000
 WINDOW = 32
-LOOK = 0.25
+POLL_INTERVAL = 0.25
 TIMEOUT = 10.0
 
 
@@ -211,7 +211,7 @@ class Node:
     def look(self):
         if self.ended is None:
             self.go_on()
-            self.crowd.clock.after(LOOK, self.look)
+            self.crowd.clock.after(POLL_INTERVAL, self.look)
 
     def go_on(self):
         """Wait for the next missing chunks, and extend the read-ahead."""

@@ -7,7 +7,13 @@ import threading
 from geolab import uploads
 
 from glance_geo.store.download import ImageReader
-from tests.support.agents import IMAGE, data_of, read, wait, whole
+from tests.support.agents import (
+    IMAGE,
+    data_of,
+    has_complete_replica,
+    read,
+    wait,
+)
 
 UPDATED = '99999999-2222-3333-4444-555555555555'
 # An offset in the changed part of the update, and the size of the first reads.
@@ -49,7 +55,7 @@ class Update:
         for site in takers:
             wait(lambda site=site: site.records.get('image', UPDATED))
             assert read(site, self.base) == self.data
-            assert whole(site, self.base)
+            assert has_complete_replica(site, self.base)
         # Wait until the sites know that the base is complete, and which sites
         # have it.
         for site in (giver, *takers):

@@ -9,7 +9,7 @@ from geolab import processes
 from tests.support import labs
 from tests.support.terminals import Terminal
 
-PATIENT = '--wait-timeout 180'
+LONG_WAIT = '--wait-timeout 180'
 
 
 class User:

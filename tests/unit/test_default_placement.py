@@ -18,7 +18,7 @@ from glance_geo.operations import trash
 from glance_geo.operations.images import list_replicas
 from tests.support import locations
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 
 LINES = (
     'image_type=snapshot geo_policy=local',
@@ -95,7 +95,7 @@ def test_first_matching_rule_applies(paris, values, properties, placed):
 def test_p4_all_sites_use_the_rules_of_the_creating_site(paris):
     rennes = load('rennes', ['geo_policy=everywhere'])
     create(paris, properties={'image_type': 'snapshot'})
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     for record in paris.records.everything():
         validation.check_record(record)
     assert load_image_info(rennes) == load_image_info(paris)
@@ -115,10 +115,10 @@ def test_restored_image_keeps_its_default_placement(paris):
     locations.create(
         paris, locations.GEO, properties={'image_type': 'snapshot'}
     )
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     paris.image_destroy(ADMIN, ID)
     rennes.image_update(ADMIN, ID, {'name': 'new'})
-    meet(paris, rennes)
+    merge_all(paris, rennes)
 
     restored = trash.restore(rennes, ID, 7, is_local=lambda bits: True)
     assert read_image_info(restored).properties['geo_policy'] == 'local'
@@ -164,7 +164,7 @@ def test_default_is_reevaluated_when_visibility_changes(paris):
     assert load_image_info(paris).properties['geo_policy'] == 'replicas'
     # A site without rules keeps the existing default.
     rennes = load('rennes', [])
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     rennes.image_update(ADMIN, ID, {'visibility': 'private'})
     assert load_image_info(rennes).properties['geo_policy'] == 'replicas'
     paris.image_update(ADMIN, ID, {'visibility': 'private'})

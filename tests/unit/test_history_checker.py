@@ -8,7 +8,7 @@ import pytest
 from studylib.history import checker, events, register
 from studylib.history.events import REFUSED, UNKNOWN, Event
 
-from tests.support import planted
+from tests.support import history_faults
 
 pytestmark = pytest.mark.system
 
@@ -35,14 +35,16 @@ def broken(*history, ends):
     return {entry.rule for entry in violations}
 
 
-@pytest.mark.parametrize('fault, rule', planted.FAULTS)
+@pytest.mark.parametrize('fault, rule', history_faults.FAULTS)
 def test_a_planted_fault_is_found_wherever_it_is(fault, rule):
     judge = checker
     if rule not in checker.RULES:
         needs_go()
         judge = register
     assert not any(judge.violations(history) for history in SOUND)
-    assert sum(planted.check_found(entry, fault, rule) for entry in SOUND)
+    assert sum(
+        history_faults.check_found(entry, fault, rule) for entry in SOUND
+    )
 
 
 def test_the_writes_that_real_sites_once_lost_are_found():

@@ -9,7 +9,7 @@ from glance_geo.db import api
 from glance_geo.db.calls.image_home import BINDING_STATUSES
 from glance_geo.replication.sync import home
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 from tests.support.locations import FILE, create, location
 
 SITES = 'paris', 'rennes', 'nantes'
@@ -31,7 +31,7 @@ class Agent(api.NoAgent):
             == site
         )
         home.hand_over(home_records, home_records.site, image_id, self.site)
-        meet(*self.sites.values())
+        merge_all(*self.sites.values())
         self.meanwhile()
 
 
@@ -61,7 +61,7 @@ def sites():
         data_apis[name] = api.load('memory://', site=name, node_agent=agent)
         data_apis[name].agent = agent
     create(data_apis['paris'], status='queued')
-    meet(*data_apis.values())
+    merge_all(*data_apis.values())
     yield data_apis
     for site_api in data_apis.values():
         site_api.close()
@@ -91,6 +91,6 @@ def test_p4_every_kind_of_upload_claims_the_home(sites, way):
 def test_p4_location_is_refused_after_a_concurrent_upload(sites, status):
     read = sites['rennes'].image_get(ADMIN, ID)
     begin(sites['paris'], status)
-    meet(*sites.values())
+    merge_all(*sites.values())
     with pytest.raises(Refused, match='site paris'):
         add_location(sites['rennes'], read)

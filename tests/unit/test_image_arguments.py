@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.db import api
 from tests.support import commands
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 
 OTHER_ID = '00000000-0000-4000-8000-000000000001'
 
@@ -43,14 +43,14 @@ def create_image(sites, image_id):
         ADMIN,
         {'id': image_id, 'name': 'debian', 'status': 'queued', 'owner': 'one'},
     )
-    meet(*sites)
+    merge_all(*sites)
 
 
 def create_conflict(sites, image_id):
     create_image(sites, image_id)
     for min_ram, site in enumerate(sites, start=1):
         site.image_update(ADMIN, image_id, {'min_ram': min_ram})
-    meet(*sites)
+    merge_all(*sites)
 
 
 def create_trashed_image(sites, image_id):
@@ -60,10 +60,10 @@ def create_trashed_image(sites, image_id):
     paris.image_location_add(
         ADMIN, image_id, {'url': url, 'metadata': {}, 'status': 'active'}
     )
-    meet(*sites)
+    merge_all(*sites)
     paris.image_destroy(ADMIN, image_id)
     rennes.image_update(ADMIN, image_id, {'min_ram': 1})
-    meet(*sites)
+    merge_all(*sites)
 
 
 def test_a_conflict_is_shown_and_resolved_by_name(sites):

@@ -25,12 +25,12 @@ from tests.support.sealing import (
     gossip,
     is_sealed,
     leak,
-    meet,
+    pending_transfers,
     pull_unless_retired,
     restore_snapshot,
     sites,
     snapshot,
-    still_sent,
+    sync_stores,
     write,
 )
 
@@ -51,20 +51,20 @@ def test_p4_nothing_is_sealed_during_a_partition():
     stores = sites(*SITES[:3])
     old = gap(stores)
     near = {site: stores[site] for site in ('paris', 'rennes')}
-    meet(near, rounds=5)
+    sync_stores(near, rounds=5)
     assert not is_sealed(stores['paris'], old)
-    assert still_sent(near)
-    meet(stores, rounds=3)
+    assert pending_transfers(near)
+    sync_stores(stores, rounds=3)
     assert is_sealed(stores['nantes'], old)
-    assert not still_sent(stores)
+    assert not pending_transfers(stores)
 
 
 def test_p4_tombstone_gc_does_not_wait_for_sealed_incarnations():
     stores = sites(*SITES[:3])
     gap(stores)
-    meet(stores, rounds=4)
+    sync_stores(stores, rounds=4)
     uploads.delete(stores['nantes'], 'i')
-    meet(stores)
+    sync_stores(stores)
     for to in stores:
         for source in stores:
             if to != source:
@@ -102,7 +102,7 @@ def test_p4_unreadable_record_prevents_sealing():
     assert stores['paris'].get('image', 'j') is not None
     assert stores['paris'].get('image', 'i') is None
     assert not is_sealed(stores['paris'], old)
-    meet(stores, rounds=3)
+    sync_stores(stores, rounds=3)
     assert stores['paris'].get('image', 'i') is not None
     assert is_sealed(stores['paris'], old)
 
@@ -113,16 +113,16 @@ def test_p4_site_renews_its_incarnation_if_it_was_sealed():
     """
     stores = sites(*SITES[:2])
     write(stores['paris'], 'before')
-    meet(stores)
+    sync_stores(stores)
     backup = snapshot(stores['paris'])
     old = gap(stores)
-    meet(stores, rounds=4)
+    sync_stores(stores, rounds=4)
     assert is_sealed(stores['rennes'], old)
     restore_snapshot(stores, 'paris', backup)
     assert stores['paris'].incarnation == old
     for number in range(9):
         write(stores['paris'], f'after{number}')
-    meet(stores, rounds=4)
+    sync_stores(stores, rounds=4)
     assert stores['paris'].incarnation != old
     assert not stores['paris'].stale_reason
     for number in range(9):
@@ -170,8 +170,8 @@ def test_p4_retirement_during_a_pull_does_not_seal_early():
     for _ in range(3):
         pull_unless_retired(stores, 'nantes', 'lyon')
         check_sealed(stores)
-    meet(stores)
-    assert not still_sent(stores)
+    sync_stores(stores)
+    assert not pending_transfers(stores)
     check_sealed(stores)
 
 
@@ -179,7 +179,7 @@ def test_p4_peer_cannot_seal_our_own_incarnation():
     stores = sites(*SITES[:3])
     old = gap(stores)
     paris, rennes = stores['paris'], stores['rennes']
-    meet({'paris': paris, 'rennes': rennes})
+    sync_stores({'paris': paris, 'rennes': rennes})
     rennes.advance({old: vectors.SEALED})
     pull_unless_retired(stores, 'paris', 'rennes')
     assert paris.vector()[old] == 1
@@ -209,7 +209,7 @@ def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
     stores['paris'].renew_incarnation()
     retirement.retire(stores['paris'], 'nantes', 'paris', force=True)
     pull_unless_retired(stores, 'rennes', 'paris')
-    meet(stores, rounds=3)
+    sync_stores(stores, rounds=3)
     assert is_sealed(stores['rennes'], old)
     assert [
         record.key

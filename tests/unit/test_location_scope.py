@@ -7,7 +7,7 @@ import webob.exc
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 from tests.support.locations import (
     FILE,
     GEO,
@@ -67,10 +67,10 @@ WAYS = {
 def test_p4_last_shared_location_cannot_be_removed(sites, way):
     paris, rennes = sites
     create(paris, GEO, FILE)
-    meet(*sites)
+    merge_all(*sites)
     with pytest.raises(webob.exc.HTTPConflict, match='geo_policy'):
         way(paris, GEO)
-    meet(*sites)
+    merge_all(*sites)
     assert urls(paris) == {GEO, FILE}
     assert urls(rennes) == {GEO}
     # A site-local location can be removed in every way.
@@ -84,13 +84,13 @@ def test_shared_location_stays_until_the_image_is_deleted(sites):
     """
     paris, rennes = sites
     create(paris, GEO, FILE)
-    meet(*sites)
+    merge_all(*sites)
     for row in seen(paris):
         paris.image_location_delete(ADMIN, ID, row['id'], 'deleted')
     assert urls(paris) == {GEO}
     paris.image_update(ADMIN, ID, {'status': 'deleted'}, purge_props=True)
     paris.image_destroy(ADMIN, ID)
-    meet(*sites)
+    merge_all(*sites)
     assert resolved_values(rennes.records.get('image', ID))['deletion'][
         'deleted'
     ]
@@ -127,7 +127,7 @@ def test_import_can_remove_the_location_it_added(sites):
     create(paris, FILE)
     paris.image_set_property_atomic(ID, 'os_glance_import_task', 't')
     paris.image_location_add(ADMIN, ID, location(GEO))
-    meet(*sites)
+    merge_all(*sites)
     remove(paris, GEO)
     assert urls(paris) == {FILE}
     # After the import ends, other sites may depend on the location.
@@ -153,7 +153,7 @@ def test_placeholder_of_an_import_becomes_a_shared_location(sites):
     paris.image_location_add(ADMIN, ID, location('pending://geo', 'pending'))
     (row,) = [row for row in seen(paris) if row['status'] == 'pending']
     paris.image_location_update(ADMIN, ID, {**row, **location(GEO)})
-    meet(*sites)
+    merge_all(*sites)
     assert GEO in urls(rennes)
 
 
@@ -164,7 +164,7 @@ def test_p4_two_sites_cannot_remove_all_locations_between_them(sites):
     with pytest.raises(webob.exc.HTTPConflict, match='paris'):
         remove(rennes, SWARM)
     remove(paris, GEO)
-    meet(*sites)
+    merge_all(*sites)
     assert urls(paris) == urls(rennes) == {SWARM}
 
 

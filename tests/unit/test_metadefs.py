@@ -6,7 +6,7 @@ from glance_geo.db import api
 from glance_geo.db.migration import metadef_files
 from tests.support import metadef_documents
 from tests.support.callers import ADMIN
-from tests.support.conflicts import meet
+from tests.support.conflicts import merge_all
 
 documents = metadef_documents.documents  # a fixture
 
@@ -26,7 +26,7 @@ def test_p4_independent_loads_produce_the_same_records(documents):
         } == {
             r.key: resolved_values(r) for r in paris.records.list('namespace')
         }
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     assert paris.records.digests() == rennes.records.digests()
     spaces = list(paris.records.list('namespace'))
     assert len(spaces) == len(documents)  # none was renamed

@@ -12,7 +12,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.db import api
 from glance_geo.replication.replicas.node_files import NodeFileCleaner
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, delayed_deletion, meet, scrub
+from tests.support.conflicts import ID, delayed_deletion, merge_all, scrub
 from tests.support.locations import GEO, create
 
 URL = 'http://rennes:9292'
@@ -31,7 +31,7 @@ def sites():
 
 def delete(*sites):
     sites[0].image_destroy(ADMIN, ID)
-    meet(*sites)
+    merge_all(*sites)
 
 
 def show(files, record):
@@ -48,7 +48,7 @@ def test_files_of_a_deleted_image_are_removed(sites, tmp_path):
         [*map(str, directories), str(tmp_path / 'none')], rennes.records
     )
     create(paris, GEO)
-    meet(*sites)
+    merge_all(*sites)
     show(files, rennes.records.get('image', ID))
     assert all((directory / ID).exists() for directory in directories)
     delete(*sites)
@@ -107,7 +107,7 @@ def test_files_of_a_purged_image_are_removed(sites, tmp_path):
     directory = tmp_path / 'cache'
     directory.mkdir()
     create(paris, GEO)
-    meet(*sites)
+    merge_all(*sites)
     for name in (ID, UNKNOWN, 'cache.db'):
         (directory / name).write_text('x')
     files = NodeFileCleaner(
@@ -132,7 +132,7 @@ def test_files_of_a_purged_image_are_removed(sites, tmp_path):
 def test_the_cache_lists_no_image_that_another_site_deleted(sites):
     paris, rennes = sites
     create(paris, GEO)
-    meet(*sites)
+    merge_all(*sites)
     rennes.node_reference_create(ADMIN, URL)
     for image in (ID, 'unknown'):
         rennes.insert_cache_details(ADMIN, URL, image, 5)

@@ -14,7 +14,7 @@ from glance_geo.db import api
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.replication.sync import home
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, meet
+from tests.support.conflicts import ID, merge_all
 from tests.support.locations import FILE, GEO, create, location, urls
 
 LOCK, HOST = 'os_glance_import_task', 'os_glance_stage_host'
@@ -41,7 +41,7 @@ def properties(data_api):
 def test_each_site_has_its_own_import_properties(sites):
     paris, rennes = sites
     create(paris, GEO, properties={'os': 'debian'})
-    meet(*sites)
+    merge_all(*sites)
     for data_api in sites:
         name = data_api.records.site
         data_api.image_set_property_atomic(ID, LOCK, name)
@@ -52,7 +52,7 @@ def test_each_site_has_its_own_import_properties(sites):
             purge_props=True,
             atomic_props={LOCK},
         )
-    meet(*sites)
+    merge_all(*sites)
     for data_api in sites:
         name = data_api.records.site
         assert properties(data_api) == {
@@ -65,7 +65,7 @@ def test_each_site_has_its_own_import_properties(sites):
         assert not data_api.image_get_all(ADMIN, {HOST: 'http://other'})
     # Saving an image does not remove the properties of another site.
     paris.image_update(ADMIN, ID, {'properties': {}}, purge_props=True)
-    meet(*sites)
+    merge_all(*sites)
     assert set(properties(rennes)) == {LOCK, HOST}
 
 
@@ -80,7 +80,7 @@ def test_migrating_site_keeps_the_import_properties(sites):
         *([], [], []),
     )
     sites[0].records.create('image', ID, lambda present: fields)
-    meet(*sites)
+    merge_all(*sites)
     assert [properties(data_api) for data_api in sites] == [
         {HOST: 'http://paris'},
         {},
@@ -114,7 +114,7 @@ def test_staged_image_is_imported_only_at_its_site(sites):
     paris, rennes = sites
     create(paris, status='queued')
     paris.image_update(ADMIN, ID, {'status': 'uploading'}, from_state='queued')
-    meet(*sites)
+    merge_all(*sites)
     with pytest.raises(
         exception.InvalidImageStatusTransition, match='at site paris'
     ):
@@ -138,11 +138,11 @@ def test_location_is_hidden_from_other_sites_until_the_image_is_active(sites):
     create(paris, status='importing')
     for row in (location(GEO), location('pending://file', 'pending')):
         paris.image_location_add(ADMIN, ID, row)
-    meet(*sites)
+    merge_all(*sites)
     assert urls(paris) == {GEO, 'pending://file'}
     assert urls(rennes) == set()
     paris.image_update(ADMIN, ID, {'status': 'active'})
-    meet(*sites)
+    merge_all(*sites)
     assert urls(rennes) == {GEO}
 
 
@@ -156,13 +156,13 @@ def test_import_properties_do_not_keep_an_image_in_the_trash(sites, status):
     paris, rennes = sites
     create(paris, GEO, status=status)
     paris.image_set_property_atomic(ID, LOCK, 't')
-    meet(*sites)
+    merge_all(*sites)
     delete(rennes)
     if status == 'active':
         paris.image_delete_property_atomic(ID, LOCK, 't')  # it has ended
     else:
         paris.image_location_add(ADMIN, ID, location(FILE))
-    meet(*sites)
+    merge_all(*sites)
     for data_api in sites:
         record = data_api.records.get('image', ID)
         assert resolved_values(record)['deletion']['deleted']

@@ -12,7 +12,7 @@ from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.db import api
 from glance_geo.operations import trash
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, delayed_deletion, meet
+from tests.support.conflicts import ID, delayed_deletion, merge_all
 
 MANIFEST = b'm' * 32
 EARLIER = '11111111-0000-4000-8000-000000000000'
@@ -27,10 +27,10 @@ def restored(delete, issued_for=ID, extra=None):
     fields = uploads.fields('paris', issued_for, MANIFEST, 1)
     fields['prop:geo_policy'] = {'value': 'local', 'removed': False}
     paris.records.create('image', ID, lambda present: fields, extra)
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     delete(paris)
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})
-    meet(paris, rennes)
+    merge_all(paris, rennes)
     return paris.records, trash.restore(
         paris, ID, 7, lambda image_info: True
     ).id

@@ -213,7 +213,7 @@ class Agents:
     def exchanges(self) -> list[Exchange]:
         """Return the RPCs that the agents logged since the previous call."""
         return sorted(
-            found for site in self._pids for found in self._logged(site)
+            exchange for site in self._pids for exchange in self._logged(site)
         )
 
     def _logged(self, site: str) -> Iterator[Exchange]:
@@ -241,9 +241,9 @@ class Agents:
         inode = _inode(near, far)
         if inode not in self._sockets:
             self._sockets = {
-                found: site
+                socket_inode: site
                 for site, pid in self._pids.copy().items()
-                for found in _sockets(pid)
+                for socket_inode in _sockets(pid)
             }
         return self._sockets.get(inode, '')
 

@@ -31,7 +31,7 @@ _EPOCH = 1_790_000_400.0 - DRAWN_SECONDS
 # Agents treat a monotonic time of 0 as a clock that has just started.
 _UPTIME = 1_000_000.0
 _ROUNDS = 1024
-_LOOK_SECONDS = 0.05
+_POLL_SECONDS = 0.05
 
 
 class Process:
@@ -130,7 +130,7 @@ class Clock:
         """Wait up to ``seconds`` for a condition; return whether it holds."""
         ends = self.now + seconds
         while not happens() and self.now < ends:
-            self.wait(min(_LOOK_SECONDS, ends - self.now))
+            self.wait(min(_POLL_SECONDS, ends - self.now))
         return happens()
 
     def run(

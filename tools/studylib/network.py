@@ -29,7 +29,7 @@ Server = Callable[[webob.Request], webob.Response]
 _FAR_SECONDS, _NEAR_SECONDS = 0.060, 0.001
 _BYTES_PER_SECOND = 100e6 / 8
 # How long agents keep an idle connection open.
-_KEPT_SECONDS = 60.0
+_IDLE_CONNECTION_SECONDS = 60.0
 TIMEOUT_SECONDS = 10.0
 _PORT = 9494
 
@@ -103,7 +103,7 @@ class Network:
         caller, callee = _node_at(here)[0], _node_at(host)[0]
         one_way = self.latency(caller, callee)
         last_used = self._used.get((here, host), -math.inf)
-        if self.clock.now - last_used > _KEPT_SECONDS:
+        if self.clock.now - last_used > _IDLE_CONNECTION_SECONDS:
             self._reach(here, host)
             self._count(caller, callee, '(handshakes)', overhead.HANDSHAKE)
             self.clock.wait(4 * one_way)  # TCP's, then TLS's

@@ -33,11 +33,11 @@ INTERVALS = Intervals(tombstones=5.0)
 _NAMED = (-2, -1, 1, 2)
 _CHANGES = 3
 # Connections to former gossip peers are closed after this time.
-_KEPT_SECONDS = 75.0
+_IDLE_CONNECTION_SECONDS = 75.0
 _QUIET_INTERVALS = 3
 _SETTLED_SECONDS = 5.0
 _LOST_SECONDS = 120.0
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 _JOINED_SECONDS = 1200.0
 
 
@@ -103,7 +103,7 @@ def _simulated(
     with cloud.clock.ticking():
         progress('simulation')
         cloud.start()
-        cloud.clock.run(DRAWN_SECONDS + _KEPT_SECONDS)
+        cloud.clock.run(DRAWN_SECONDS + _IDLE_CONNECTION_SECONDS)
         cloud.network.forget()
         cloud.clock.run(seconds)
         traffic, calls = cloud.network.traffic, cloud.network.calls
@@ -245,7 +245,7 @@ class _Measurement:
             self._progress('choosing new gossip peers')
             time.sleep(scale.DRAW_INTERVAL - since)
             since = 0.0
-        time.sleep(max(0.0, _KEPT_SECONDS - since))
+        time.sleep(max(0.0, _IDLE_CONNECTION_SECONDS - since))
 
     def spread(self, writer: str) -> Spread:
         """Write at one site, and return how the change propagated.
@@ -259,7 +259,7 @@ class _Measurement:
         while len(way.hops) < len(self._agents.sites):
             if time.time() > began + _LOST_SECONDS:
                 raise TimeoutError('a change did not reach all sites in time')
-            time.sleep(_LOOK_SECONDS)
+            time.sleep(_POLL_SECONDS)
             way.follow(self._agents.exchanges())
         self.shares['changes'] = max(
             self.shares['changes'], processors.share()

@@ -16,8 +16,8 @@ from studylib.sites import Node, Site
 
 _INTERVALS = Intervals(sync=5.0, tombstones=20.0, audit=300.0)
 _WRITE_SECONDS = 0.5
-_TROUBLE_SECONDS = 60.0
-_AGREE_SECONDS = 600.0
+_FAULT_SECONDS = 60.0
+_CONVERGENCE_SECONDS = 600.0
 # Too short for the other nodes of a site to notice that a node has resumed.
 _MOMENT_SECONDS = 0.1
 # Cumulative shares of creations and updates. The other writes are deletions.
@@ -145,7 +145,7 @@ def _cuts(cloud: Cloud, writers: Writers) -> set[str]:
         for one, other in _all_to_all(cloud)
         if (one in half) != (other in half) or cloud.chance.random() < 0.2
     }
-    writers.go_on(_TROUBLE_SECONDS)
+    writers.go_on(_FAULT_SECONDS)
     cloud.network.cuts = set()
     return set()
 
@@ -157,7 +157,7 @@ def _one_way(cloud: Cloud, writers: Writers) -> set[str]:
         for one, other in _all_to_all(cloud)
         if one < other and cloud.chance.random() < 0.5
     }
-    writers.go_on(_TROUBLE_SECONDS)
+    writers.go_on(_FAULT_SECONDS)
     cloud.network.cuts = set()
     return set()
 
@@ -167,12 +167,12 @@ def _restored(cloud: Cloud, writers: Writers) -> set[str]:
     name = cloud.chance.choice(sorted(cloud.sites))
     backend = cloud.sites[name].records.backend
     backup = backend.copied()
-    writers.go_on(_TROUBLE_SECONDS / 2)
+    writers.go_on(_FAULT_SECONDS / 2)
     cloud.sites.pop(name).stop()
-    writers.go_on(_TROUBLE_SECONDS / 4)
+    writers.go_on(_FAULT_SECONDS / 4)
     backend.put_back(backup)
     cloud.begin(name, backend)
-    writers.go_on(_TROUBLE_SECONDS / 4)
+    writers.go_on(_FAULT_SECONDS / 4)
     return {name}
 
 
@@ -181,10 +181,10 @@ def _join_and_retire(cloud: Cloud, writers: Writers) -> set[str]:
     gone = cloud.chance.sample(sorted(cloud.sites), 2)
     for name in cloud.awaited[:2]:
         cloud.begin(name)
-        writers.go_on(_TROUBLE_SECONDS / 4)
+        writers.go_on(_FAULT_SECONDS / 4)
     for name in gone:
         cloud.sites.pop(name).stop()
-        writers.go_on(_TROUBLE_SECONDS / 4)
+        writers.go_on(_FAULT_SECONDS / 4)
         by = min(cloud.sites)
         retirement.retire(cloud.sites[by].records, name, by, force=True)
         cloud.sites[by].syncs.written()
@@ -215,7 +215,7 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
             site.leader.stall()
         else:
             site.leader.stop()
-    writers.go_on(_TROUBLE_SECONDS / 2)
+    writers.go_on(_FAULT_SECONDS / 2)
     third = {site.name: site.leader for site in sites}
     for site in sites:
         second[site.name].go_on()
@@ -231,13 +231,13 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
                 f'a paused node of site {site.name} acted as leader after it '
                 'resumed'
             )
-    writers.go_on(_TROUBLE_SECONDS / 4)
+    writers.go_on(_FAULT_SECONDS / 4)
     for place, site in enumerate(sites):
         if place % 2:
             first[site.name].go_on()
         else:
             site.replace(first[site.name])
-    writers.go_on(_TROUBLE_SECONDS / 4)
+    writers.go_on(_FAULT_SECONDS / 4)
     return set()
 
 
@@ -305,7 +305,7 @@ def run(name: str, sites: int, seed: int, progress: Progress) -> Outcome:
         troubled = scenario.happens(cloud, writers)
         began = cloud.clock.now
         progress(f'{name}: waiting for convergence')
-        differing = _wait_until_equal(cloud, _AGREE_SECONDS)
+        differing = _wait_until_equal(cloud, _CONVERGENCE_SECONDS)
         site = next(iter(cloud.sites.values()))
         lost = [
             id

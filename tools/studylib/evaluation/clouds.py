@@ -27,7 +27,7 @@ IMAGES = 50
 _TIMEOUT_SECONDS = 300
 
 
-def together(work, some):
+def map_concurrently(work, some):
     """Call ``work`` on all items concurrently; return the results in order."""
     with ThreadPoolExecutor(len(some) or 1) as pool:
         return list(pool.map(work, some))
@@ -157,7 +157,9 @@ class Cloud(abc.ABC):
         end = time.monotonic() + _TIMEOUT_SECONDS
         pending = self.names
         while True:
-            answers = zip(pending, together(holds, pending), strict=True)
+            answers = zip(
+                pending, map_concurrently(holds, pending), strict=True
+            )
             pending = [site for site, answer in answers if not answer]
             if not pending:
                 return

@@ -51,36 +51,38 @@ def _trouble(result: dict) -> str | None:
 
 def write(results: Results) -> dict:
     """Write the three report files and the plots; return the JSON document."""
-    about, cells, folder = results.about(), results.cells(), results.folder
-    found = findings.of(cells)
+    about, cells, directory = results.about(), results.cells(), results.folder
+    conclusions = findings.of(cells)
     document = {
         **about,
         'setting': _setting(about['conditions']),
         'cells': len(cells),
         'void': {
-            str(cell): its['cpu']
-            for cell, its in cells.items()
-            if its.get('cpu', 0) > BUSY
+            str(cell): item['cpu']
+            for cell, item in cells.items()
+            if item.get('cpu', 0) > BUSY
         },
         'failed': {
             str(cell): text
-            for cell, its in cells.items()
-            if (text := _trouble(its))
+            for cell, item in cells.items()
+            if (text := _trouble(item))
         },
     }
     drawn = {}
-    for number, finding in enumerate(found, 1):
-        for table in filter(lambda its: its.plot, finding.tables):
+    for number, finding in enumerate(conclusions, 1):
+        for table in filter(lambda item: item.plot, finding.tables):
             picture = plots.svg(table).encode()
-            (folder / f'plot{number}.svg').write_bytes(picture)
+            (directory / f'plot{number}.svg').write_bytes(picture)
             drawn[number] = base64.b64encode(picture).decode()
     for name in ('report.html', 'report.md'):
         text = _TEMPLATES.get_template(name).render(
-            document, findings=found, plots=drawn, engines=ENGINES
+            document, findings=conclusions, plots=drawn, engines=ENGINES
         )
-        (folder / name).write_text(text, encoding='utf-8')
-    document['findings'] = [dataclasses.asdict(each) for each in found]
-    (folder / 'report.json').write_text(json.dumps(document) + '\n')
+        (directory / name).write_text(text, encoding='utf-8')
+    document['findings'] = [
+        dataclasses.asdict(finding_entry) for finding_entry in conclusions
+    ]
+    (directory / 'report.json').write_text(json.dumps(document) + '\n')
     return document
 
 

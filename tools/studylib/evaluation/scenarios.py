@@ -19,7 +19,7 @@ from benchlib import apirequests, wanimages
 from geolab import processes
 from geolab.processes import LabError
 
-from studylib.evaluation.clouds import CORE, EDGE, IMAGES, together
+from studylib.evaluation.clouds import CORE, EDGE, IMAGES, map_concurrently
 
 _SECONDS = 5.0
 # Other sites process each write, and in reality would have their own CPUs.
@@ -99,7 +99,7 @@ def burst(cloud, cell, wan):
         cloud.wait_until_shown(image, 'queued')
         spread = _since(began)
         end = time.monotonic() + _SECONDS
-        together(work, cloud.names)
+        map_concurrently(work, cloud.names)
     _remove(cloud, CORE, [image])
     return {'ms': times, 'spread_seconds': spread, 'failures': failures}
 
@@ -150,7 +150,7 @@ def distribution(cloud, cell, wan):
         read = functools.partial(_reads, cloud, images[-1], data)
         with wan():
             before, began = cloud.sent(), time.monotonic()
-            is_complete = all(together(read, cloud.names[:-1]))
+            is_complete = all(map_concurrently(read, cloud.names[:-1]))
             seconds, after = _since(began), cloud.sent()
         if not is_complete:
             break
@@ -193,16 +193,16 @@ def partition(cloud, cell, wan):
 
     def agree():
         with contextlib.suppress(httpx.HTTPError):
-            here, there = together(view, (EDGE, CORE))
+            here, there = map_concurrently(view, (EDGE, CORE))
             others = cloud.names[1:-1]
             return here == there and all(
-                its == here for its in together(view, others)
+                its == here for its in map_concurrently(view, others)
             )
 
     with wan():
         cloud.isolate(EDGE)
         began = time.monotonic()
-        works = together(_works, tried.values())
+        works = map_concurrently(_works, tried.values())
         cloud.user(CORE).set(kept, 'note', CORE)
         cloud.user(CORE).create(name=mark)
         # The partition lasts equally long for backends that respond at once.
