@@ -153,7 +153,10 @@ class ReplicaInventory:
         pull = next(
             filter(
                 None,
-                (tracker.pull(image_info.image) for tracker in self._attempts),
+                (
+                    tracker.report_fields(image_info.image)
+                    for tracker in self._attempts
+                ),
             ),
             None,
         )
