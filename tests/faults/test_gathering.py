@@ -67,7 +67,7 @@ class Node:
             if record.kind == 'holding':
                 list(self.gatherer.process_record(record))
         self.cursor = vector
-        self.gatherer._look = self.gatherer._round = 0
+        self.gatherer._next_check = self.gatherer._round = 0
         self.gatherer.compact(self.cursor)
 
     def told(self):

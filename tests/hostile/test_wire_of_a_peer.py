@@ -94,12 +94,12 @@ def test_p7_no_question_of_a_member_does_harm(met, share, rng):
 def watch(site, peer):
     """Show how far an image is, by what a peer says of it now."""
     watching = site.agent.storage.cluster_progress
-    watching._ask_one((IMAGE, peer.site), peer)
+    watching._poll_one((IMAGE, peer.site), peer)
     for place in images.list_replicas(
         site.records,
         site.records.get('image', IMAGE),
         site.agent.peers,
-        watching._said[IMAGE, peer.site].holdings,
+        watching._cache[IMAGE, peer.site].reports,
     ):
         assert json.dumps(progress.as_fields(place.progress, 1))
 

@@ -278,10 +278,10 @@ def test_p8_what_is_being_read_is_promised_later(sites, monkeypatch):
     wait(lambda: has_complete_replica(rennes, manifest))
     monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
     verifier = rennes.agent.storage.evictor._verifier
-    reads_well, read_on = verifier._reads_well, threading.Event()
+    reads_well, read_on = verifier._verify, threading.Event()
     monkeypatch.setattr(
         verifier,
-        '_reads_well',
+        '_verify',
         lambda *arguments: read_on.wait(20) and reads_well(*arguments),
     )
     paris.agent.storage.drain.begin()

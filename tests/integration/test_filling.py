@@ -60,13 +60,13 @@ def break_off(site, manifest):
 def decided(site):
     """Return what a site decides when nobody reads any more, as it does."""
     filler, found = site.agent.chunks.filler, []
-    wanted = filler._wanted
+    wanted = filler._fill_mode
 
     def decide(*arguments):
         found.append(wanted(*arguments))
         return found[-1]
 
-    filler._wanted = decide
+    filler._fill_mode = decide
     return found
 
 

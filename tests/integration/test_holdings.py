@@ -161,10 +161,10 @@ def test_p8_a_promise_that_takes_long_is_given_later(sites, monkeypatch):
     monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
     evictor, read_on = paris.agent.storage.evictor, threading.Event()
     verifier = evictor._verifier
-    reads_well = verifier._reads_well
+    reads_well = verifier._verify
     monkeypatch.setattr(
         verifier,
-        '_reads_well',
+        '_verify',
         lambda *arguments: read_on.wait(20) and reads_well(*arguments),
     )
     with pytest.raises(errors.PeerRefused, match='ask again'):

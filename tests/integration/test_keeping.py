@@ -80,7 +80,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     having = holders(sites, manifest)
     lost.serve(lost.port)
     wait(lambda: lost.name not in paris.agent.storage.placement.dead_sites)
-    paris.agent.storage.placement._look_at_all()
+    paris.agent.storage.placement._replan_all()
     for sync in lost.agent.syncs.values():
         sync.pull_soon()
         assert sync.attempt()

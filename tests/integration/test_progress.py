@@ -201,10 +201,10 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
     # That one is whole is told at once, and not what was to be told before.
     tells.tell({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
-    tells._budget = EventRateLimiter(200, 3600)
-    tells.tell_on()
+    tells._limiter = EventRateLimiter(200, 3600)
+    tells.flush()
     assert len(written()) == 200 and written()['i199']['here'] == 40
-    assert not tells._untold
+    assert not tells._deferred
 
 
 def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
@@ -227,10 +227,10 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
         for image in 'ab':
             tells.tell({**MINIMAL, 'image': image, 'here': here})
         now[0] += 1
-        tells.tell_on()
+        tells.flush()
         assert {*told().values()} == {1 if here < 30 else 30}
     now[0] += reporter._REST_SECONDS
-    tells.tell_on()
+    tells.flush()
     assert told() == {'a': 35, 'b': 35}
 
 
@@ -457,8 +457,8 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
 
     def is_gathered():
         for site in sites:
-            site.agent.storage.watcher._gatherer._look = 0
-            site.agent.storage.watcher._gatherer._round = 0
+            site.agent.storage.watcher._compactor._next_check = 0
+            site.agent.storage.watcher._compactor._round = 0
         return all(
             replica_index.is_page(each.id)
             for each in nantes.records.list('holding')

@@ -160,7 +160,7 @@ class Site:
     def begin(self):
         """Start the agent again."""
         self.telling = reporter.ReplicaReporter(self.log, NODE)
-        self.telling._takes_turn = lambda *_: True
+        self.telling._acquire_token = lambda *_: True
         self.gatherer = replicas_report_compaction.ReportCompactor(
             self.log, self.node
         )
@@ -174,7 +174,7 @@ class Site:
         self.cursor = vector
 
     def gather(self):
-        self.gatherer._look = self.gatherer._round = 0
+        self.gatherer._next_check = self.gatherer._round = 0
         self.gatherer.compact(self.cursor)
 
     def pull(self, other):
@@ -310,13 +310,13 @@ def test_p9_pages_tell_what_was_told(history):
             paris.follow()
             paris.gather()
         elif step == 'split':
-            for part in list(paris.gatherer._parts.get(NODE, ())):
+            for part in list(paris.gatherer._prefixes.get(NODE, ())):
                 page = replica_index.read_page(
                     paris.log.get('holding', replica_index.page_id(NODE, part))
                 )
                 if page and len(part) < replica_index.DEPTH:
-                    paris.gatherer._parts[NODE].discard(part)
-                    paris.gatherer._parts[NODE] |= set(
+                    paris.gatherer._prefixes[NODE].discard(part)
+                    paris.gatherer._prefixes[NODE] |= set(
                         paris.gatherer._split(page, part)
                     )
         elif step == 'restart':

@@ -93,7 +93,7 @@ def test_p9_nearest_source_is_tried_first(log, syncs):
     nodes.for_site = lambda peer: {f'{peer.site}/{peer.site}': peer}
     finder = SourceFinder('paris/paris', log, syncs, nodes)
     image_info = mock.Mock(image='x', home='s4')
-    finder._held = lambda *_: {}
+    finder._read_reports = lambda *_: {}
     order = [peer.site for peer in finder.order(image_info, b'')]
     # First the home, then sites of unknown distance, then the rest by
     # distance.

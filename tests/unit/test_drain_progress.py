@@ -37,7 +37,7 @@ def test_p9_obstacles_are_summarized_in_one_line():
     progress.safe = True
     assert progress.obstacle() is None
     assert (
-        DrainProgress(error='the disk is gone').obstacle()
+        DrainProgress(error='the disk is gone').blocked_reason()
         == 'the disk is gone'
     )
 

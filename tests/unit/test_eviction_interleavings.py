@@ -146,8 +146,8 @@ class World:
         return tuple(
             (
                 node.store.has,
-                len(node.evictor.shards._leaving),
-                len(node.evictor._verifier._read),
+                len(node.evictor.shards._evicting),
+                len(node.evictor._verifier._verified_at),
                 *node.heard,
             )
             for node in self.nodes.values()
@@ -230,7 +230,7 @@ def test_lease_granted_during_eviction_is_detected(log):
             """Ignore the entry."""
 
     def forget(node):
-        node.evictor.shards._leaving = Forgetful()
+        node.evictor.shards._evicting = Forgetful()
 
     two = ('rennes', 'nantes')
     with pytest.raises(AssertionError):

@@ -77,11 +77,11 @@ class Node:
 
     def gather(self, everything=False):
         self.follow()
-        self.gatherer._look = 0
+        self.gatherer._next_check = 0
         if everything:
             self.gatherer._round = 0
         reports = []
-        while not self.gatherer._look:
+        while not self.gatherer._next_check:
             self.gatherer.compact(self.cursor)
             reports += self.follow()
         return reports

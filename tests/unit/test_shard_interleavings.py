@@ -191,9 +191,9 @@ class World:
             (
                 frozenset(node.store.chunks),
                 node.log.heard,
-                len(node.evictor.shards._leaving),
+                len(node.evictor.shards._evicting),
                 frozenset(node.evictor.shards.trimmed.items()),
-                len(node.evictor._verifier._read),
+                len(node.evictor._verifier._verified_at),
                 *node.heard,
             )
             for node in self.nodes.values()

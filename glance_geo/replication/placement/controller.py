@@ -133,9 +133,9 @@ class PlacementController(ImageController):
         )
         if self._facts.get(record.id) != facts:
             self._facts[record.id] = facts
-            self._look_at_all()
+            self._replan_all()
 
-    def _look_at_all(self) -> None:
+    def _replan_all(self) -> None:
         self._all_due = 0.0
         self.worker.wake()
 
@@ -144,7 +144,7 @@ class PlacementController(ImageController):
         replanning.
         """
         self.dead_sites = dead_sites
-        self._look_at_all()
+        self._replan_all()
 
     def report_changed(self, report: ReplicaReport | None) -> None:
         """Replan an image if a node reports that it has no space for it."""

@@ -120,7 +120,7 @@ class DrainController:
         self._idle_passes = 0
         # Incremented when a drain is started or cancelled, which invalidates
         # the result of a pass that is still running.
-        self._asked = 0
+        self._generation = 0
         self.progress: DrainProgress | None = None
         self.worker = Worker('drain', self._run)
 
@@ -158,7 +158,7 @@ class DrainController:
         Another node may have cancelled the drain in the meantime, and other
         sites may have evicted their replicas then.
         """
-        self._asked += 1
+        self._generation += 1
         self.progress = None
         self._leases.clear()
         self._handoff.clear_leases()
@@ -219,7 +219,7 @@ class DrainController:
         """
         began, generation, previous = (
             time.monotonic(),
-            self._asked,
+            self._generation,
             self.progress,
         )
         sites = list(self._records.sites())
@@ -264,7 +264,7 @@ class DrainController:
                 self._site,
                 state.images,
             )
-        if self._asked == generation:
+        if self._generation == generation:
             self.progress = state
         took = time.monotonic() - began
         self._all_due = time.monotonic() + max(_ALL_SECONDS, _ALL_PART * took)
@@ -309,7 +309,7 @@ class DrainController:
                 )
                 or any(
                     report['total']
-                    for report in self._held(image_info, local_nodes)
+                    for report in self._read_reports(image_info, local_nodes)
                 )
             ):
                 yield image_info
@@ -376,15 +376,15 @@ class DrainController:
             if self.worker.stopping:
                 return
             if self._is_rejected(self._records.get('image', image_info.image)):
-                state.stick(image_info.image, _REJECTED)
+                state.mark_stuck(image_info.image, _REJECTED)
                 return
-            reports = self._held(image_info, nodes)
+            reports = self._read_reports(image_info, nodes)
             try:
                 lease_requests[image_info.image] = self._handoff.hand_off(
                     image_info, reports, staying
                 )
             except HandoffBlocked as reason:
-                state.stick(image_info.image, str(reason))
+                state.mark_stuck(image_info.image, str(reason))
             except (HandoffPending, errors.GeoError) as reason:
                 state.mark_pending(
                     image_info.image,
@@ -404,7 +404,7 @@ class DrainController:
                 for image_requests in lease_requests.values()
                 for request in image_requests
             ],
-            self._reached(),
+            self._reachable_nodes(),
         )
         for image in lease_requests:
             if image in refused:
@@ -412,7 +412,7 @@ class DrainController:
             else:
                 state.mark_done(image)
 
-    def _reached(self) -> dict[NodeName, PeerClient]:
+    def _reachable_nodes(self) -> dict[NodeName, PeerClient]:
         """Return the nodes of reachable, non-draining sites, nearest first."""
         return {
             node: peer
@@ -420,7 +420,7 @@ class DrainController:
             for node, peer in self._nodes.for_site(sync.peer).items()
         }
 
-    def _held(
+    def _read_reports(
         self, image_info: ImageInfo, nodes: Iterable[NodeName]
     ) -> list[ReplicaReport]:
         """Return the replica reports of the given nodes for an image.

@@ -63,7 +63,7 @@ class DrainProgress:
         self.remaining[image], self.pending[image] = remaining, reason
         self.stuck.pop(image, None)
 
-    def stick(self, image: str, reason: str) -> None:
+    def mark_stuck(self, image: str, reason: str) -> None:
         """Record that an image cannot be handed off until an operator acts."""
         self.stuck[image] = reason
         self.pending.pop(image, None)
@@ -73,7 +73,7 @@ class DrainProgress:
         """The number of bytes of image data that other sites already have."""
         return self.size - sum([*self.remaining.values()])
 
-    def obstacle(self) -> str | None:
+    def blocked_reason(self) -> str | None:
         """Return one line on why the site cannot be switched off, or None if
         it can.
         """
@@ -123,7 +123,7 @@ class DrainProgress:
             'metadata_synced_to': self.metadata_synced_to,
             'scanned': self.scanned,
             'safe': self.safe,
-            'blocked_reason': self.obstacle(),
+            'blocked_reason': self.blocked_reason(),
             'error': self.error,
         }
 

@@ -147,7 +147,9 @@ class ReplicaHealthMonitor(ImageController):
         while self._due and time.monotonic() < deadline:
             # Dequeue first, so that a concurrent report requeues the image.
             image, _ = self._due.popitem(last=False)
-            shortfall = self._look(image, nodes, unreachable, dead_sites)
+            shortfall = self._check_image(
+                image, nodes, unreachable, dead_sites
+            )
             self._record_result(image, shortfall)
         self._exclude_stalled_sites(dead_sites)
 
@@ -173,7 +175,7 @@ class ReplicaHealthMonitor(ImageController):
             else None
         )
 
-    def _look(
+    def _check_image(
         self,
         image: str,
         nodes: Nodes,

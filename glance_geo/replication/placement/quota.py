@@ -48,7 +48,7 @@ class QuotaController(ImageController):
         self._records = coordinator.records
         self._lock = threading.Lock()
         # Image ID -> (project, requested replicas), for approved images.
-        self._asked: dict[str, tuple[str, ReplicaDemand]] = {}
+        self._approved: dict[str, tuple[str, ReplicaDemand]] = {}
         # Image ID -> (project, requested replicas, home), if over quota.
         self._refused: dict[str, tuple[str, ReplicaDemand, str | None]] = {}
         self.worker = Worker('quotas', self._run, initial_delay=_CHECK_SECONDS)
@@ -67,7 +67,7 @@ class QuotaController(ImageController):
             )
         )
         with self._lock:
-            self._asked.pop(image_info.image, None)
+            self._approved.pop(image_info.image, None)
             self._refused.pop(image_info.image, None)
             if demand is None or image_info.owner is None:
                 return
@@ -78,7 +78,7 @@ class QuotaController(ImageController):
                     image_info.home,
                 )
             else:
-                self._asked[image_info.image] = image_info.owner, demand
+                self._approved[image_info.image] = image_info.owner, demand
 
     # -- worker -----------------------------------------------------------
     def _run(self) -> float:
@@ -92,7 +92,7 @@ class QuotaController(ImageController):
         :returns: the number of images approved
         """
         with self._lock:
-            refused, approved = dict(self._refused), dict(self._asked)
+            refused, approved = dict(self._refused), dict(self._approved)
         if not refused:
             return 0
         sites = decisions.member_zones(self._records.list('site'))

@@ -179,7 +179,9 @@ class Evictor:
             return None
         return image_info
 
-    def _parts(self, images: Collection[str]) -> list[StoredReplica]:
+    def _partial_replicas(
+        self, images: Collection[str]
+    ) -> list[StoredReplica]:
         """Return the partial replicas of required images that do not fit."""
         return [
             replica
@@ -223,7 +225,7 @@ class Evictor:
             with self._recording_failure(image, retained):
                 excess -= self.shards.trim_to_shard(image)
         for replica in [
-            *self._parts(unfit if full else ()),
+            *self._partial_replicas(unfit if full else ()),
             *self.evictable(images),
         ]:
             if excess <= 0:

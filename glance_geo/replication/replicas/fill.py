@@ -147,7 +147,7 @@ class Filler:
             image_info = find_by_manifest(
                 self._records.images_of(name), manifest
             )
-            fill = image_info and self._wanted(
+            fill = image_info and self._fill_mode(
                 image_info, manifest, is_full_read
             )
             if (
@@ -175,7 +175,7 @@ class Filler:
         return None
 
     # -- filling ----------------------------------------------------------
-    def _wanted(
+    def _fill_mode(
         self, image_info: ImageInfo, manifest: bytes, is_full_read: bool
     ) -> str | None:
         """Return the ``geo_fill`` mode that asks for this fill, or None to
@@ -199,7 +199,7 @@ class Filler:
             return None
         return fill
 
-    def _look(
+    def _load_target(
         self, image: str, manifest: bytes, is_full_read: bool
     ) -> tuple[ImageInfo, str] | None:
         """Return (current image, ``geo_fill`` mode), or None if no fill is
@@ -209,13 +209,13 @@ class Filler:
         image_info = None if record is None else read_image_info(record)
         if image_info is None or manifest not in image_info.manifests:
             return None
-        fill = self._wanted(image_info, manifest, is_full_read)
+        fill = self._fill_mode(image_info, manifest, is_full_read)
         return None if fill is None else (image_info, fill)
 
     def _fill(self, image: str, job: tuple[bytes, bool]) -> bool:
         """Download the rest of one image; return False to retry later."""
         manifest, is_full_read = job
-        target = self._look(image, manifest, is_full_read)
+        target = self._load_target(image, manifest, is_full_read)
         if target is None or self._counts.is_complete(
             target[0].names, manifest
         ):
@@ -232,7 +232,8 @@ class Filler:
                 due = time.monotonic() + _CHECK_SECONDS
                 self._capacity.check_free()
                 is_needed = (
-                    self._look(image, manifest, is_full_read) is not None
+                    self._load_target(image, manifest, is_full_read)
+                    is not None
                 )
             return self.queue.stopping or not is_needed
 

@@ -83,7 +83,7 @@ class ChunkGarbageCollector:
         self._fetcher = fetcher
         self._evictor = evictor
         self._capacity = capacity
-        self._held = inventory
+        self._inventory = inventory
         self._releaser = releaser
         self._released = released
         self._incomplete = incomplete
@@ -167,17 +167,19 @@ class ChunkGarbageCollector:
 
         The placement may have changed in the meantime.
         """
-        self._held.verify(name)
-        for image_info in map(read_image_info, self._held.images_of(name)):
+        self._inventory.verify(name)
+        for image_info in map(
+            read_image_info, self._inventory.images_of(name)
+        ):
             for manifest in image_info.manifests:
-                if not self._held.report(image_info, manifest):
+                if not self._inventory.report(image_info, manifest):
                     self._incomplete(image_info, manifest)
 
     def recheck_replicas(self) -> None:
         """Refresh all local replica reports, and pull incomplete replicas
         again.
         """
-        for image_info, manifest in self._held.refresh_reports():
+        for image_info, manifest in self._inventory.refresh_reports():
             self._incomplete(image_info, manifest)
 
     def _evict_unreadable(self, blocked: Collection[str]) -> None:
@@ -190,6 +192,6 @@ class ChunkGarbageCollector:
             try:
                 self._evictor.evict(replica)
             except errors.GeoError as error:
-                self._held.mark_damaged(
+                self._inventory.mark_damaged(
                     replica.image, f'its manifest cannot be read, and {error}'
                 )

@@ -81,7 +81,7 @@ class Materializer(ImageController):
         self._site = coordinator.site
         self._records = coordinator.records
         self._is_leader = coordinator.is_leader
-        self._wants = is_required
+        self._is_required = is_required
         self.stores: Collection[str] = ()
         self.default_store = ''
         self.copy: StartCopy = _no_glance
@@ -127,12 +127,12 @@ class Materializer(ImageController):
                 (location.site, location.store)
                 for location in image_info.site_local
             }
-            or not self._wants(image_info)
+            or not self._is_required(image_info)
         ):
             return None
         return store
 
-    def _look(self, image: str) -> _PendingCopy | None:
+    def _find_pending(self, image: str) -> _PendingCopy | None:
         """Return the pending copy of an image, or None if none is needed."""
         record = self._records.get('image', image)
         image_info = None if record is None else read_image_info(record)
@@ -156,7 +156,7 @@ class Materializer(ImageController):
         )
 
     def _work(self, image: str, _: None) -> bool:
-        pending = self._look(image)
+        pending = self._find_pending(image)
         if pending is None:
             self._end(image)
             return True
@@ -177,7 +177,7 @@ class Materializer(ImageController):
             pending = self._await(image)
         except errors.PeerRefused as error:
             reason = str(error)
-            pending = self._look(image)
+            pending = self._find_pending(image)
         except errors.Unreachable as error:
             self.failed[image] = f'store {store}: {error}'
             raise  # logged once for all images
@@ -195,7 +195,7 @@ class Materializer(ImageController):
         """
         deadline = time.monotonic() + _LONGEST_SECONDS
         while True:
-            pending = self._look(image)
+            pending = self._find_pending(image)
             if (
                 pending is None
                 or not pending.is_locked

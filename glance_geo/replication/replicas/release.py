@@ -57,7 +57,7 @@ class Releaser:
     ):
         self._records = records
         self._store = store
-        self._held = inventory
+        self._inventory = inventory
         self._trash_us = int(trash_days * 86_400 * 1_000_000)
         # Ids of images to look at in the next round.
         self._due: set[str] = set()
@@ -102,7 +102,7 @@ class Releaser:
             # restore relies on the reports of the nodes.
             for image_info in images:
                 if image_info.deleted:
-                    self._held.withdraw(image_info.image)
+                    self._inventory.withdraw(image_info.image)
         # Trash expires without any record change, so remember these images.
         if any(
             not (image_info.ready or image_info.deleted)
@@ -156,7 +156,7 @@ class Releaser:
             self._due.discard(name)
             for image_info in images:
                 if image_info.deleted:
-                    self._held.withdraw(image_info.image)
+                    self._inventory.withdraw(image_info.image)
             yield name
 
     def _patrol(self) -> list[str]:
@@ -168,7 +168,7 @@ class Releaser:
                 return names
             self._patrolled = name
             names.append(name)
-            left -= self._held.verify(name)
+            left -= self._inventory.verify(name)
         if len(names) < _PATROL_IMAGES:
             self._patrolled = ''
         return names

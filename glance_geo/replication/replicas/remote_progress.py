@@ -80,7 +80,7 @@ class ClusterProgress:
         self._nodes = nodes
         self.missing: Callable[[str], str | None] = lambda image: None
         self._lock = threading.Lock()
-        self._said: dict[tuple[str, str], _CachedResponse] = {}
+        self._cache: dict[tuple[str, str], _CachedResponse] = {}
         self._in_flight: set[tuple[str, str]] = set()
         self._pool = futures.ThreadPoolExecutor(
             _CONCURRENCY, thread_name_prefix='watching'
@@ -200,30 +200,30 @@ class ClusterProgress:
         keys = {(image, name): peer for name, peer in peers.items()}
         now = time.monotonic()
         with self._lock:
-            self._said = {
+            self._cache = {
                 key: cached
-                for key, cached in self._said.items()
+                for key, cached in self._cache.items()
                 if now < cached.until + _UNREACHABLE_SECONDS
             }
             due = [
                 key
                 for key in keys.keys() - self._in_flight
-                if key not in self._said or now >= self._said[key].until
+                if key not in self._cache or now >= self._cache[key].until
             ]
             self._in_flight.update(due)
         futures.wait(
-            [self._pool.submit(self._ask_one, key, keys[key]) for key in due],
+            [self._pool.submit(self._poll_one, key, keys[key]) for key in due],
             wait,
         )
         with self._lock:
             return [
                 report
                 for key in keys
-                if key in self._said
-                for report in self._said[key].reports
+                if key in self._cache
+                for report in self._cache[key].reports
             ]
 
-    def _ask_one(self, key: tuple[str, str], peer: PeerClient) -> None:
+    def _poll_one(self, key: tuple[str, str], peer: PeerClient) -> None:
         reports: Reports = ()
         seconds = _UNREACHABLE_SECONDS
         try:
@@ -238,7 +238,7 @@ class ClusterProgress:
             pass  # live progress is optional, and the peer may be down
         finally:
             with self._lock:
-                self._said[key] = _CachedResponse(
+                self._cache[key] = _CachedResponse(
                     reports, time.monotonic() + seconds
                 )
                 self._in_flight.discard(key)

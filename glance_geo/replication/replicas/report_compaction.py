@@ -52,11 +52,11 @@ class ReportCompactor:
         self._singles: dict[str, dict[str, bool]] = (
             {node: {}, f'{node}{IPFS_SUFFIX}': {}} if node else {}
         )
-        self._parts: dict[str, set[str]] = {}
+        self._prefixes: dict[str, set[str]] = {}
         # (owner, prefix) whose child pages may be small enough to merge.
         self._shrunk: set[tuple[str, str]] = set()
         self._has_pages: dict[str, bool] = {}
-        self._look = 0.0
+        self._next_check = 0.0
         self._round = time.monotonic() + _FIRST_SECONDS
 
     # -- change notifications ---------------------------------------------
@@ -125,9 +125,9 @@ class ReportCompactor:
         :param upto: version vector of the writes passed to ``process_record``
         """
         now = time.monotonic()
-        if now < self._look:
+        if now < self._next_check:
             return
-        self._look = now + _CHECK_SECONDS
+        self._next_check = now + _CHECK_SECONDS
         minimum = 1 if now >= self._round else _MIN_REPORTS
         if (
             not (
@@ -157,11 +157,11 @@ class ReportCompactor:
         except errors.GeoError:
             # A split may be half written, which would hide later additions to
             # the parent page. Reload the pages so that it is finished first.
-            self._parts.clear()
+            self._prefixes.clear()
             self._shrunk |= shrunk
             raise
         if more:
-            self._look = 0.0  # continue after the watcher's next pass
+            self._next_check = 0.0  # continue after the watcher's next pass
         elif minimum == 1:
             self._round = now + _LONG_SECONDS
 
@@ -186,8 +186,8 @@ class ReportCompactor:
                 page = replica_index.read_page(
                     self._records.get('holding', id)
                 )
-                self._parts[owner].discard(prefix)
-                self._parts[owner] |= set(
+                self._prefixes[owner].discard(prefix)
+                self._prefixes[owner] |= set(
                     self._split(
                         page
                         or IndexPage(
@@ -218,9 +218,9 @@ class ReportCompactor:
 
     def _prefixes_of(self, owner: str) -> set[str]:
         """Return the ID prefixes for which the owner has a page."""
-        if owner not in self._parts:
-            self._parts[owner] = set(self._find_prefixes(owner))
-        return self._parts[owner]
+        if owner not in self._prefixes:
+            self._prefixes[owner] = set(self._find_prefixes(owner))
+        return self._prefixes[owner]
 
     def _find_prefixes(self, owner: str, prefix: str = '') -> Iterator[str]:
         record = self._records.get(
@@ -273,8 +273,8 @@ class ReportCompactor:
             if image in self._singles[owner]:
                 self._singles[owner][image] = False
         if page is not None:
-            self._parts[owner].discard(prefix)
-            self._parts[owner] |= set(self._split_if_long(page, prefix))
+            self._prefixes[owner].discard(prefix)
+            self._prefixes[owner] |= set(self._split_if_long(page, prefix))
 
     def _save_page_images(self, id: str, singles: Iterable[Record]) -> None:
         """Save a page's image IDs and manifests locally, before writing the
@@ -381,8 +381,8 @@ class ReportCompactor:
         self._write(id, value)
         page = IndexPage(owner, value)
         self._clear_merged(page, prefix)
-        self._parts[owner] -= prefixes
-        self._parts[owner] |= set(self._split_if_long(page, prefix))
+        self._prefixes[owner] -= prefixes
+        self._prefixes[owner] |= set(self._split_if_long(page, prefix))
 
     def _clear_merged(self, page: IndexPage, prefix: str) -> None:
         """Clear the child pages that a merged page has replaced."""

@@ -54,8 +54,8 @@ class ReplicaReporter:
     def __init__(self, records: RecordWriter, node: str, suffix: str = ''):
         self._records = records
         self._owner = f'{node}{suffix}'
-        self._budget = EventRateLimiter(_BURST, _SECONDS)
-        self._untold: dict[str, _DeferredReport] = {}
+        self._limiter = EventRateLimiter(_BURST, _SECONDS)
+        self._deferred: dict[str, _DeferredReport] = {}
         # Image ID -> earliest time for its next progress update.
         self._next_step: dict[str, float] = {}
 
@@ -70,7 +70,7 @@ class ReplicaReporter:
         is written by a later ``flush``.
         """
         image = report['image']
-        before, since = self._untold.pop(image, None), time.monotonic()
+        before, since = self._deferred.pop(image, None), time.monotonic()
         if before is not None and before.report == report:
             since = before.since
         data_id = {
@@ -90,25 +90,25 @@ class ReplicaReporter:
             urgency = replica_reports.change_urgency(published, new)
             if urgency is ReportUrgency.NOTHING:
                 return None
-            if urgency in _RESERVED_TOKENS and not self._takes_turn(
+            if urgency in _RESERVED_TOKENS and not self._acquire_token(
                 image, urgency, since
             ):
-                self._untold[image] = _DeferredReport(urgency, report, since)
+                self._deferred[image] = _DeferredReport(urgency, report, since)
                 return None
             return {'holding': new}
 
         self._records.update('holding', self._id(image), change)
 
-    def _takes_turn(
+    def _acquire_token(
         self, image: str, urgency: ReportUrgency, since: float
     ) -> bool:
         """Return True, and consume a token, if a change may be written now."""
         if urgency is not ReportUrgency.PROGRESS:
-            return self._budget.take(_RESERVED_TOKENS[urgency])
+            return self._limiter.take(_RESERVED_TOKENS[urgency])
         now = time.monotonic()
         if now < min(self._next_step.get(image, now), since + _REST_SECONDS):
             return False
-        if not self._budget.take(_RESERVED_TOKENS[urgency]):
+        if not self._limiter.take(_RESERVED_TOKENS[urgency]):
             return False
         self._next_step = {
             **{
@@ -147,8 +147,8 @@ class ReplicaReporter:
 
     def flush(self) -> None:
         """Write the deferred replica reports that the rate limit now allows."""
-        for urgency, report, _ in list(self._untold.values()):
-            if self._budget.has_token(_RESERVED_TOKENS[urgency]):
+        for urgency, report, _ in list(self._deferred.values()):
+            if self._limiter.has_token(_RESERVED_TOKENS[urgency]):
                 self.publish(report)
 
     def withdraw(self, image: str, manifest: bytes | None = None) -> bool:
@@ -158,7 +158,7 @@ class ReplicaReporter:
         :param manifest: withdraw the report only if it is for this manifest
         :returns: True if there was a report to withdraw
         """
-        self._untold.pop(image, None)
+        self._deferred.pop(image, None)
         data_id = {} if manifest is None else {'manifest': manifest.hex()}
 
         def change(present: Record | None) -> dict[str, Any] | None:

@@ -109,7 +109,7 @@ class ShardManager:
         self._store = store
         self._order = order
         self._lock = lock
-        self._leaving: set[Key] = set()
+        self._evicting: set[Key] = set()
         self._verifier = verifier
         self.trimmed: dict[Key, Shard] = {}
         # Replica -> (stored bytes that could not be freed, expiry time).
@@ -181,12 +181,12 @@ class ShardManager:
     def evicting(self, key: Key) -> Iterator[None]:
         """Refuse leases on a replica while the block evicts all or part of it."""
         with self._lock:
-            self._leaving.add(key)
+            self._evicting.add(key)
         try:
             yield
         finally:
             with self._lock:
-                self._leaving.discard(key)
+                self._evicting.discard(key)
 
     def is_evicting(self, key: Key) -> bool:
         """Return True if a replica is being evicted, or trimmed but not freed
@@ -194,7 +194,7 @@ class ShardManager:
 
         The caller must hold the lock.
         """
-        return key in self._leaving or key in self.trimmed
+        return key in self._evicting or key in self.trimmed
 
     def acquire_leases(
         self, image_info: ImageInfo, manifest: bytes, shard_set: ReplicaSet

@@ -99,7 +99,7 @@ class SourceFinder:
                 distance = peer.rtt or sync.distance or 0.0
                 yield _Node(name, peer, distance, False, is_suspect, is_down)
 
-    def _held(
+    def _read_reports(
         self, nodes: Iterable[NodeName], image_info: ImageInfo, manifest: bytes
     ) -> dict[NodeName, ReplicaReport]:
         """Return node -> its replica report for one manifest of an image."""
@@ -116,7 +116,9 @@ class SourceFinder:
             node.name: _HOME if node.peer.site == image_info.home else _UNKNOWN
             for node in self._others()
         }
-        for node, report in self._held(rank, image_info, manifest).items():
+        for node, report in self._read_reports(
+            rank, image_info, manifest
+        ).items():
             if node in rank and report['total']:
                 # A complete shard ranks as complete: its node reports missing
                 # chunks at once.
@@ -262,7 +264,7 @@ class SourceFinder:
         return any(
             map(
                 is_complete_replica,
-                self._held(
+                self._read_reports(
                     self._nodes.same_site(), image_info, manifest
                 ).values(),
             )
@@ -285,7 +287,7 @@ class SourceFinder:
                 and node < self._node
                 and same_site[node].last_error is None
             )
-            for node, report in self._held(
+            for node, report in self._read_reports(
                 same_site, image_info, manifest
             ).items()
         )
@@ -315,7 +317,9 @@ class SourceFinder:
         )
         if first == self._node or self.is_on_other_node(image_info, manifest):
             return
-        report = self._held([first], image_info, manifest).get(first, {})
+        report = self._read_reports([first], image_info, manifest).get(
+            first, {}
+        )
         if (report.get('pull') or {}).get('state') not in _STUCK:
             raise errors.FetchedByOtherNode(
                 f'the pull of image {image_info.image} is deferred: node {first} '

@@ -29,7 +29,7 @@ class ReplicaVerifier:
         self._reader = ThreadPoolExecutor(1, 'verify')
         self._stopped = False
         self._verifications: dict[_VerificationKey, Future[bool]] = {}
-        self._read: dict[_VerificationKey, float] = {}
+        self._verified_at: dict[_VerificationKey, float] = {}
 
     def begin(
         self,
@@ -51,7 +51,8 @@ class ReplicaVerifier:
             verification = self._verifications.get(key)
             if verification is not None and (
                 not verification.done()
-                or time.monotonic() <= self._read.get(key, 0) + _FRESH_SECONDS
+                or time.monotonic()
+                <= self._verified_at.get(key, 0) + _FRESH_SECONDS
             ):
                 return verification
             for old in [
@@ -60,11 +61,11 @@ class ReplicaVerifier:
                 if future.done()
             ][: max(0, len(self._verifications) - _CACHE_SIZE)]:
                 del self._verifications[old]
-                self._read.pop(old, None)
+                self._verified_at.pop(old, None)
             if self._stopped or len(self._verifications) > _CACHE_SIZE:
                 return None
             verification = self._verifications[key] = self._reader.submit(
-                self._reads_well, names, key
+                self._verify, names, key
             )
             return verification
 
@@ -74,9 +75,7 @@ class ReplicaVerifier:
             self._stopped = True
         self._reader.shutdown(wait=False, cancel_futures=True)
 
-    def _reads_well(
-        self, names: Collection[str], key: _VerificationKey
-    ) -> bool:
+    def _verify(self, names: Collection[str], key: _VerificationKey) -> bool:
         _, manifest, shard = key
         is_intact = self._store.find_image_id(
             names, manifest
@@ -85,7 +84,7 @@ class ReplicaVerifier:
         )
         if is_intact:
             # Cache only successes, so that a failed replica is verified again.
-            self._read[key] = time.monotonic()
+            self._verified_at[key] = time.monotonic()
         return is_intact
 
 

@@ -87,7 +87,7 @@ class ImageWatcher:
     ):
         self._records = records
         self._controllers = controllers
-        self._gatherer = compactor or ReportCompactor(records, '')
+        self._compactor = compactor or ReportCompactor(records, '')
         self._cursor: Context = {}
         self.on_record: Callable[[Record], None] = lambda record: None
         self.worker = Worker('watcher', self._work, debounce=_DEBOUNCE_SECONDS)
@@ -136,7 +136,7 @@ class ImageWatcher:
         self.worker.attempt('Processing changed image records', self.run_once)
         self.worker.attempt(
             'Compacting replica reports',
-            lambda: self._gatherer.compact(self._cursor),
+            lambda: self._compactor.compact(self._cursor),
         )
         return _DUE_SECONDS
 
@@ -156,7 +156,7 @@ class ImageWatcher:
                 functools.partial(self.on_record, record),
             )
             if record.kind == 'holding':
-                for report in self._gatherer.process_record(record):
+                for report in self._compactor.process_record(record):
                     for controller in self._controllers:
                         controller.report_changed(report)
             if record.kind in ('site', 'placement'):
