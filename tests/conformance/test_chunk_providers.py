@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every ``ChunkProvider`` does: another site's agent, the same within a
-budget, and the swarm."""
+"""Conformance tests for ``ChunkProvider``: a peer agent, a rate-limited peer
+agent, and IPFS.
+"""
 
 import uuid
 
@@ -18,7 +19,7 @@ from tests.support.agents import IMAGE, Site, data_of
 class Case:
     """A provider of an image's chunks.
 
-    :ivar away: makes it not answer any more
+    :ivar away: function that makes the provider unreachable
     """
 
     def __init__(self, provider, site, manifest, away):
@@ -29,10 +30,10 @@ class Case:
             manifest,
             *(ref.name for ref in root.segments),
             *dict.fromkeys(
-                its.name
+                extent.name
                 for ref in root.segments
-                for its in view.segment(ref)
-                if its.name
+                for extent in view.segment(ref)
+                if extent.name
             ),
         ]
 
@@ -58,7 +59,8 @@ def case(request, tmp_path):
         provider = rennes.agent.peers['paris']
         if request.param == 'limited':
             traffic = rennes.agent.transfers.traffic
-            # Less than the image at once: it comes by several requests.
+            # The limit is below the image size, so several requests are
+            # needed.
             traffic.incoming.set_limits({'paris': RateSchedule(2_500_000)})
             provider = traffic.limited(provider, 'paris')
         yield Case(provider, paris, manifest, paris.serving.stop)
@@ -68,8 +70,8 @@ def case(request, tmp_path):
         IPFSChunkPublisher(node, PinReferences(node, name)).publish(
             IMAGE, manifest, paris.store.view([IMAGE], manifest), lambda: False
         )
-        far = nodes[1].node(timeout=1.0)
-        provider = IPFSChunkProvider(far)
+        remote_node = nodes[1].node(timeout=1.0)
+        provider = IPFSChunkProvider(remote_node)
 
         def away():
             provider._node = nodes[1].node(
@@ -81,27 +83,27 @@ def case(request, tmp_path):
         site.stop()
 
 
-def test_it_says_who_it_is(case):
+def test_a_provider_has_a_label(case):
     assert case.provider.label
 
 
-def test_p2_chunks_come_in_order_and_are_what_was_asked_for(case):
+def test_p2_requested_chunks_are_returned_in_order(case):
     for names in (case.names, case.names[::-1], case.names[:1]):
         assert [name_of(block) for block in case.ask(names)] == names
 
 
-def test_it_may_be_asked_again(case):
+def test_a_request_can_be_repeated(case):
     assert case.ask(case.names[:5]) == case.ask(case.names[:5])
 
 
-def test_what_it_has_not_comes_as_nothing(case):
+def test_an_unknown_chunk_is_returned_empty(case):
     unknown = name_of(b'of no image')
-    got = case.ask([case.names[0], unknown, case.names[1]])
-    assert got[1] == b''
-    assert [name_of(got[0]), name_of(got[2])] == case.names[:2]
+    blocks = case.ask([case.names[0], unknown, case.names[1]])
+    assert blocks[1] == b''
+    assert [name_of(blocks[0]), name_of(blocks[2])] == case.names[:2]
 
 
-def test_one_that_is_away_is_unreachable(case):
+def test_a_stopped_provider_is_unreachable(case):
     case.away()
     with pytest.raises(errors.Unreachable):
         case.ask(case.names)

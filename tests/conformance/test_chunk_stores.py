@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node's chunk store promises its agent (``LocalChunks``), also one
-that a node has not."""
+"""Conformance tests for ``LocalChunks``: the chunk store, and the null store
+of a node that has none.
+"""
 
 import pytest
 
@@ -19,12 +20,12 @@ def store(request, tmp_path):
     if request.param is NullChunkStore:
         yield NullChunkStore()
         return
-    made = ChunkStore(tmp_path / 'chunks')
-    yield made
-    made.close()
+    chunk_store = ChunkStore(tmp_path / 'chunks')
+    yield chunk_store
+    chunk_store.close()
 
 
-def test_what_is_not_here_is_missing(store):
+def test_absent_chunks_are_reported_missing(store):
     view = store.view([IMAGE], NAME)
     assert view.missing([NAME, NAME]) == [NAME]
     assert view.load([NAME]) == ({}, [NAME])
@@ -39,7 +40,7 @@ def test_what_is_not_here_is_missing(store):
             read()
 
 
-def test_of_an_image_that_nobody_keeps_nothing_is_told(store):
+def test_an_unknown_image_has_no_replicas(store):
     assert store.find_image_id([IMAGE], NAME) is None
     assert store.cached_count(IMAGE, NAME) is None
     assert not store.replicas() and not store.cached_replicas()
@@ -50,19 +51,19 @@ def test_of_an_image_that_nobody_keeps_nothing_is_told(store):
     assert store.release_obsolete(IMAGE, frozenset(), deleted=True) == 0
 
 
-def test_p8_upkeep_of_nothing_does_nothing(store):
+def test_p8_maintenance_of_an_empty_store_does_nothing(store):
     assert not store.check_consistency() and not store.has_disk_pressure()
     assert (
         store.used_bytes() == store.live_bytes() == store.capacity().used == 0
     )
-    done = store.collect(frozenset(), always=True)
-    assert done.ran and not done.chunks and not done.blocked
+    result = store.collect(frozenset(), always=True)
+    assert result.ran and not result.chunks and not result.blocked
     assert not store.compact(0, lambda: False).packs
     assert not store.limit and not store.awaited
     assert store.scrub(1 << 20).is_over and not store.scrub(1).bytes
 
 
-def test_p1_a_copy_is_kept_or_refused(store):
+def test_p1_a_replica_is_stored_or_rejected(store):
     try:
         store.add_replica(IMAGE, NAME, '')
         session = store.session(is_replica=True)

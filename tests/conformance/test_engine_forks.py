@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1: an engine that was opened before a fork serves both sides of it, and
-nothing that was acknowledged is lost when the process that forked ends."""
+"""P1: a backend opened before a fork works in both processes, and no
+acknowledged write is lost when the parent exits.
+"""
 
 import os
 import subprocess
@@ -30,16 +31,16 @@ from tests.support import forked_workers, metadata_backends, tiers
         + [('sqlite', 'kill')],
     ),
 )
-def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
+def test_p1_a_backend_opened_before_a_fork_survives_the_parent(
     name, how, tmp_path
 ):
     url = metadata_backends.url(name, tmp_path)
-    with_open = open_backend(url)
-    durable = Trait.DURABLE in with_open.traits
-    with_open.close()
+    probe = open_backend(url)
+    durable = Trait.DURABLE in probe.traits
+    probe.close()
     if not durable:
         pytest.skip('does not apply: the backend is not durable')
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             '-W',
@@ -54,7 +55,7 @@ def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
         text=True,
         timeout=120,
     )
-    assert 'Traceback' not in done.stderr, done.stderr
+    assert 'Traceback' not in result.stderr, result.stderr
     written = [
         line
         for path in tmp_path.glob('*.written')
@@ -77,9 +78,9 @@ def test_p1_opened_before_a_fork_used_by_both_sides_the_parent_ends(
     assert len(dots) == len(set(dots))
 
 
-# In a process of its own: one that has other threads may wait for them for
-# ever after a fork that nobody told Python of.
-_UNTOLD = """
+# Runs in its own process: after a fork that bypasses Python's fork hooks, a
+# process with other threads can deadlock.
+_RAW_FORK_SCRIPT = """
 import ctypes, os, sys
 from glance_geo.core import errors
 from glance_geo.db import api
@@ -100,11 +101,11 @@ data_api.close()
 """
 
 
-def test_p1_sqlite_that_is_open_at_a_fork_nobody_told_of_is_refused(tmp_path):
-    """The child would hold none of the locks that it believes to hold."""
+def test_p1_sqlite_is_rejected_after_a_fork_without_hooks(tmp_path):
+    """The child would not hold the locks that its connection records as held."""
     url = f'sqlite:///{tmp_path}/m.db'
     subprocess.run(
-        [sys.executable, '-W', 'ignore', '-c', _UNTOLD, url],
+        [sys.executable, '-W', 'ignore', '-c', _RAW_FORK_SCRIPT, url],
         check=True,
         timeout=60,
     )
@@ -113,20 +114,22 @@ def test_p1_sqlite_that_is_open_at_a_fork_nobody_told_of_is_refused(tmp_path):
     data_api.close()
 
 
-def test_a_call_that_hangs_holds_up_a_fork_only_so_long(tmp_path, monkeypatch):
+def test_a_hung_call_delays_a_fork_only_until_the_timeout(
+    tmp_path, monkeypatch
+):
     from glance_geo.disk import sqlite
 
     monkeypatch.setattr(sqlite, '_FORK_SECONDS', 0.2)
-    engine = open_backend(f'sqlite:///{tmp_path}/m.db')
-    with engine._transaction():
-        pid = os.fork()  # by who has a connection in use
+    backend = open_backend(f'sqlite:///{tmp_path}/m.db')
+    with backend._transaction():
+        pid = os.fork()  # while this thread uses a connection
         if pid == 0:
             try:
-                engine.get('a')
+                backend.get('a')
             except errors.BackendUnavailable:
                 os._exit(7)
             finally:
                 os._exit(9)
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
-    engine.put('a', b'', None, ())
-    engine.close()
+    backend.put('a', b'', None, ())
+    backend.close()

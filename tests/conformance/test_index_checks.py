@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A check of the index finds nothing wrong where nothing was damaged."""
+"""An index check reports no problems in an undamaged database."""
 
 import contextlib
 import random
@@ -48,23 +48,24 @@ def write(rng, stores):
         )
 
 
-def found(store):
-    done = store.check_index()
-    return done.missing_entries, done.orphans, done.lost
+def index_problems(store):
+    result = store.check_index()
+    return result.missing_entries, result.orphans, result.lost
 
 
 @pytest.fixture(params=metadata_backends.NAMES)
 def store(request, tmp_path):
-    made = RecordStore(
+    records = RecordStore(
         open_backend(metadata_backends.url(request.param, tmp_path)), 'paris'
     )
-    yield made
-    made.backend.close()
+    yield records
+    records.backend.close()
 
 
 def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
-    """Local writes, which the engine numbers as it stores them, and what
-    came from another site, whose numbers are known."""
+    """Covers local writes, which the backend numbers when it stores them, and
+    replicated writes, which already have numbers.
+    """
     rng = random.Random(seed_of(request.node.name))
     other = RecordStore(open_backend('memory://'), 'rennes')
     for _ in range(60):
@@ -73,10 +74,10 @@ def test_p4_an_index_check_finds_nothing_after_any_writes(store, request):
             for record in other.everything():
                 store.merge(record)
     assert list(store.everything())
-    assert found(store) == ([], [], [])
+    assert index_problems(store) == ([], [], [])
 
 
-def test_p4_an_index_check_finds_nothing_beside_writers(store, request):
+def test_p4_an_index_check_finds_nothing_during_writes(store, request):
     if Trait.COMPARE_AND_SET not in store.backend.traits:
         pytest.skip('does not apply: the backend has no compare-and-set')
     rng = random.Random(seed_of(request.node.name))
@@ -85,5 +86,5 @@ def test_p4_an_index_check_finds_nothing_beside_writers(store, request):
             lambda: [write(rng, (store,)) for _ in range(150)]
         )
         while not writing.done():
-            assert found(store) == ([], [], [])
+            assert index_problems(store) == ([], [], [])
         writing.result()

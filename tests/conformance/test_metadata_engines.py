@@ -16,13 +16,13 @@ from tests.support import metadata_backends
 
 @pytest.fixture(params=metadata_backends.NAMES)
 def engine(request, tmp_path):
-    made = open_backend(metadata_backends.url(request.param, tmp_path))
-    yield made
-    made.close()
+    backend = open_backend(metadata_backends.url(request.param, tmp_path))
+    yield backend
+    backend.close()
 
 
-def needs(engine, trait):
-    if trait not in engine.traits:
+def needs(backend, trait):
+    if trait not in backend.traits:
         pytest.skip(f'does not apply: the backend has no {trait.value}')
 
 
@@ -44,11 +44,11 @@ def test_many_keys_at_once(engine):
     keys = [f'k{n}' for n in range(1200)]
     for key in keys:
         engine.put(key, key.encode(), None, ())
-    found = engine.get_many(keys)
-    assert [found[key].values[0].decode() for key in keys] == keys
+    entries = engine.get_many(keys)
+    assert [entries[key].values[0].decode() for key in keys] == keys
 
 
-def test_what_is_at_all_copies_needs_no_spreading(engine):
+def test_fully_replicated_keys_need_no_propagation(engine):
     engine.put('a', b'1', None, [Term('i', b'1')])
     assert engine.propagate([]) == engine.propagate(['a', 'b']) == []
     assert engine.scan('i') == [(b'1', 'a')]
@@ -97,7 +97,7 @@ def test_numbers_rise_and_reach_stamped_terms(engine):
     }
 
 
-def test_a_put_in_another_life_is_refused(engine):
+def test_a_put_with_an_old_generation_is_rejected(engine):
     needs(engine, Trait.COMPARE_AND_SET)
     generation = engine.generation()
     engine.put('a', b'1', None, (), True, generation)
@@ -135,18 +135,18 @@ def test_concurrent_puts_become_siblings(engine):
     assert engine.scan('i') == [(b'3', 'a')]
 
 
-def test_the_change_feed_tells_of_a_put(engine):
+def test_the_change_feed_reports_a_put(engine):
     needs(engine, Trait.CHANGE_FEED)
     before = engine.last_number()
     assert engine.wait(before, 0.05) == before
-    found = []
+    numbers = []
     waiter = threading.Thread(
-        target=lambda: found.append(engine.wait(before, 30))
+        target=lambda: numbers.append(engine.wait(before, 30))
     )
     waiter.start()
     engine.put('a', b'1', None, (), True)
     waiter.join(timeout=20)
-    assert found and found[0] > before
+    assert numbers and numbers[0] > before
 
 
 def test_scan_orders_limits_and_reverses(engine):
@@ -249,7 +249,7 @@ def test_delete_with_a_stale_token_is_refused(engine):
     assert engine.get('a') is None
 
 
-def test_p1_a_deletion_takes_nothing_that_it_has_not_seen(engine):
+def test_p1_a_deletion_keeps_a_concurrent_write(engine):
     engine.put('a', b'1', None, [Term('i', b'1')])
     token = engine.get('a').token
     engine.put('a', b'2', token, [Term('i', b'2')])
@@ -261,19 +261,19 @@ def test_p1_a_deletion_takes_nothing_that_it_has_not_seen(engine):
     assert engine.get('a') is None and engine.scan('i') == []
 
 
-def test_all_that_is_stored_is_seen_without_an_index(engine):
+def test_entries_lists_every_key_without_an_index(engine):
     keys = {f'k{n}' for n in range(1100)}
     for key in keys:
         engine.put(key, key.encode(), None, ())
-    found = list(engine.entries())
-    assert len(found) == len(keys)
-    assert {key: entry.values for key, entry in found} == {
+    entries = list(engine.entries())
+    assert len(entries) == len(keys)
+    assert {key: entry.values for key, entry in entries} == {
         key: (key.encode(),) for key in keys
     }
-    assert dict(found)['k7'] == engine.get('k7')
+    assert dict(entries)['k7'] == engine.get('k7')
 
 
-def test_all_postings_are_seen(engine):
+def test_postings_lists_every_posting(engine):
     terms = {
         f'k{n}': [
             Term('i', b'\0%d' % n, descends=True),
@@ -281,37 +281,37 @@ def test_all_postings_are_seen(engine):
         ]
         for n in range(1100)
     }
-    for key, its in terms.items():
-        engine.put(key, b'', None, its)
+    for key, key_terms in terms.items():
+        engine.put(key, b'', None, key_terms)
     assert sorted(engine.postings()) == sorted(
         (*posting, key)
-        for key, its in terms.items()
-        for posting in engine.postings_of(its, 0)
+        for key, key_terms in terms.items()
+        for posting in engine.postings_of(key_terms, 0)
     )
 
 
-def test_postings_are_brought_in_line_with_an_entry(engine):
+def test_repair_makes_postings_match_an_entry(engine):
     now = (Term('i', b'2', descends=True), Term('j', b'3', descends=True))
     engine.put('a', b'x', None, [Term('i', b'1')])
     engine.put('b', b'y', None, [Term('i', b'1')])
     before = engine.get('a')
     due = engine.postings_of(now, 0)
-    strays = frozenset(
+    orphans = frozenset(
         (index, term) for index, term, key in engine.postings() if key == 'a'
     )
-    repair = Repair('a', before, due, strays, due, now)
+    repair = Repair('a', before, due, orphans, due, now)
     assert engine.repair(repair)
     after = engine.get('a')
     assert after.values == (b'x',)
     assert engine.scan('i') == [(b'1', 'b'), (b'2', 'a')]
     assert engine.scan('j', reverse=True) == [(b'3', 'a')]
-    # Of what was brought in, the next put leaves nothing.
+    # The next put removes all postings that the repair added.
     engine.put('a', b'z', after.token, [Term('k', b'4')])
     assert engine.scan('i') == [(b'1', 'b')] and engine.scan('j') == []
     needs(engine, Trait.COMPARE_AND_SET)
     assert engine.indexes('') == ['i', 'k']
     assert not engine.repair(repair)
-    assert not engine.repair(Repair('a', None, due, strays, due, now))
+    assert not engine.repair(Repair('a', None, due, orphans, due, now))
     assert engine.scan('k') == [(b'4', 'a')]
 
 
@@ -365,7 +365,7 @@ def test_a_bad_url_is_one_clear_error(url):
         open_backend(url)
 
 
-def test_p1_sqlite_keeps_what_it_acknowledged(tmp_path):
+def test_p1_sqlite_keeps_acknowledged_writes(tmp_path):
     url = f'sqlite:///{tmp_path}/m.db'
     first = open_backend(url)
     first.put('a', b'1', None, ())
@@ -376,8 +376,8 @@ def test_p1_sqlite_keeps_what_it_acknowledged(tmp_path):
 
 
 @pytest.mark.parametrize('name, turns', [('sqlite', 20), ('cockroachdb', 3)])
-def test_many_may_begin_a_new_database_at_once(tmp_path, name, turns):
-    """As the processes of a node do when they start for the first time."""
+def test_concurrent_clients_can_create_a_new_database(tmp_path, name, turns):
+    """The processes of a node do this when they first start."""
     failures = []
 
     def begin(url, start):

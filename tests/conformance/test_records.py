@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the records of a site promise its agent (``RecordLog``), on every
-engine, and where images are in Glance's own SQL database."""
+"""Conformance tests for the record store that an agent uses, on every backend
+and with images in Glance's SQL database.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -23,10 +24,10 @@ IMAGE = '11111111-2222-3333-4444-555555555555'
 HOSTED = 'in the SQL database of Glance'
 
 
-def open_records(name, folder):
+def open_records(name, directory):
     if name != HOSTED:
         return RecordStore(
-            open_backend(metadata_backends.url(name, folder)), 'paris'
+            open_backend(metadata_backends.url(name, directory)), 'paris'
         )
     url = cockroach.database()
     engine = sa.create_engine(url)
@@ -37,24 +38,24 @@ def open_records(name, folder):
 
 @pytest.fixture(params=[*metadata_backends.PRODUCTS, 'cockroachdb', HOSTED])
 def log(request, tmp_path):
-    made = open_records(request.param, tmp_path)
-    yield made
-    made.backend.close()
+    records = open_records(request.param, tmp_path)
+    yield records
+    records.backend.close()
 
 
-def write(log, id='paris', **fields):
-    return log.update('site', id, lambda present: fields)
+def write(records, id='paris', **fields):
+    return records.update('site', id, lambda present: fields)
 
 
-def test_what_is_written_is_read(log):
+def test_written_records_can_be_read(log):
     assert log.get('site', 'paris') is None
     assert write(log, node='a').id == 'paris'
     write(log, 'rennes', node='b')
     assert resolved_values(log.get('site', 'paris')) == {'node': 'a'}
-    for found in (log.list('site'), log.list_strict('site'), log.sites()):
-        assert {each.id for each in found} == {'paris', 'rennes'}
+    for listed in (log.list('site'), log.list_strict('site'), log.sites()):
+        assert {record.id for record in listed} == {'paris', 'rennes'}
     keys = ['site/rennes', 'site/nantes', 'site/paris']
-    assert {each.key for each in log.states(keys)} == {
+    assert {record.key for record in log.states(keys)} == {
         'site/rennes',
         'site/paris',
     }
@@ -70,7 +71,7 @@ def test_nothing_is_written_without_a_change(log):
     assert log.seen_at('site/paris') == before
 
 
-def test_p1_no_change_is_lost_to_another(log):
+def test_p1_concurrent_updates_are_not_lost(log):
     def count(present):
         return {
             'count': resolved_values(present).get('count', 0) + 1
@@ -79,21 +80,21 @@ def test_p1_no_change_is_lost_to_another(log):
         }
 
     with ThreadPoolExecutor(4) as pool:
-        for done in [
+        for future in [
             pool.submit(log.update, 'site', 'paris', count) for _ in range(40)
         ]:
-            done.result()
-    found = log.get('site', 'paris')
-    if log.replicates and len(found.fields['count']) > 1:
-        return  # an engine without compare-and-set keeps all as siblings
-    assert resolved_values(found) == {'count': 40}
+            future.result()
+    record = log.get('site', 'paris')
+    if log.replicates and len(record.fields['count']) > 1:
+        return  # without compare-and-set, all writes become siblings
+    assert resolved_values(record) == {'count': 40}
 
 
-def test_p4_what_comes_again_changes_nothing(log):
-    with_peer = RecordStore(open_backend('memory://'), 'rennes')
-    write(with_peer, 'rennes', node='b')
+def test_p4_merging_a_record_twice_changes_nothing(log):
+    peer_records = RecordStore(open_backend('memory://'), 'rennes')
+    write(peer_records, 'rennes', node='b')
     write(log, 'rennes', region='west')
-    incoming = with_peer.get('site', 'rennes')
+    incoming = peer_records.get('site', 'rennes')
     assert log.merge(incoming)
     assert not log.merge(incoming)
     assert resolved_values(log.get('site', 'rennes')) == {
@@ -102,26 +103,26 @@ def test_p4_what_comes_again_changes_nothing(log):
     }
 
 
-def test_what_changed_since_it_was_read_is_not_forgotten(log):
+def test_a_record_changed_since_it_was_read_is_not_purged(log):
     write(log, node='a')
     stale = log.backend.get('site/paris').token
     write(log, node='b')
     if log.backend.get('site/paris').token != stale:
-        forgotten = log.purge('site/paris', stale)
-        # Where writes meet as siblings, only what was read goes.
-        assert not forgotten or Trait.SIBLINGS in log.backend.traits
+        purged = log.purge('site/paris', stale)
+        # With siblings, only the version that was read is purged.
+        assert not purged or Trait.SIBLINGS in log.backend.traits
         assert resolved_values(log.get('site', 'paris')) == {'node': 'b'}
     assert log.purge('site/paris', log.backend.get('site/paris').token)
     assert log.get('site', 'paris') is None
     assert not log.drop('site/paris')
 
 
-def test_p4_what_is_set_aside_waits_for_somebody(log):
+def test_p4_a_quarantined_record_is_listed(log):
     assert log.add_to_quarantine(
         REFUSED, 'site/x', 'no reason', b'value', 'rennes'
     )
-    (found,) = log.list_quarantine()
-    assert (found.key, found.reason, found.peer, found.value) == (
+    (entry,) = log.list_quarantine()
+    assert (entry.key, entry.reason, entry.peer, entry.value) == (
         'site/x',
         'no reason',
         'rennes',
@@ -134,11 +135,11 @@ def test_p4_what_is_set_aside_waits_for_somebody(log):
     [
         lambda log: log.update('image', IMAGE, lambda present: {'name': 'x'}),
         lambda log: log.create('image', IMAGE, lambda present: {'name': 'x'}),
-        lambda log: log.merge(_elsewhere()),
+        lambda log: log.merge(_remote_image()),
     ],
     ids=['update', 'create', 'absorb'],
 )
-def test_p1_an_image_is_written_where_it_is_read_or_refused(log, call):
+def test_p1_an_image_write_is_readable_or_rejected(log, call):
     try:
         call(log)
     except errors.ConfigurationInvalid as error:
@@ -148,12 +149,12 @@ def test_p1_an_image_is_written_where_it_is_read_or_refused(log, call):
         assert resolved_values(log.get('image', IMAGE))['name'] == 'x'
 
 
-def _elsewhere():
+def _remote_image():
     other = RecordStore(open_backend('memory://'), 'rennes')
     return other.create('image', IMAGE, lambda present: {'name': 'x'})
 
 
-def test_p1_nothing_of_an_image_is_removed_from_other_tables(log):
+def test_p1_images_in_glance_tables_cannot_be_removed(log):
     if not isinstance(log, SQLRecords):
         pytest.skip("does not apply: the backend is not Glance's SQL database")
     for call in (

@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every store whose locations are signed, as glance_store runs it: keys say
-what may be set, and are not needed for what metadata lists."""
+"""Conformance tests for stores with signed locations, run through
+glance_store.
+
+Keys authorize new locations. They are not needed for a location that the
+metadata already lists.
+"""
 
 import dataclasses
 import io
@@ -34,21 +38,21 @@ location_keys_file = {folder}/location.keys
 @pytest.fixture(scope='module')
 def node(tmp_path_factory):
     kubo.needed()
-    made = kubo.Kubo(tmp_path_factory.mktemp('ipfs') / 'n').start()
-    yield made
-    made.kill()
+    daemon = kubo.Kubo(tmp_path_factory.mktemp('ipfs') / 'n').start()
+    yield daemon
+    daemon.kill()
 
 
 class Store:
-    """A store of Glance's, and the file of its keys."""
+    """A Glance store and its key file."""
 
-    def __init__(self, folder, name, rng):
+    def __init__(self, directory, name, rng):
         self.name = name
-        self.keys = folder / 'location.keys'
+        self.keys = directory / 'location.keys'
         self._rng = rng
 
     def new_key(self):
-        """Put another key in the place of all that were there."""
+        """Replace all keys with a new key."""
         self.keys.write_text(
             f'{uuid.uuid4().hex} {self._rng.randbytes(32).hex()}\n'
         )
@@ -68,7 +72,7 @@ class Store:
         return b''.join(glance_store.get(url, self.name)[0])
 
     def size(self, url):
-        """Ask as Glance does for each location that a user sets."""
+        """Get the size, as Glance does for each location that a user sets."""
         return glance_store.get_size_from_uri_and_backend(url, self.name)
 
     def delete(self, url):
@@ -79,12 +83,12 @@ class Store:
 def store(request, tmp_path, monkeypatch, rng):
     name, options = 'geo', f'geo_store_datadir = {tmp_path}/chunks'
     if request.param == 'ipfs':
-        its = request.getfixturevalue('node')
+        ipfs_node = request.getfixturevalue('node')
         name, options = (
             'swarm',
             (
-                f'ipfs_api = {its.site["ipfs_api"]}/http\n'
-                f'ipfs_auth_file = {its.folder}/etc/keys/ipfs.auth'
+                f'ipfs_api = {ipfs_node.site["ipfs_api"]}/http\n'
+                f'ipfs_auth_file = {ipfs_node.folder}/etc/keys/ipfs.auth'
             ),
         )
     (tmp_path / 'glance-api.conf').write_text(
@@ -99,14 +103,14 @@ def store(request, tmp_path, monkeypatch, rng):
     for module in (multi_backend, location):
         monkeypatch.setattr(module, 'CONF', conf)
     monkeypatch.setattr(location_keys, '_GRACE_SECONDS', 0.0)
-    made = Store(tmp_path, name, rng)
-    made.new_key()
+    signed_store = Store(tmp_path, name, rng)
+    signed_store.new_key()
     glance_store.register_store_opts(conf)
     glance_store.create_multi_stores(conf)
-    return made
+    return signed_store
 
 
-def test_p3_what_is_listed_is_read_and_deleted_without_its_key(store, rng):
+def test_p3_a_listed_location_is_read_and_deleted_without_its_key(store, rng):
     data = rng.randbytes(100_000)
     url = store.add(data)
     store.new_key()
@@ -116,7 +120,7 @@ def test_p3_what_is_listed_is_read_and_deleted_without_its_key(store, rng):
     store.delete(url)
 
 
-def test_p7_what_is_to_be_set_needs_a_key_of_this_site(store):
+def test_p7_setting_a_location_needs_a_key_of_this_site(store):
     url = store.add(b'mine')
     assert store.size(url) == 4
     store.new_key()
@@ -135,8 +139,8 @@ def test_p7_what_is_to_be_set_needs_a_key_of_this_site(store):
             store.size(dataclasses.replace(parsed, **change).uri)
 
 
-def test_a_location_that_no_release_here_knows_is_an_error_in_words(store):
-    """Glance takes it apart also to delete, or save, the image."""
+def test_an_unknown_location_format_gives_a_clear_error(store):
+    """Glance also parses the location to delete or save the image."""
     scheme = store.add(b'x').partition(':')[0]
     for url in (f'{scheme}://of/a/later/release', f'{scheme}://'):
         with pytest.raises(

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the nodes of a site may rely on (``SiteNodes``), at every engine that
-they can share; and at one in memory, which is quick."""
+"""Conformance tests for the node registry and leader election, on every
+backend that nodes can share and on the fast in-memory backend.
+"""
 
 import threading
 import time
@@ -36,9 +37,9 @@ SHARED = (
 
 @pytest.fixture(params=SHARED)
 def engine(request, tmp_path):
-    made = open_backend(metadata_backends.url(request.param, tmp_path))
-    yield made
-    made.close()
+    backend = open_backend(metadata_backends.url(request.param, tmp_path))
+    yield backend
+    backend.close()
 
 
 @pytest.fixture
@@ -46,8 +47,8 @@ def site(engine):
     return Nodes(engine)
 
 
-def longest(site):
-    """Return the seconds without a leader after one died."""
+def max_failover_seconds(site):
+    """Return the maximum seconds without a leader after the leader dies."""
     seconds = AT_SITE.timeout + AT_SITE.interval
     if site.notes.keeps_siblings:
         seconds += AT_SITE.lease + AT_SITE.interval
@@ -55,21 +56,21 @@ def longest(site):
 
 
 def take_over(site, node):
-    """Let a node tell until it leads."""
+    """Send heartbeats from a node until it is the leader."""
     began = site.now
     while not node.is_leader:
         site.wait(AT_SITE.interval)
         node.send_heartbeat(None)
-        assert site.now - began <= longest(site)
+        assert site.now - began <= max_failover_seconds(site)
 
 
-def test_one_node_alone_leads_at_once_and_after_each_start(site):
+def test_a_single_node_leads_immediately_after_each_start(site):
     assert site.start(NAMES[0]).is_leader
     assert site.start(NAMES[0]).is_leader
     assert site.now == 0
 
 
-def test_another_one_leads_when_the_first_is_gone(site):
+def test_another_node_leads_after_the_leader_dies(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
     assert first.is_leader and not second.is_leader
     assert second.list_nodes()[NAMES[0]].is_leader
@@ -79,7 +80,7 @@ def test_another_one_leads_when_the_first_is_gone(site):
     assert not first.is_leader and second.number > first.number
 
 
-def test_another_one_leads_at_once_after_a_stop(site):
+def test_another_node_leads_immediately_after_a_clean_stop(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
     first.leave()
     assert not first.is_leader
@@ -87,7 +88,7 @@ def test_another_one_leads_at_once_after_a_stop(site):
     assert second.is_leader and not second.list_nodes()[NAMES[0]].runs
 
 
-def test_of_two_that_take_the_lead_at_once_one_has_it(site):
+def test_a_concurrent_election_has_one_winner(site):
     first, second, third = (site.start(name) for name in NAMES)
     site.wait(100)
     (
@@ -121,7 +122,7 @@ def test_an_agent_that_moved_to_another_host_starts_after_a_while(site):
     assert site.now <= AT_SITE.timeout + AT_SITE.interval
 
 
-def test_an_agent_that_was_replaced_while_it_stood_still_says_so(site):
+def test_an_agent_replaced_while_stalled_reports_an_error(site):
     first = site.start(NAMES[0])
     site.wait(60)
     second = site.start(NAMES[0], 'another host')
@@ -130,20 +131,20 @@ def test_an_agent_that_was_replaced_while_it_stood_still_says_so(site):
     assert second.is_leader and not first.is_leader
 
 
-def test_a_node_that_will_not_return_is_forgotten(site):
+def test_a_removed_node_is_unlisted_until_it_returns(site):
     first, second = site.start(NAMES[0]), site.start(NAMES[1])
     node_registry.remove_node(site.notes, NAMES[0])
     second.send_heartbeat(None)
     assert list(second.list_nodes()) == [NAMES[1]]
-    # It did return.
+    # The removed node returns.
     first.send_heartbeat(None)
     second.send_heartbeat(None)
     assert list(second.list_nodes()) == NAMES[:2] and second.is_leader
 
 
-def test_one_leads_at_any_moment_of_the_real_time(engine):
-    """Nodes in threads, each of which stands still now and then."""
-    heartbeat, ends = Heartbeat(0.05, 0.4), threading.Event()
+def test_at_most_one_node_leads_in_real_time(engine):
+    """Each node runs in a thread that stalls periodically."""
+    heartbeat, stop = Heartbeat(0.05, 0.4), threading.Event()
     nodes = [
         BackendNodeRegistry(
             LocalStateStore(engine, 'paris'), name, name, heartbeat
@@ -154,15 +155,16 @@ def test_one_leads_at_any_moment_of_the_real_time(engine):
         node.join(None)
 
     def run(number, node):
-        signs = 0
-        while not ends.is_set():
+        heartbeats = 0
+        while not stop.is_set():
             node.send_heartbeat(None)
-            signs += 1
-            still = signs % (8 + number) == 0
-            time.sleep(0.6 if still else heartbeat.interval)
+            heartbeats += 1
+            stalls = heartbeats % (8 + number) == 0
+            time.sleep(0.6 if stalls else heartbeat.interval)
 
     threads = [
-        threading.Thread(target=run, args=its) for its in enumerate(nodes)
+        threading.Thread(target=run, args=arguments)
+        for arguments in enumerate(nodes)
     ]
     for thread in threads:
         thread.start()
@@ -171,19 +173,19 @@ def test_one_leads_at_any_moment_of_the_real_time(engine):
     while time.monotonic() < until:
         before = {node for node in nodes if node.is_leader}
         now = {node for node in nodes if node.is_leader}
-        # Who led before and after did so in between.
+        # A node that led in both samples also led between them.
         most = max(most, len(before & now))
         led |= now
         time.sleep(0.001)
-    ends.set()
+    stop.set()
     for thread in threads:
         thread.join()
     assert led and most == 1
 
 
-# -- what a leader does -----------------------------------------------------
+# -- leader tasks -----------------------------------------------------------
 class Work:
-    """What a node says of its site, if it leads."""
+    """Publishes the site record from one node while that node is the leader."""
 
     def __init__(self, site, name):
         self.node = site.start(name)
@@ -202,13 +204,13 @@ class Work:
 
     @property
     def said(self):
-        """The node that the site's record names."""
+        """The node name in the site record."""
         return resolved_values(self.records.get('site', 'paris'))['site'][
             'node'
         ]
 
 
-def test_a_leader_that_stood_still_changes_nothing(site):
+def test_a_stalled_leader_changes_nothing(site):
     first, second = (Work(site, name) for name in NAMES[:2])
     first.announce()
     assert second.said == NAMES[0]
@@ -218,7 +220,7 @@ def test_a_leader_that_stood_still_changes_nothing(site):
     assert first.said == NAMES[1]
 
 
-def test_nor_does_one_that_stood_still_while_it_wrote(site):
+def test_a_leader_stalled_during_a_write_changes_nothing(site):
     first, second = (Work(site, name) for name in NAMES[:2])
 
     def meanwhile():
@@ -229,17 +231,17 @@ def test_nor_does_one_that_stood_still_while_it_wrote(site):
     first.announce()
     if Trait.COMPARE_AND_SET in site.engine.traits:
         assert first.said == NAMES[1]
-    second.announce()  # as it does again and again
+    second.announce()  # the leader repeats this periodically
     assert first.said == NAMES[1]
 
 
-def test_a_leader_buries_nothing_once_another_one_leads(site):
+def test_a_former_leader_collects_no_tombstones(site):
     first, second = (Work(site, name) for name in NAMES[:2])
     records = first.records
     records.update('task', 'x', lambda present: {'deleted': True})
-    (found,) = [its for its in records.list('task')]
-    token = site.engine.get(found.key).token
+    (record,) = [task for task in records.list('task')]
+    token = site.engine.get(record.key).token
     led = leader_tasks.leader_only(records, lambda: first.node.is_leader)
     take_over(site, second.node)
-    assert not led.compact_tombstone(found, token)
+    assert not led.compact_tombstone(record, token)
     assert records.get('task', 'x')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whatever happens during ``store adopt``, an image keeps a good copy."""
+"""An image keeps a healthy copy whatever happens during ``store adopt``."""
 
 import contextlib
 import dataclasses
@@ -37,11 +37,11 @@ sql = migrations.sql  # a fixture
 class Site:
     """Metadata, a geo store, and one file in the old store."""
 
-    def __init__(self, folder, data, name='paris'):
-        self.api = api.load(f'sqlite:///{folder}/m.db', site=name)
+    def __init__(self, directory, data, name='paris'):
+        self.api = api.load(f'sqlite:///{directory}/m.db', site=name)
         self.records = self.api.records
-        self.chunks = ChunkStore(folder / 'chunks')
-        self.data, self.file = data, folder / 'old'
+        self.chunks = ChunkStore(directory / 'chunks')
+        self.data, self.file = data, directory / 'old'
         self.file.write_bytes(data)
         parts = self.records, Files(), GeoStore('geo', self.chunks, False)
         placement = ImagePlacement(self.records, NO_PLACEMENT_SETTINGS)
@@ -50,7 +50,7 @@ class Site:
 
     def image(self, file=None, **values):
         url = f'file://{file or self.file}'
-        usual = {
+        default_values = {
             'status': 'active',
             'owner': 'demo',
             'size': len(self.data),
@@ -58,13 +58,17 @@ class Site:
             'os_hash_value': hashlib.sha256(self.data).hexdigest(),
             'locations': [{'url': url, 'metadata': {}, 'status': 'active'}],
         }
-        return self.api.image_create(ADMIN, usual | values)['id']
+        return self.api.image_create(ADMIN, default_values | values)['id']
 
     def copy(self, *images, **options):
-        return [each.state for each in self.copier.run(images, **options)]
+        return [
+            outcome.state for outcome in self.copier.run(images, **options)
+        ]
 
     def delete(self, *images, **options):
-        return [each.state for each in self.deleter.run(images, **options)]
+        return [
+            outcome.state for outcome in self.deleter.run(images, **options)
+        ]
 
     def locations(self, image):
         return self.api.image_get(ADMIN, image)['locations']
@@ -90,16 +94,16 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path, rng):
-    made = Site(tmp_path, rng.randbytes(300_000))
-    yield made
-    made.chunks.close()
-    made.api.close()
+    new_site = Site(tmp_path, rng.randbytes(300_000))
+    yield new_site
+    new_site.chunks.close()
+    new_site.api.close()
 
 
-def meanwhile(action):
+def run_once_on_progress(action):
     """Return a progress function that acts once, in the middle of the work."""
-    left = [action]
-    return lambda *_: left and left.pop()()
+    pending = [action]
+    return lambda *_: pending and pending.pop()()
 
 
 def failing(error):
@@ -127,7 +131,7 @@ def test_a_dry_run_changes_nothing(site):
         {'os_hash_value': None, 'checksum': '0' * 32},
     ],
 )
-def test_p2_other_bytes_are_neither_copied_nor_deleted(site, values):
+def test_p2_mismatched_data_is_neither_copied_nor_deleted(site, values):
     image = site.image(**values)
     assert site.copy() + site.delete() == ['damaged', 'kept']
     assert site.file.exists() and len(site.locations(image)) == 1
@@ -143,7 +147,7 @@ def test_copies_of_an_image_without_a_hash_are_compared(site):
     assert site.delete() == ['deleted'] and site.serves(image)
 
 
-def test_p8_a_damaged_new_copy_is_repaired_before_the_old_one_goes(site):
+def test_p8_a_damaged_new_copy_is_repaired_before_cleanup(site):
     image = site.image()
     site.copy()
     site.damage_a_chunk()
@@ -175,11 +179,13 @@ def test_p8_a_file_stays_while_another_image_needs_it(site, linked):
 
 
 @pytest.mark.parametrize('status', ['deleted', 'pending_delete'])
-def test_p8_the_old_copy_stays_if_the_new_one_goes_meanwhile(site, status):
+def test_p8_the_old_copy_stays_if_the_new_one_is_deleted_concurrently(
+    site, status
+):
     image = site.image(properties={'geo_policy': 'local'})
     site.copy()
     old, new = site.locations(image)
-    remove = meanwhile(
+    remove = run_once_on_progress(
         lambda: site.api.image_location_delete(ADMIN, image, new['id'], status)
     )
     assert site.delete(progress=remove) == ['kept']
@@ -198,7 +204,9 @@ def test_p1_a_slow_request_does_not_bring_the_old_location_back(site):
 
 def test_an_image_that_is_deleted_meanwhile_gets_no_location(site):
     image = site.image()
-    destroy = meanwhile(lambda: site.api.image_destroy(ADMIN, image))
+    destroy = run_once_on_progress(
+        lambda: site.api.image_destroy(ADMIN, image)
+    )
     assert site.copy(progress=destroy) == ['deleted']
     deleted = site.api.image_get(ADMIN, image, force_show_deleted=True)
     assert len(deleted['locations']) == 1
@@ -206,7 +214,7 @@ def test_an_image_that_is_deleted_meanwhile_gets_no_location(site):
 
 def test_two_runs_at_once_make_one_copy(site):
     image = site.image()
-    site.copy(progress=meanwhile(site.copy))
+    site.copy(progress=run_once_on_progress(site.copy))
     assert len(site.locations(image)) == 2
     assert len(site.chunks.refs.all()) == 1 and site.serves(image)
 
@@ -220,7 +228,7 @@ def test_a_deletion_that_fails_is_finished_by_the_next_run(site, monkeypatch):
     assert site.delete() == []
 
 
-def test_a_full_store_ends_the_run_and_the_report_is_whole(site, monkeypatch):
+def test_a_full_store_ends_the_run_with_a_complete_report(site, monkeypatch):
     site.image()
     site.image()
     monkeypatch.setattr(GeoStore, 'write', failing(errors.StoreFull('full')))
@@ -234,11 +242,11 @@ def test_copies_that_guests_are_cloned_from_stay(site):
 
 def test_an_adopted_image_gets_the_default_placement(site):
     image = site.image()
-    placing = PlacementSettings(
+    settings = PlacementSettings(
         [defaults.parse('owner=demo geo_policy=everywhere')]
     )
     site.copier = dataclasses.replace(
-        site.copier, placement=ImagePlacement(site.records, placing)
+        site.copier, placement=ImagePlacement(site.records, settings)
     )
     site.copy()
     assert site.bits(image).properties['geo_policy'] == 'everywhere'

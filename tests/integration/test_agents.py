@@ -30,7 +30,7 @@ authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 
 
-def test_a_remote_image_is_read_and_kept(sites, monkeypatch):
+def test_a_remote_image_is_read_and_cached(sites, monkeypatch):
     agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(9_000_000)
@@ -50,7 +50,7 @@ def test_a_remote_image_is_read_and_kept(sites, monkeypatch):
     )
 
 
-def test_p5_a_range_fetches_only_what_lies_under_it(sites, monkeypatch):
+def test_p5_a_range_read_fetches_only_its_chunks(sites, monkeypatch):
     agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(30_000_000)
@@ -85,7 +85,7 @@ def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
     assert paris.agent.peer_server.chunks_sent == total
 
 
-def test_a_copy_serves_others_when_the_home_is_gone(sites):
+def test_a_replica_serves_other_sites_when_the_home_is_down(sites):
     paris, rennes, nantes = sites
     data = data_of(2_000_000)
     manifest = paris.create(data)
@@ -108,7 +108,7 @@ def test_placement_everywhere_is_pulled_without_a_reader(sites):
         wait(lambda s=site: has_complete_replica(s, manifest))
 
 
-def test_placement_sites_reach_only_the_named(sites):
+def test_placement_sites_reaches_only_the_listed_sites(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(
         data_of(1_000_000), geo_policy='sites', geo_sites='rennes'
@@ -120,13 +120,13 @@ def test_placement_sites_reach_only_the_named(sites):
 
 
 @pytest.mark.parametrize('policy', ['local', 'misspelt'])
-def test_p7_bits_that_must_stay_are_refused_by_their_holder_too(sites, policy):
+def test_p7_the_source_also_enforces_local_placement(sites, policy):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(100_000), geo_policy=policy)
     wait(lambda: rennes.records.get('image', IMAGE))
     with pytest.raises(errors.PlacementForbidden, match='paris'):
         read(rennes, manifest)
-    # A site that does not keep to the rules asks all the same.
+    # The serving site also rejects a peer that ignores the policy.
     peer = rennes.agent.peers['paris']
     with pytest.raises(errors.PeerRefused, match='paris'):
         with peer.chunks(IMAGE, manifest, [manifest]) as frames:
@@ -148,8 +148,10 @@ def test_p7_knowing_a_name_grants_nothing(sites):
             list(frames)
 
 
-def test_p7_what_an_answer_took_is_free_at_its_end(sites):
-    """Its decompressor has megabytes, which no collector counts."""
+def test_p7_a_response_is_freed_without_garbage_collection(sites):
+    """The decompressor uses megabytes that Python's garbage collector does not
+    count.
+    """
     paris, rennes, _ = sites
     manifest = paris.create(data_of(100_000))
     wait(lambda: rennes.records.get('image', IMAGE))
@@ -158,9 +160,9 @@ def test_p7_what_an_answer_took_is_free_at_its_end(sites):
         peer = rennes.agent.peers['paris']
         with peer.chunks(IMAGE, manifest, [manifest]) as frames:
             assert list(frames)
-        left = weakref.ref(frames)
+        reference = weakref.ref(frames)
         del frames
-        assert left() is None
+        assert reference() is None
     finally:
         gc.enable()
 
@@ -189,7 +191,7 @@ def test_p7_a_node_without_our_certificate_gets_nothing(sites, tmp_path):
         )
 
 
-def test_p7_a_site_that_is_another_than_configured_is_refused(sites):
+def test_p7_a_peer_with_an_unexpected_site_name_is_rejected(sites):
     paris, rennes, _ = sites
     tls = rennes.context(ssl.Purpose.SERVER_AUTH)
     with pytest.raises(errors.PeerRefused, match='is site paris'):
@@ -224,9 +226,9 @@ def test_p7_a_site_that_is_another_than_configured_is_refused(sites):
 def test_p7_malformed_requests_are_refused(sites, path, body):
     paris, rennes, _ = sites
     http = rennes.agent.peers['paris']._http
-    answer = http.post(path, content=body)
-    assert 400 <= answer.status_code < 500, answer.text
-    assert 'Traceback' not in answer.text
+    response = http.post(path, content=body)
+    assert 400 <= response.status_code < 500, response.text
+    assert 'Traceback' not in response.text
 
 
 def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
@@ -236,12 +238,12 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
     honest = LocalChunkView.load
 
     def lying(view, names):
-        found, missing = honest(view, names)
+        chunks, missing = honest(view, names)
         return {
-            name: data[:-1] + b'!' for name, data in found.items()
+            name: data[:-1] + b'!' for name, data in chunks.items()
         }, missing
 
-    # The reader's own view of an empty store has nothing to lie about.
+    # The reader's store is empty, so the patch affects only the peer.
     monkeypatch.setattr(LocalChunkView, 'load', lying)
     with pytest.raises(
         errors.ImageDataUnavailable, match='does not match the hash'
@@ -250,7 +252,7 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):
     assert rennes.store.index.totals()[0] == 0
 
 
-def test_a_deleted_image_frees_the_bits_at_every_site(sites):
+def test_deleting_an_image_frees_its_data_at_every_site(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(1_000_000))
     wait(lambda: rennes.records.get('image', IMAGE))
@@ -272,7 +274,7 @@ def test_p8_metadata_that_is_older_than_the_store_frees_nothing(sites):
     paris = sites[0]
     data = data_of(500_000)
     manifest = paris.create(data)
-    paris.records.backend.reset()  # as restored from before the image was
+    paris.records.backend.reset()  # as if restored from an older backup
     for _ in range(3):
         paris.agent.chunks.collector.collect()
     assert has_complete_replica(paris, manifest)
@@ -330,27 +332,29 @@ def test_restored_data_takes_a_new_incarnation(sites):
     wait(lambda: paris.records.get('image', IMAGE))
 
 
-def test_p9_an_audit_brings_back_what_the_index_lost_and_status_says_so(
+def test_p9_an_audit_repairs_the_index_and_status_reports_it(
     tmp_path, authority
 ):
     paris = Site('paris', tmp_path, authority)
     paris.connect([])
     for id in 'abcd':
         paris.records.create('image', id, lambda present: {'name': 'x'})
-    engine = paris.records.backend
-    for positions in engine._indexes.values():
-        positions[:] = [each for each in positions if each[1] != 'image/b']
-    del engine._entries['image/c']
-    engine._entries['image/d'] = Entry((b'x',), 1, 1)
+    backend = paris.records.backend
+    for positions in backend._indexes.values():
+        positions[:] = [
+            position for position in positions if position[1] != 'image/b'
+        ]
+    del backend._entries['image/c']
+    backend._entries['image/d'] = Entry((b'x',), 1, 1)
     assert [r.id for r in paris.records.list('image')] == ['a']
-    found = paris.agent.actions.act('/audit')['paris']
-    assert (found['merged'], found['unreadable']) == (1, 1)
+    result = paris.agent.actions.act('/audit')['paris']
+    assert (result['merged'], result['unreadable']) == (1, 1)
     assert [r.id for r in paris.records.list('image')] == ['a', 'b']
     status = paris.agent.status()
     assert status['index']['missing_entries'] == ['image/b']
     assert status['index']['repaired'] == 1
     assert list(status['unreadable']) == ['image/d']
-    # It stays in the status until it is here again.
+    # The lost record stays in the status until it is recreated.
     paris.agent.actions.act('/audit')
     assert paris.agent.status()['index']['lost_records'] == ['image/c']
     paris.records.create('image', 'c', lambda present: {'name': 'x'})

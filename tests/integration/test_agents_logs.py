@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: how many lines agents leave in their logs, and which."""
+"""P9: the number and content of the lines that agents log."""
 
 import logging
 import subprocess
@@ -26,30 +26,30 @@ sites = agents.sites
 
 @pytest.fixture
 def said(caplog):
-    """Return the messages that hold all of some words."""
+    """Return a function that lists the messages containing all given words."""
     caplog.set_level(logging.INFO)
     return lambda *words: [
         text for text in caplog.messages if all(word in text for word in words)
     ]
 
 
-def hurried(site):
-    """Let a site try without pauses; return its failures, as they come."""
+def disable_backoff(site):
+    """Disable a site's pull backoff; return a list that collects its failures."""
     failures, puller = [], site.agent.chunks.puller
     puller.queue._retry = puller.queue._max_backoff = 0.001
-    note = puller._failed
+    record_failure = puller._failed
 
     def failed(image, error):
         failures.append(image)
-        note(image, error)
+        record_failure(image, error)
 
     puller._failed = failed
     return failures
 
 
-def test_p9_an_image_that_nobody_has_leaves_few_lines(sites, said):
+def test_p9_an_unavailable_image_logs_few_lines(sites, said):
     paris, rennes, _ = sites
-    failures = hurried(rennes)
+    failures = disable_backoff(rennes)
     uploads.record(
         paris.records,
         'paris',
@@ -65,31 +65,31 @@ def test_p9_an_image_that_nobody_has_leaves_few_lines(sites, said):
     assert all(text.count(IMAGE) == 1 for text in lines), lines
 
 
-def test_p9_a_cut_link_is_said_when_it_begins_and_when_it_is_back(sites, said):
+def test_p9_a_link_failure_and_its_recovery_are_logged_once(sites, said):
     paris, rennes, nantes = sites
     syncs = [site.agent.syncs['paris'] for site in (rennes, nantes)]
     wait(lambda: all(sync.reachable for sync in syncs))
     assert not said('Sync with')
     for sync in syncs:
         sync._interval = 0.01
-    tries = []
+    attempts = []
     once = syncs[0].once
-    syncs[0].once = lambda: (tries.append(1), once())
+    syncs[0].once = lambda: (attempts.append(1), once())
     paris.serving.stop()
     wait(lambda: all(sync.reachable is False for sync in syncs))
-    tries.clear()
-    wait(lambda: len(tries) > 50)
-    # One for each site, though it broke first and was refused then.
+    attempts.clear()
+    wait(lambda: len(attempts) > 50)
+    # One line per site, although the error changed from reset to refused.
     assert len(said('Sync with site paris')) == 2
     paris.serve(paris.port)
     wait(lambda: all(sync.reachable for sync in syncs))
-    tries.clear()
-    wait(lambda: len(tries) > 10)
+    attempts.clear()
+    wait(lambda: len(attempts) > 10)
     assert len(said('Sync with site paris', 'recovered after')) == 2
     assert len(said('Sync with')) == 4
 
 
-def test_p9_a_read_over_http_is_a_line_at_each_end(sites, said, tmp_path):
+def test_p9_a_read_over_http_logs_its_start_and_end(sites, said, tmp_path):
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
@@ -111,7 +111,7 @@ def test_p9_a_read_over_http_is_a_line_at_each_end(sites, said, tmp_path):
     assert 'bytes received from paris in ' in ended
 
 
-def test_p9_a_pull_is_a_line_at_each_end_and_a_deletion_one(sites, said):
+def test_p9_a_pull_logs_two_lines_and_a_deletion_one(sites, said):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(3_000_000), geo_policy='everywhere')
     wait(
@@ -132,7 +132,7 @@ def test_p9_a_pull_is_a_line_at_each_end_and_a_deletion_one(sites, said):
     assert len(said(IMAGE)) == 7
 
 
-def test_p9_debug_tells_each_exchange(sites, caplog):
+def test_p9_debug_logs_each_request(sites, caplog):
     caplog.set_level(logging.DEBUG)
     paris, rennes, _ = sites
     with rennes.agent.peers['paris'].records({}) as frames:
@@ -145,9 +145,10 @@ def test_p9_debug_tells_each_exchange(sites, caplog):
 
 
 def test_p9_drivers_load_without_the_libraries_that_they_may_need():
-    """Every glance-api loads all that are installed; what can't be is an
-    ERROR at each start."""
-    done = subprocess.run(
+    """Every glance-api loads all installed drivers, and logs an ERROR at each
+    start for a driver that fails to load.
+    """
+    result = subprocess.run(
         [
             sys.executable,
             '-c',
@@ -166,10 +167,10 @@ for group in ('glance_store.drivers', 'oslo.config.opts', 'glance_geo.cli'):
         text=True,
         check=True,
     )
-    assert 'glance_geo' not in done.stdout and 'ipfs' not in done.stdout
+    assert 'glance_geo' not in result.stdout and 'ipfs' not in result.stdout
 
 
-def test_p9_a_node_that_refuses_is_no_surprise(sites, said):
+def test_p9_a_repeated_rejection_is_logged_at_most_once(sites, said):
     rennes = sites[1]
     for _ in range(3):
         with pytest.raises(errors.ImageDataUnavailable):
@@ -177,35 +178,35 @@ def test_p9_a_node_that_refuses_is_no_surprise(sites, said):
     assert len(said(IMAGE)) <= 1
 
 
-def test_p9_a_guest_that_reads_now_and_then_has_few_lines(caplog):
+def test_p9_occasional_guest_reads_log_few_lines(caplog):
     caplog.set_level('INFO')
     now = [0.0]
-    movements = TransferTracker(lambda: now[0])
+    tracker = TransferTracker(lambda: now[0])
     for _ in range(24 * 60):
-        with movements.track_request(
+        with tracker.track_request(
             IMAGE, b'', 'paris', Priority.BOOT
-        ) as came:
-            came(1000, 2000)
+        ) as record_bytes:
+            record_bytes(1000, 2000)
         now[0] += 60
-        movements.log_ended()
+        tracker.log_ended()
     assert 0 < len(caplog.messages) < 12
 
 
-def test_p9_a_fetch_is_said_when_it_begins_and_when_it_ends(caplog):
+def test_p9_a_fetch_logs_its_start_and_end(caplog):
     caplog.set_level('INFO')
     now = [0.0]
-    movements = TransferTracker(lambda: now[0])
+    tracker = TransferTracker(lambda: now[0])
     for _ in range(10):
-        with movements.track_request(
+        with tracker.track_request(
             IMAGE, b'', 'paris', Priority.READ
-        ) as came:
+        ) as record_bytes:
             assert len(caplog.messages) <= 1
             for _ in range(100):
-                came(1000, 2000)
+                record_bytes(1000, 2000)
                 assert len(caplog.messages) == 1
                 now[0] += 0.1
     now[0] += 100
-    movements.log_ended()
+    tracker.log_ended()
     begun, ended = caplog.messages
     assert begun == f'Image {IMAGE} is being fetched for a reader, from paris'
     assert f'Image {IMAGE} was fetched for a reader: 1000000 bytes' in ended

@@ -12,62 +12,62 @@ authority = agents.authority  # a fixture
 
 @pytest.fixture
 def pair(tmp_path, authority):
-    """Two sites that have the same; nothing goes on by itself."""
-    paris, rennes = made = [
+    """Two sites with equal records and no background tasks."""
+    paris, rennes = both = [
         Site(name, tmp_path, authority) for name in ('paris', 'rennes')
     ]
-    for site in made:
+    for site in both:
         site.serve()
     paris.connect([rennes])
     rennes.connect([paris])
-    for site in made:
+    for site in both:
         site.agent.contacts.publisher.announce()
     for number in range(40):
         paris.records.create('image', f'{number}', lambda _: {'name': 'x'})
     for _ in range(2):
         assert rennes.agent.syncs['paris'].attempt()
         assert paris.agent.syncs['rennes'].attempt()
-    yield made
-    for site in made:
+    yield both
+    for site in both:
         site.stop()
 
 
-def asked(site, monkeypatch):
-    """Note what a site is asked from now on."""
+def record_requests(site, monkeypatch):
+    """Return a list that collects the request paths that a site receives."""
     paths = []
     calls = site.agent.peer_server._calls
     for path, call in list(calls.items()):
 
-        def noting(peer, document, path=path, call=call):
+        def noting(peer, message, path=path, call=call):
             paths.append(path)
-            return call(peer, document)
+            return call(peer, message)
 
         monkeypatch.setitem(calls, path, noting)
     return paths
 
 
-def lose_and_heal(site, upkeep):
+def lose_and_repair(site, maintenance):
     for number in (3, 7):
         site.records.backend.delete(f'image/{number}')
-    assert upkeep.audit() and upkeep.last.merged == 2
+    assert maintenance.audit() and maintenance.last.merged == 2
     assert all(site.records.get('image', f'{n}') for n in range(40))
 
 
 def test_p4_agents_compare_ranges(pair, monkeypatch):
     paris, rennes = pair
     paris.agent.exchange.digests.prepare()
-    paths = asked(paris, monkeypatch)
-    upkeep = rennes.agent.syncs['paris'].maintenance
-    assert not upkeep.audit() and paths == ['/v1/ranges']
-    lose_and_heal(rennes, upkeep)
+    paths = record_requests(paris, monkeypatch)
+    maintenance = rennes.agent.syncs['paris'].maintenance
+    assert not maintenance.audit() and paths == ['/v1/ranges']
+    lose_and_repair(rennes, maintenance)
     assert set(paths) == {'/v1/ranges', '/v1/states'}
 
 
 def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
     """It has no range digests yet, so its records are compared one by one."""
     paris, rennes = pair
-    paths = asked(paris, monkeypatch)
-    lose_and_heal(rennes, rennes.agent.syncs['paris'].maintenance)
+    paths = record_requests(paris, monkeypatch)
+    lose_and_repair(rennes, rennes.agent.syncs['paris'].maintenance)
     assert set(paths) == {'/v1/ranges', '/v1/digest', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.rejections.state()
@@ -77,7 +77,7 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
 def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):
     paris, rennes = pair
     paris.agent.exchange.digests.prepare()
-    paths = asked(paris, monkeypatch)
+    paths = record_requests(paris, monkeypatch)
     peer = rennes.agent.syncs['paris'].peer
-    lose_and_heal(rennes, PeerMaintenance(rennes.records, peer, 60, 3600))
+    lose_and_repair(rennes, PeerMaintenance(rennes.records, peer, 60, 3600))
     assert set(paths) == {'/v1/digest', '/v1/states'}

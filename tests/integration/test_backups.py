@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Backups of a node: made while it is used, cut off at any instant, and put
-back on an empty node."""
+"""Backups of a node: created while the node is in use, interrupted at any
+point, and restored to an empty node.
+"""
 
 import contextlib
 import errno
@@ -28,18 +29,18 @@ from tests.support.packs import THIRD, flip, flip_data
 
 @pytest.fixture
 def paris(tmp_path):
-    made = Paris(tmp_path / 'data', tmp_path / 'backup')
-    yield made
-    made.close()
+    node = Paris(tmp_path / 'data', tmp_path / 'backup')
+    yield node
+    node.close()
 
 
 def left(paris):
-    """Return what a restored node has: records, and what clients read."""
+    """Return a node's record digests and the image data that clients read."""
     return paris.records.digests(), paris.read()
 
 
-# -- made, and put back ------------------------------------------------------
-def test_p1_a_lost_node_has_again_what_its_clients_were_told(paris):
+# -- create and restore ------------------------------------------------------
+def test_p1_a_restored_node_has_all_acknowledged_data(paris):
     paris.create(IMAGE, data_of(900_000))
     paris.create(OTHER, data_of(400_000, seed=2))
     first = paris.records.incarnation
@@ -47,21 +48,25 @@ def test_p1_a_lost_node_has_again_what_its_clients_were_told(paris):
     before = left(paris)
     assert before[1] == paris.told
     paris.lose()
-    done = paris.restore()
+    result = paris.restore()
     assert left(paris) == before
-    assert done.records == 2 and done.images == 2 and not done.needs_catch_up
-    # Its numbers after the backup were given out, and are not given again.
-    assert paris.records.incarnation == done.incarnation != first
+    assert (
+        result.records == 2
+        and result.images == 2
+        and not result.needs_catch_up
+    )
+    # Counters issued after the backup must not be reused.
+    assert paris.records.incarnation == result.incarnation != first
     (dot,) = paris.records.create(
         'image', THIRD, lambda present: {'name': 'new'}
     ).context.items()
-    assert dot[0] == done.incarnation
-    # The next backup follows from this one.
+    assert dot[0] == result.incarnation
+    # The next backup is incremental.
     assert not paris.save().copied_bytes
 
 
-def test_p4_what_was_deleted_does_not_come_back_with_its_packs(paris):
-    """The second backup has the deletion, and a pack with the bits."""
+def test_p4_restored_packs_do_not_resurrect_a_deleted_image(paris):
+    """The second backup has the deletion, and a pack with the image data."""
     paris.create(IMAGE, data_of(900_000))
     paris.create(OTHER, data_of(400_000, seed=2))
     paris.save()
@@ -70,7 +75,7 @@ def test_p4_what_was_deleted_does_not_come_back_with_its_packs(paris):
     paris.lose()
     paris.restore()
     assert paris.read() == paris.told and set(paris.told) == {OTHER}
-    # As the agent does, when it holds the store against metadata.
+    # The agent does this when it reconciles the store with the metadata.
     for image in paris.store.take_unchecked(9):
         if image not in paris.told:
             paris.store.release_obsolete(image, frozenset(), deleted=True)
@@ -98,23 +103,23 @@ def test_only_packs_that_are_new_are_copied(paris):
     assert not paris.save().copied_bytes
 
 
-def test_p7_nobody_else_may_read_a_backup(paris):
+def test_p7_only_the_owner_can_read_a_backup(paris):
     paris.create(IMAGE, data_of(100_000))
     paris.save()
     for path in (paris.backup, *paris.backup.rglob('*')):
         assert not path.stat().st_mode & 0o077, path
 
 
-def test_without_packs_it_says_what_no_other_site_has(paris):
+def test_a_backup_without_packs_lists_unreplicated_images(paris):
     paris.create(IMAGE, data_of(100_000))
-    done = paris.save(packs=False)
-    assert (done.packs, done.only_here) == (0, [IMAGE])
+    result = paris.save(packs=False)
+    assert (result.packs, result.only_here) == (0, [IMAGE])
     assert not list(backups.packs_directory(paris.backup).iterdir())
 
 
-# -- while the node works ----------------------------------------------------
+# -- while the node is in use ------------------------------------------------
 def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
-    """What is copied last has moved by then."""
+    """The chunks that are copied last have moved to other packs by then."""
     for number in range(3):
         paris.create(
             f'{IMAGE[:-1]}{number}', data_of(1_200_000, number, holes=False)
@@ -127,7 +132,7 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
         if not begun:
             begun.append(True)
             path = paris.store.pack_files()
-            # As if a part of each were dead.
+            # Make every pack look mostly unreferenced.
             paris.store.index.query('UPDATE packs SET live = 1')
             paris.store.open_packs.close()
             paris.store.compact()
@@ -142,20 +147,20 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
     assert paris.read() == paris.told
 
 
-def test_p1_images_are_whole_whatever_ran_beside(paris):
-    """Uploads, collections and compactions, while a backup is made."""
+def test_p1_images_are_complete_despite_concurrent_activity(paris):
+    """Uploads, garbage collection and compaction run during the backup."""
     for number in range(12):
         paris.create(f'{IMAGE[:-2]}{number:02}', data_of(400_000, number))
         if number % 2:
             image = f'{IMAGE[:-2]}{number:02}'
             paris.delete(image)
             paris.store.release_obsolete(image, frozenset(), deleted=True)
-    before, over, failed = dict(paris.told), threading.Event(), []
+    before, stop, failed = dict(paris.told), threading.Event(), []
 
     def repeat(work):
         try:
             for number in itertools.count():
-                if over.is_set():
+                if stop.is_set():
                     return
                 work(number)
         except BaseException as error:
@@ -179,7 +184,7 @@ def test_p1_images_are_whole_whatever_ran_beside(paris):
         thread.start()
     for _ in range(5):
         assert not paris.save().lost_packs
-    over.set()
+    stop.set()
     for thread in threads:
         thread.join()
     assert not failed
@@ -188,17 +193,17 @@ def test_p1_images_are_whole_whatever_ran_beside(paris):
     assert before.items() <= paris.read().items() <= paris.told.items()
 
 
-def test_p1_a_lost_pack_is_said_and_keeps_nothing_else_out(paris):
+def test_p1_a_lost_pack_is_reported_and_other_packs_are_saved(paris):
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     paris.store.pack_files()[0].unlink()
-    done = paris.save()
-    assert len(done.lost_packs) == 1 and done.packs == 1
+    result = paris.save()
+    assert len(result.lost_packs) == 1 and result.packs == 1
 
 
 @pytest.mark.parametrize('left', [None, 1000])
-def test_p1_what_a_backup_has_of_a_lost_pack_stays_in_it(paris, left):
-    """Nobody else may have it."""
+def test_p1_a_backup_keeps_its_copy_of_a_lost_pack(paris, left):
+    """The backup may be the only remaining copy."""
     paris.create(IMAGE, data_of(200_000))
     paris.save()
     paris.create(OTHER, data_of(200_000, 2))
@@ -206,25 +211,23 @@ def test_p1_what_a_backup_has_of_a_lost_pack_stays_in_it(paris, left):
     pack.unlink() if left is None else os.truncate(pack, left)
     paris.delete(OTHER)
     for _ in range(2):
-        done = paris.save()
-        assert done.lost_packs == [pack.stem] and not done.not_covered
-        assert done.damaged_images == [IMAGE]
+        result = paris.save()
+        assert result.lost_packs == [pack.stem] and not result.not_covered
+        assert result.damaged_images == [IMAGE]
     paris.lose()
     paris.restore()
     assert paris.read() == paris.told and set(paris.told) == {IMAGE}
 
 
-# -- cut off -----------------------------------------------------------------
-def full(*arguments, **options):
+# -- interruptions -----------------------------------------------------------
+def raise_disk_full(*arguments, **options):
     raise OSError(errno.ENOSPC, 'No space left on device')
 
 
-def test_backups_that_find_no_room_do_not_take_more_each_time(
-    paris, monkeypatch
-):
+def test_backups_to_a_full_disk_do_not_accumulate_files(paris, monkeypatch):
     paris.create(IMAGE, data_of(200_000))
     paris.save()
-    monkeypatch.setattr(pack_backup, 'save', full)
+    monkeypatch.setattr(pack_backup, 'save', raise_disk_full)
     for _ in range(3):
         with pytest.raises(errors.StoreFull):
             paris.save()
@@ -232,47 +235,49 @@ def test_backups_that_find_no_room_do_not_take_more_each_time(
     backups.verify(paris.backup, backups.read(paris.backup))
 
 
-def test_a_folder_in_which_a_backup_only_began_is_taken(paris, monkeypatch):
-    monkeypatch.setattr(backups, 'open', full, raising=False)
+def test_a_directory_with_an_unfinished_backup_is_accepted(paris, monkeypatch):
+    monkeypatch.setattr(backups, 'open', raise_disk_full, raising=False)
     with pytest.raises(errors.StoreFull):
         paris.save()
     monkeypatch.undo()
     paris.save()
 
 
-class Cut(BaseException):
-    """The process ends here."""
+class SimulatedCrash(BaseException):
+    """Simulates a process crash."""
 
 
-def cut(monkeypatch, at):
-    """End at a step that makes something durable."""
-    fsync, left = os.fsync, [at]
+def crash_at_fsync(monkeypatch, at):
+    """Simulate a crash after ``at`` successful calls of ``fsync``."""
+    fsync, remaining = os.fsync, [at]
 
     def count(descriptor):
-        if not left[0]:
-            raise Cut
-        left[0] -= 1
+        if not remaining[0]:
+            raise SimulatedCrash
+        remaining[0] -= 1
         fsync(descriptor)
 
     monkeypatch.setattr(os, 'fsync', count)
 
 
-def test_p1_a_backup_that_is_cut_off_changes_nothing(paris, monkeypatch):
-    """Wherever it ends, the one before counts, and the next is whole."""
+def test_p1_an_interrupted_backup_changes_nothing(paris, monkeypatch):
+    """After any interruption, the previous backup stays valid and the next
+    backup is complete.
+    """
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.save()
     before = backups.read(paris.backup)
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     for step in range(20):
-        cut(monkeypatch, step)
+        crash_at_fsync(monkeypatch, step)
         try:
             paris.save()
             break
-        except Cut:
+        except SimulatedCrash:
             monkeypatch.undo()
         now = backups.read(paris.backup)
         backups.verify(paris.backup, now)
-        if now != before:  # it had its name already
+        if now != before:  # the new backup was already committed
             assert now.records == 2
     assert 4 < step < 19
     monkeypatch.undo()
@@ -283,22 +288,22 @@ def test_p1_a_backup_that_is_cut_off_changes_nothing(paris, monkeypatch):
     assert paris.read() == paris.told
 
 
-def test_p1_a_restore_that_is_cut_off_is_repeated(paris, monkeypatch):
+def test_p1_an_interrupted_restore_can_be_repeated(paris, monkeypatch):
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     paris.save()
     before = left(paris)
     for step in range(0, 40, 3):
         paris.lose()
-        cut(monkeypatch, step)
+        crash_at_fsync(monkeypatch, step)
         try:
             paris.restore()
             break
-        except Cut:
+        except SimulatedCrash:
             monkeypatch.undo()
         if (paris.folder / 'chunks' / 'index.db').exists():
             continue
-        # Nobody takes half of it for a store.
+        # A partly restored store cannot be opened.
         if list((paris.folder / 'chunks').glob('packs/*.pack')):
             with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
                 paris.open()
@@ -309,7 +314,7 @@ def test_p1_a_restore_that_is_cut_off_is_repeated(paris, monkeypatch):
     assert step > 3
 
 
-def test_p1_the_site_writes_nothing_before_all_records_are_here(
+def test_p1_the_site_rejects_writes_until_all_records_are_restored(
     paris, monkeypatch
 ):
     paris.create(IMAGE, data_of(100_000))
@@ -317,10 +322,10 @@ def test_p1_the_site_writes_nothing_before_all_records_are_here(
     paris.lose()
 
     def cut_off(*arguments):
-        raise Cut
+        raise SimulatedCrash
 
     monkeypatch.setattr(record_moving, 'merge_file', cut_off)
-    with pytest.raises(Cut):
+    with pytest.raises(SimulatedCrash):
         paris.restore()
     monkeypatch.undo()
     paris.records = paris.open_records()
@@ -331,19 +336,19 @@ def test_p1_the_site_writes_nothing_before_all_records_are_here(
     paris.records.create('image', OTHER, lambda present: {'name': 'x'})
 
 
-# -- refused -----------------------------------------------------------------
-def test_what_is_newer_here_is_not_replaced(paris):
+# -- rejected operations -----------------------------------------------------
+def test_newer_local_data_blocks_a_restore(paris):
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.save()
-    assert not paris.in_the_way()  # it is all in the backup
+    assert not paris.in_the_way()  # the backup has everything
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     records, packs = paris.in_the_way()
     assert '1 records' in records and '--merge' in records
     assert '1 packs' in packs and '--merge' in packs
 
 
-def test_p1_what_came_since_a_loss_stays_beside_what_comes_back(paris):
-    """The chunk store was lost, and the site went on for a while."""
+def test_p1_a_merging_restore_keeps_data_written_after_the_loss(paris):
+    """The chunk store was lost, and the site kept running for a while."""
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.create(THIRD, data_of(300_000, 3))
     paris.save()
@@ -358,7 +363,7 @@ def test_p1_what_came_since_a_loss_stays_beside_what_comes_back(paris):
     assert paris.read() == paris.told and set(paris.told) == {IMAGE, OTHER}
 
 
-def test_p1_a_pack_that_has_grown_is_not_cut(paris):
+def test_p1_a_pack_that_has_grown_is_not_truncated(paris):
     paris.create(IMAGE, data_of(200_000))
     paris.save()
     paris.create(OTHER, data_of(200_000, 2))
@@ -368,8 +373,10 @@ def test_p1_a_pack_that_has_grown_is_not_cut(paris):
     assert paris.read() == paris.told
 
 
-def test_a_database_that_was_only_begun_is_none(tmp_path):
-    """It is left where a new one was refused beside parts of a lost one."""
+def test_an_uninitialized_database_counts_as_absent(tmp_path):
+    """Such a file remains when a new database is rejected because files of a
+    lost database exist.
+    """
     conf = cfg.ConfigOpts()
     conf([])
     registration.register(conf)
@@ -379,8 +386,8 @@ def test_a_database_that_was_only_begun_is_none(tmp_path):
         ('metadata_backend', f'sqlite:///{path}'),
     ):
         conf.set_override(name, value, group=options.GROUP)
-    for made in (False, True):
-        if made:
+    for initialized in (False, True):
+        if initialized:
             with contextlib.closing(sqlite3.connect(path)) as connection:
                 connection.execute('PRAGMA journal_mode=WAL')
             assert path.stat().st_size
@@ -401,20 +408,20 @@ def test_p2_a_damaged_backup_is_refused_and_named(paris):
         backups.verify(paris.backup, backup)
 
 
-def test_a_folder_without_a_backup_restores_nothing(paris):
+def test_a_directory_without_a_backup_restores_nothing(paris):
     with pytest.raises(errors.BackupInvalid, match='no completed backup'):
         paris.restore()
 
 
-def test_a_folder_of_something_else_is_let_alone(paris):
+def test_a_directory_with_unrelated_files_is_rejected(paris):
     paris.backup.mkdir()
     (paris.backup / 'mine').touch()
     with pytest.raises(errors.ConfigurationInvalid, match='unrelated files'):
         paris.save()
 
 
-def test_p1_a_backup_stays_when_what_is_in_it_was_lost(paris):
-    """The next one comes by a timer, and finds an empty node."""
+def test_p1_a_node_that_lost_its_data_does_not_overwrite_its_backup(paris):
+    """A timer starts the next backup, which finds an empty node."""
     paris.create(IMAGE, data_of(1_200_000))
     paris.save()
     paris.close()
@@ -435,12 +442,12 @@ def test_p1_a_backup_stays_when_what_is_in_it_was_lost(paris):
     with pytest.raises(errors.ConfigurationInvalid, match='with packs'):
         paris.save(packs=False)
     assert [path.name for path in paris.backup.glob('packs/*')] == [
-        each.name for each in backups.read(paris.backup).packs
+        pack.name for pack in backups.read(paris.backup).packs
     ]
     assert backups.read(paris.backup).records == 1
 
 
-def test_a_store_whose_packs_were_all_rewritten_is_the_same(paris):
+def test_a_store_is_recognized_after_all_packs_are_rewritten(paris):
     paris.create(IMAGE, data_of(1_200_000))
     paris.save()
     before = paris.store.pack_files()
@@ -451,7 +458,7 @@ def test_a_store_whose_packs_were_all_rewritten_is_the_same(paris):
     assert paris.save().packs == 1
 
 
-# -- as an operator does it --------------------------------------------------
+# -- command line ------------------------------------------------------------
 CONF = """\
 [DEFAULT]
 enabled_backends = geo:geo
@@ -469,11 +476,11 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
     config = tmp_path / 'glance-api.conf'
     config.write_text(CONF.format(url=paris.url, folder=paris.folder))
 
-    def run(what, *options, ok=True):
+    def run(action, *options, ok=True):
         text = command(
             config,
             'backup',
-            what,
+            action,
             str(paris.backup),
             '-f',
             'json',
@@ -490,8 +497,7 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
     paris.create(OTHER, data_of(200_000, 2))
     planned = run('restore', '--dry-run')
     assert planned['records'] == 1 and len(planned['blockers']) == 3
-    # As a glance-api does that runs still, it would write to files that
-    # nobody reads any more.
+    # A glance-api that is still running would write to deleted files.
     records = paris.open_records()
     paris.lose()
     assert f'(process {os.getpid()}) has' in run('restore', ok=False)
@@ -499,7 +505,7 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
     assert run('restore')['images'] == 1
     paris.open()
     assert left(paris) == before
-    # The chunk store alone is lost.
+    # Only the chunk store is lost.
     paris.create(THIRD, b'')
     paris.close()
     shutil.rmtree(paris.folder / 'chunks')
@@ -514,8 +520,8 @@ def test_p1_a_pack_that_is_damaged_at_the_node_is_not_reported_as_saved(paris):
     data = data_of(900_000, holes=False)
     paris.create(IMAGE, data)
     flip_data(paris.store.directory.packs, data, 400_000)
-    done = paris.save()
-    assert done.damaged_images == done.not_covered == [IMAGE]
+    result = paris.save()
+    assert result.damaged_images == result.not_covered == [IMAGE]
 
 
 @pytest.mark.parametrize('attempt', range(4))
@@ -527,8 +533,8 @@ def test_p1_node_and_backup_are_damaged_in_different_chunks(paris, attempt):
     flip_data(backups.packs_directory(paris.backup), data, 100_000)
     flip_data(paris.store.directory.packs, data, 800_000)
     for _ in range(2):
-        done = paris.save()
-        assert (done.damaged_images, done.not_covered) == ([IMAGE], [])
+        result = paris.save()
+        assert (result.damaged_images, result.not_covered) == ([IMAGE], [])
     paris.lose()
     paris.restore()
     assert paris.read() == paris.told
@@ -544,8 +550,8 @@ def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
     paris.delete(IMAGE)
     paris.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     paris.store.collect()
-    done = paris.save()
-    assert not done.damaged_images and done.pack_bytes < 1000
+    result = paris.save()
+    assert not result.damaged_images and result.pack_bytes < 1000
 
 
 def test_p1_a_pack_with_a_bad_sector_is_copied_again(paris, monkeypatch):
@@ -560,6 +566,6 @@ def test_p1_a_pack_with_a_bad_sector_is_copied_again(paris, monkeypatch):
         return digest(path)
 
     monkeypatch.setattr(pack_backup, 'digest', read)
-    done = paris.save()
-    assert (done.repaired_packs, done.not_covered) == ([bad.name], [])
+    result = paris.save()
+    assert (result.repaired_packs, result.not_covered) == ([bad.name], [])
     assert bad.stat().st_ino != inode

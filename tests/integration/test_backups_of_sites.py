@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4, P5: a site that is made anew from its backup, beside others that went
-on."""
+"""P4, P5: restoring a site from its backup while the other sites keep running."""
 
 import pytest
 
@@ -19,28 +18,28 @@ def sites():
     return Sites()
 
 
-def save(sites, name, folder):
+def save(sites, name, directory):
     reader = BackendReader(sites[name].backend, name)
-    backups.create(folder, name, f'{name}/{name}', reader, None)
+    backups.create(directory, name, f'{name}/{name}', reader, None)
 
 
-def lose_and_restore(sites, name, folder):
-    """Put a backup into an empty engine."""
+def lose_and_restore(sites, name, directory):
+    """Restore a backup into an empty backend."""
 
     def records():
         sites.stores[name] = RecordStore(MemoryBackend(), name)
         return sites[name]
 
     return restore.restore(
-        folder,
-        restore.select_backup(folder, True, False),
+        directory,
+        restore.select_backup(directory, True, False),
         restore.RestoreTarget(f'{name}/{name}', '', '', records, None),
     )
 
 
 @pytest.mark.parametrize('forgotten', (False, True))
 @pytest.mark.parametrize('what', DELETED)
-def test_p4_what_was_deleted_since_stays_deleted(
+def test_p4_records_deleted_after_the_backup_stay_deleted(
     sites, what, forgotten, tmp_path
 ):
     kind, make, delete = DELETED[what]
@@ -61,8 +60,10 @@ def test_p4_what_was_deleted_since_stays_deleted(
     sites.check_equal()
 
 
-def test_p4_what_no_other_site_had_comes_back_to_all(sites, tmp_path):
-    """And of what they have, nothing is asked for again (P5)."""
+def test_p4_unreplicated_records_reach_all_sites_after_a_restore(
+    sites, tmp_path
+):
+    """Records that the other sites already have are not sent again (P5)."""
     sites.api('rennes').image_create(ADMIN, {'id': ID, 'status': 'queued'})
     sites.meet()
     sites['paris'].create('image', 'alone', lambda present: {'name': 'mine'})
@@ -76,12 +77,12 @@ def test_p4_what_no_other_site_had_comes_back_to_all(sites, tmp_path):
     sites.check_equal()
 
 
-def test_a_site_is_restored_as_itself_alone(sites, tmp_path):
+def test_a_backup_cannot_be_restored_to_another_site(sites, tmp_path):
     save(sites, 'paris', tmp_path)
-    (why,) = restore.find_blockers(
+    (reason,) = restore.find_blockers(
         tmp_path,
         restore.select_backup(tmp_path, True, True),
         restore.RestoreTarget('rennes/rennes', '', '', None, None),
         None,
     )
-    assert 'to node paris/paris, but this node is rennes/rennes' in why
+    assert 'to node paris/paris, but this node is rennes/rennes' in reason

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1: a command that replaces, or gives up, what is here has first what takes
-its place, or knows what that is.
+"""P1: a command deletes local data only after it has the replacement, or knows
+which data will be lost.
 
-``site bootstrap``: whatever goes wrong at the other site or on the way, the
-metadata of this one is as it was, and may be tried again.
+If ``site bootstrap`` fails because of the peer or the network, the local
+metadata is unchanged and the command can be run again.
 """
 
 import json
@@ -28,15 +28,15 @@ from tests.support.retirement import readmit
 sites = manual_sync.sites  # a fixture
 
 
-def answers(paris, change):
-    """Let a site answer something else to those who ask for records."""
+def modify_responses(paris, change):
+    """Modify a site's responses to record requests; return an undo function."""
     server = paris.agent.peer_server
 
     def application(environ, start_response):
-        answer = webob.Request(environ).get_response(server)
+        response = webob.Request(environ).get_response(server)
         if environ['PATH_INFO'] == '/v1/records':
-            change(answer)
-        return answer(environ, start_response)
+            change(response)
+        return response(environ, start_response)
 
     paris.agent.peer_server = application
 
@@ -47,48 +47,48 @@ def answers(paris, change):
 
 
 def is_behind(paris):
-    """It must sync in itself, and refuses."""
+    """Make the site stale, so that it rejects requests."""
     paris.records._writer.renew('a test')
     return paris.records.mark_caught_up
 
 
 def is_cut(paris):
-    """The link breaks before the last bytes."""
+    """Break the connection before the last bytes of the response."""
 
-    def cut(answer):
-        answer.app_iter = [answer.body[:-20]]
+    def cut(response):
+        response.app_iter = [response.body[:-20]]
 
-    return answers(paris, cut)
+    return modify_responses(paris, cut)
 
 
 def sends_what_nobody_reads(paris):
-    def spoil(answer):
-        answer.app_iter = [
+    def spoil(response):
+        response.app_iter = [
             b''.join(framing.frames([b'\1broken', b'\1too'], framing.pack({})))
         ]
 
-    return answers(paris, spoil)
+    return modify_responses(paris, spoil)
 
 
 def ends_with_no_vector(paris):
-    def spoil(answer):
-        answer.app_iter = [b''.join(framing.frames([], b'\1'))]
+    def spoil(response):
+        response.app_iter = [b''.join(framing.frames([], b'\1'))]
 
-    return answers(paris, spoil)
+    return modify_responses(paris, spoil)
 
 
 def refuses(paris):
-    def spoil(answer):
-        answer.status = 403
+    def spoil(response):
+        response.status = 403
 
-    return answers(paris, spoil)
+    return modify_responses(paris, spoil)
 
 
 @pytest.mark.parametrize(
     'fault',
     [is_behind, is_cut, sends_what_nobody_reads, ends_with_no_vector, refuses],
 )
-def test_p1_nothing_goes_before_what_takes_its_place_is_here(
+def test_p1_metadata_is_reset_only_after_the_download_succeeds(
     sites, fault, tmp_path
 ):
     nantes, paris = sites['nantes'].records, sites['paris']
@@ -101,17 +101,17 @@ def test_p1_nothing_goes_before_what_takes_its_place_is_here(
     begun = []
 
     def begin(seen):
-        begun.append([one.id for one in bootstrap.unseen(nantes, seen)])
+        begun.append([record.id for record in bootstrap.unseen(nantes, seen)])
         quarantine.reset_metadata(nantes)
 
-    mend = fault(paris)
+    undo = fault(paris)
     with pytest.raises(errors.GeoError):
         bootstrap.run(nantes, client(sites, 'nantes', 'paris'), begin)
     assert not begun
     assert (list(nantes.everything()), nantes.vector()) == before
-    # It has what it had, and so takes no part yet.
+    # The site still has its old metadata, so it is not a member yet.
     assert membership.retired(paris.records.get('site', 'nantes'))
-    mend()
+    undo()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'), begin)
     assert begun == [['alone']]
     assert not membership.retired(paris.records.get('site', 'nantes'))
@@ -119,21 +119,23 @@ def test_p1_nothing_goes_before_what_takes_its_place_is_here(
     assert nantes.digests() == paris.records.digests()
 
 
-def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
-    """The second exchange fails: nothing is lacking, the rest is said."""
+def test_p1_a_link_failure_after_the_download_loses_nothing(sites):
+    """The second request fails: no record is missing, and the error is
+    reported.
+    """
     nantes, paris = sites['nantes'].records, sites['paris']
     create(paris, 'i', name='x')
     sync_sites(sites)
     retirement.retire(paris.records, 'nantes', 'paris', True)
     readmit(sites)
-    asked = []
+    responses = []
 
-    def cut(answer):
-        asked.append(answer)
-        if len(asked) > 1:
-            answer.app_iter = [answer.body[:3]]
+    def cut(response):
+        responses.append(response)
+        if len(responses) > 1:
+            response.app_iter = [response.body[:3]]
 
-    mend = answers(paris, cut)
+    undo = modify_responses(paris, cut)
     run = (
         nantes,
         client(sites, 'nantes', 'paris'),
@@ -142,14 +144,14 @@ def test_p1_a_link_that_is_cut_after_that_leaves_all_of_it(sites):
     with pytest.raises(errors.Unreachable, match='Run the command again'):
         bootstrap.run(*run)
     assert resolved_values(nantes.get('image', 'i'))['name'] == 'x'
-    mend()
+    undo()
     bootstrap.run(*run)
     assert nantes.digests() == paris.records.digests()
 
 
 # -- other commands -----------------------------------------------------------
-def test_p8_a_site_is_not_retired_by_what_can_not_be_read(sites):
-    """A record that can't be read may be of an image that it alone holds."""
+def test_p8_an_unreadable_record_blocks_retirement(sites):
+    """An unreadable record may describe an image that only this site stores."""
     sync_sites(sites)
     create(
         sites['nantes'],
@@ -168,45 +170,47 @@ def test_p8_a_site_is_not_retired_by_what_can_not_be_read(sites):
     assert membership.retired(paris.get('site', 'nantes'))
 
 
-def test_p1_a_whole_export_is_not_replaced_by_a_part(tmp_path):
-    made = RecordStore(MemoryBackend(), 'paris')
+def test_p1_a_partial_export_does_not_replace_a_complete_one(tmp_path):
+    records = RecordStore(MemoryBackend(), 'paris')
     for id in 'ik':
-        made.create('image', id, lambda present: {'name': 'x'})
-    path, lacks = str(tmp_path / 'all.geo'), {}
+        records.create('image', id, lambda present: {'name': 'x'})
+    path, unreadable = str(tmp_path / 'all.geo'), {}
 
     def export():
-        return record_files.write(path, made.everything(), 2, lacks)
+        return record_files.write(path, records.everything(), 2, unreadable)
 
     def there(name):
         return [record.id for record in record_files.read(name)[1]]
 
     assert export() == path and there(path) == ['i', 'k']
-    damage(made, 'image/i', 'cut short')
-    lacks['image/i'] = 'a test'
+    damage(records, 'image/i', 'cut short')
+    unreadable['image/i'] = 'a test'
     assert export() == f'{path}.incomplete'
     assert there(path) == ['i', 'k']
     assert there(f'{path}.incomplete') == ['k']
-    lacks.clear()
+    unreadable.clear()
     assert export() == path and there(path) == ['k']
 
 
-def test_p1_the_command_keeps_what_it_can_not_put_aside(sites, tmp_path):
-    """Nor does it write over what an earlier one put aside."""
-    here = tmp_path / 'here'
-    here.mkdir()
-    nantes = Nantes(sites, here)
-    before, there = nantes.holds(), nantes.file
-    there.write_text('precious')
+def test_p1_bootstrap_keeps_records_that_it_cannot_export(sites, tmp_path):
+    """The command also does not overwrite the export of an earlier run."""
+    directory = tmp_path / 'here'
+    directory.mkdir()
+    nantes = Nantes(sites, directory)
+    before, export_file = nantes.holds(), nantes.file
+    export_file.write_text('precious')
     assert 'move it away' in nantes.bootstrap(ok=False)
-    assert there.read_text() == 'precious'
+    assert export_file.read_text() == 'precious'
     assert nantes.holds() == before
-    there.unlink()
-    done = json.loads(nantes.bootstrap())
-    assert done['differing'] == 0 and done['set_aside'] == 1
-    made = nantes.open()
-    assert resolved_values(made.get('image', 'i'))['name'] == 'x'
-    assert made.get('image', 'alone') is None
-    assert [one.key for one in quarantine.list_entries(made)] == ['image/z']
-    (kept,) = record_files.read(str(there))[1]
-    assert kept.id == 'alone'
-    made.backend.close()
+    export_file.unlink()
+    result = json.loads(nantes.bootstrap())
+    assert result['differing'] == 0 and result['set_aside'] == 1
+    records = nantes.open()
+    assert resolved_values(records.get('image', 'i'))['name'] == 'x'
+    assert records.get('image', 'alone') is None
+    assert [entry.key for entry in quarantine.list_entries(records)] == [
+        'image/z'
+    ]
+    (exported,) = record_files.read(str(export_file))[1]
+    assert exported.id == 'alone'
+    records.backend.close()

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P6: budgets of links hold between real agents, and hold up nobody else."""
+"""P6: real agents obey bandwidth limits, and a limit on one link does not
+delay other links.
+"""
 
 import random
 import threading
@@ -37,7 +39,7 @@ SIZE = 9_000_000
 
 @pytest.fixture
 def seen(sites):
-    """An image of a site that all have heard of."""
+    """An image whose record has reached all sites."""
     paris, *others = sites
     data = data_of(SIZE)
     manifest = paris.create(data)
@@ -47,7 +49,7 @@ def seen(sites):
 
 
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
-def test_p6_an_image_comes_no_faster_than_its_link_may_carry(sites, seen, end):
+def test_p6_a_transfer_obeys_the_link_limit(sites, seen, end):
     paris, rennes, _ = sites
     manifest, data = seen
     if end == 'where it is fetched':
@@ -60,18 +62,18 @@ def test_p6_an_image_comes_no_faster_than_its_link_may_carry(sites, seen, end):
         )
     began = time.monotonic()
     assert read(rennes, manifest) == data
-    took = time.monotonic() - began
-    assert took > SIZE / RATE - BURST_SECONDS
-    for flow, site in (
+    elapsed = time.monotonic() - began
+    assert elapsed > SIZE / RATE - BURST_SECONDS
+    for limiter, site in (
         (rennes.agent.transfers.traffic.incoming, 'paris'),
         (paris.agent.transfers.traffic.outgoing, 'rennes'),
     ):
-        moved = flow.state()['bytes'][site]
+        moved = limiter.state()['bytes'][site]
         assert moved.keys() == {'read'}
         assert SIZE <= moved['read'] < 1.02 * SIZE
 
 
-def test_p6_a_range_goes_on_another_account_than_a_planned_copy(sites, seen):
+def test_p6_range_reads_and_placement_are_counted_separately(sites, seen):
     paris, rennes, _ = sites
     manifest, data = seen
     assert read(rennes, manifest, start=10, length=5) == data[10:15]
@@ -79,16 +81,17 @@ def test_p6_a_range_goes_on_another_account_than_a_planned_copy(sites, seen):
         'rennes'
     ].keys() == {'boot'}
     rennes.agent.transfers.fetcher.pull(IMAGE, manifest)
-    for flow, site in (
+    for limiter, site in (
         (rennes.agent.transfers.traffic.incoming, 'paris'),
         (paris.agent.transfers.traffic.outgoing, 'rennes'),
     ):
-        assert flow.state()['bytes'][site].keys() == {'boot', 'placement'}
+        assert limiter.state()['bytes'][site].keys() == {'boot', 'placement'}
 
 
-def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
-    """Each of a site's exchanges waits, and another site reads as fast as
-    ever."""
+def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
+    """All requests of one site are throttled, and another site still reads at
+    full speed.
+    """
     paris, rennes, nantes = sites
     manifest, data = seen
     paris.agent.transfers.traffic.outgoing.set_limits(
@@ -105,10 +108,10 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
         try:
             with peer.chunks(
                 IMAGE, manifest, names[start : start + 20]
-            ) as its:
-                list(its)
+            ) as frames:
+                list(frames)
         except errors.GeoError:
-            pass  # cut off when the test ends
+            pass  # aborted when the test ends
 
     for start in range(0, 200, 20):
         threading.Thread(target=ask, args=(start,), daemon=True).start()
@@ -120,14 +123,14 @@ def test_p6_a_tiny_limit_holds_no_worker_that_others_need(sites, seen):
             == 10
         )
     )
-    # Each of them has a worker for a moment, whenever it may send a little.
+    # Each request uses a worker only briefly, when it is granted bandwidth.
     wait(lambda: paris.serving.state()['thread_pools']['data']['running'] == 0)
     assert read(nantes, manifest) == data
     peer.close()
 
 
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
-def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
+def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
     sites, seen, end
 ):
     paris, rennes, nantes = sites
@@ -135,8 +138,8 @@ def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
     assert read(nantes, manifest) == data
     wait(
         lambda: all(
-            each.rank is SourceRank.COMPLETE
-            for each in rennes.agent.transfers.fetcher._find(IMAGE, manifest)
+            source.rank is SourceRank.COMPLETE
+            for source in rennes.agent.transfers.fetcher._find(IMAGE, manifest)
         )
     )
     if end == 'where it is fetched':
@@ -149,21 +152,21 @@ def test_p6_a_narrow_link_holds_up_no_read_that_another_one_can_serve(
         )
     began = time.monotonic()
     assert read(rennes, manifest) == data
-    # By the narrow link alone, 180 seconds.
+    # The slow link alone would need 180 seconds.
     assert time.monotonic() - began < 30
-    paris_gave = rennes.agent.transfers.traffic.incoming.state()['bytes'][
+    from_paris = rennes.agent.transfers.traffic.incoming.state()['bytes'][
         'paris'
     ]
-    assert sum(paris_gave.values()) < SIZE / 4
+    assert sum(from_paris.values()) < SIZE / 4
 
 
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
 @pytest.mark.parametrize('kind', ['site', 'image', 'all'])
-def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
+def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
     paris, rennes, _ = sites
     manifest, data = seen
     own, other = (paris, rennes) if 'given' in end else (rennes, paris)
-    asked = {
+    request = {
         'site': {'kind': 'site', 'name': other.name, 'names': []},
         'image': {'kind': 'image', 'name': IMAGE, 'names': [IMAGE]},
         'all': {'kind': 'site', 'name': ALL, 'names': []},
@@ -183,43 +186,45 @@ def test_what_is_paused_stops_under_way_and_goes_on(sites, seen, end, kind):
     reader = threading.Thread(target=begin)
     reader.start()
     wait(lambda: rennes.agent.transfers.fetcher.chunks_received > 5)
-    own.agent.transfers.traffic.pause(asked)
+    own.agent.transfers.traffic.pause(request)
     reader.join(120)
     assert 'paused' in failed[0]
     assert not has_complete_replica(rennes, manifest)
-    own.agent.transfers.traffic.resume(asked if kind == 'site' else {})
+    own.agent.transfers.traffic.resume(request if kind == 'site' else {})
     rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
     assert read(rennes, manifest) == data
 
 
-def test_a_pause_outlives_the_agent(sites, seen):
+def test_a_pause_survives_an_agent_restart(sites, seen):
     _, rennes, _ = sites
     rennes.agent.transfers.traffic.pause(
         {'kind': 'site', 'name': 'paris', 'names': []}
     )
-    again = Pauses(rennes.records.local_state)
-    again.reload()
+    reloaded = Pauses(rennes.records.local_state)
+    reloaded.reload()
     with pytest.raises(errors.TransferPaused, match='site paris'):
-        again.check('paris', IMAGE)
-    again.check('nantes', IMAGE)
+        reloaded.check('paris', IMAGE)
+    reloaded.check('nantes', IMAGE)
     rennes.agent.transfers.traffic.resume({})
-    assert again.reload()
-    again.check('paris', IMAGE)
+    assert reloaded.reload()
+    reloaded.check('paris', IMAGE)
 
 
-def test_who_waits_for_his_turn_ends_with_the_agent(sites, seen):
+def test_shutdown_aborts_requests_that_wait_for_bandwidth(sites, seen):
     _, rennes, _ = sites
-    flow = rennes.agent.transfers.traffic.incoming
-    flow.set_limits({'paris': RateSchedule(1000)})
-    claim = flow.create_ticket('paris', Priority.READ)
-    while flow.try_acquire(claim, 100_000)[0]:
+    limiter = rennes.agent.transfers.traffic.incoming
+    limiter.set_limits({'paris': RateSchedule(1000)})
+    ticket = limiter.create_ticket('paris', Priority.READ)
+    while limiter.try_acquire(ticket, 100_000)[0]:
         pass
     threading.Timer(0.2, rennes.agent.transfers.traffic.stop).start()
     with pytest.raises(errors.Unreachable, match='is shutting down'):
-        flow.acquire(claim, 100_000, lambda: None)
+        limiter.acquire(ticket, 100_000, lambda: None)
 
 
-def test_an_operator_stops_what_he_names(sites, seen, tmp_path):
+def test_pause_and_resume_apply_to_the_named_site_or_image(
+    sites, seen, tmp_path
+):
     _, rennes, _ = sites
     image = rennes.records.get('image', IMAGE)
     path = str(tmp_path / 'agent.sock')
@@ -230,20 +235,25 @@ def test_an_operator_stops_what_he_names(sites, seen, tmp_path):
     with pytest.raises(errors.ConfigurationInvalid, match='is not paused'):
         transfers.resume(agent, 'paris')
     transfers.pause(agent, 'paris')
-    found = transfers.pause(agent, image=image)
-    assert {its.name for its in found if its.paused_since} == {'paris', IMAGE}
-    assert transfers.pause(agent, 'paris') == found
-    found = transfers.resume(agent, image=IMAGE)
-    assert {its.name for its in found if its.paused_since} == {'paris'}
-    found = transfers.resume(agent)
-    assert not any(its.paused_since for its in found)
+    entries = transfers.pause(agent, image=image)
+    assert {entry.name for entry in entries if entry.paused_since} == {
+        'paris',
+        IMAGE,
+    }
+    assert transfers.pause(agent, 'paris') == entries
+    entries = transfers.resume(agent, image=IMAGE)
+    assert {entry.name for entry in entries if entry.paused_since} == {'paris'}
+    entries = transfers.resume(agent)
+    assert not any(entry.paused_since for entry in entries)
     serving.stop()
 
 
-def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
+def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
     sites, monkeypatch
 ):
-    """Each large image waits for the one before, and a few come at a time."""
+    """Large images are pulled one after another, and the number of concurrent
+    pulls is limited.
+    """
     monkeypatch.setattr(puller, '_LARGE_BYTES', 1000)
     paris, rennes, nantes = sites
     rennes.agent.transfers.traffic.set_limits(
@@ -257,7 +267,7 @@ def test_p6_a_tiny_limit_holds_up_no_copy_that_comes_by_another_link(
             site.name,
             image,
             random.Random(image).randbytes(size),
-            # Nobody else has it, who could give it by another link.
+            # No other site has a replica to serve over another link.
             geo_policy='sites',
             geo_sites='rennes',
         )

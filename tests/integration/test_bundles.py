@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bundles: images carried to a site that no link reaches, or a thin one."""
+"""Bundles carry images to a site that has no link, or a slow link."""
 
 import pytest
 
@@ -32,13 +32,13 @@ from tests.support.packs import THIRD
 authority, sites = bundles.authority, bundles.sites  # fixtures
 
 
-def site_holds(site, holder, image):
-    """Say whether a site knows that another one holds an image."""
+def knows_replica(site, holder, image):
+    """Return True if ``site`` knows that ``holder`` has a complete replica."""
     return holder in replica_status.complete_at(site.records).get(image, ())
 
 
-# -- carried -----------------------------------------------------------------
-def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
+# -- export and import -------------------------------------------------------
+def test_p5_imported_data_is_not_sent_when_the_link_recovers(sites, tmp_path):
     paris, rennes = sites
     for site in sites:
         site.serving.stop()  # the link is down, and the agents run
@@ -46,23 +46,23 @@ def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
     data = data_of(3_000_000)
     manifest = paris.create(data, geo_policy='everywhere')
     create(paris, OTHER, b'stays at home')
-    done = make(paris, rennes, tmp_path / 'usb')
-    assert (done.images, done.unavailable) == (1, [])
-    assert 3_000_000 < done.chunk_bytes < 3_100_000
-    taken = import_at(rennes, tmp_path / 'usb', 'paris')
-    assert (taken.source_site, taken.images, taken.rejected) == (
+    result = make(paris, rennes, tmp_path / 'usb')
+    assert (result.images, result.unavailable) == (1, [])
+    assert 3_000_000 < result.chunk_bytes < 3_100_000
+    imported = import_at(rennes, tmp_path / 'usb', 'paris')
+    assert (imported.source_site, imported.images, imported.rejected) == (
         'paris',
         [IMAGE],
         {},
     )
-    assert 3_000_000 < taken.stored_bytes < 3_100_000
+    assert 3_000_000 < imported.stored_bytes < 3_100_000
     assert read(rennes, IMAGE) == data
     for site in sites:
         site.serve(site.port)
-    # All that the bundle had is known: nothing of it is sent again.
+    # The imported data is reported, so it is not sent again.
     wait(
         lambda: (
-            site_holds(paris, 'rennes', IMAGE)
+            knows_replica(paris, 'rennes', IMAGE)
             and rennes.agent.syncs['paris'].reachable
         )
     )
@@ -72,7 +72,7 @@ def test_p5_no_image_byte_crosses_when_the_link_heals(sites, tmp_path):
     assert is_listed(rennes, OTHER)
 
 
-def test_p5_the_next_bundle_has_only_what_is_new(sites, tmp_path):
+def test_p5_the_next_bundle_has_only_new_data(sites, tmp_path):
     paris, rennes = sites
     data = data_of(3_000_000)
     create(paris, IMAGE, data, geo_policy='everywhere')
@@ -80,35 +80,35 @@ def test_p5_the_next_bundle_has_only_what_is_new(sites, tmp_path):
     import_at(rennes, tmp_path / 'usb', 'paris')
     changed = data[:1_500_000] + b'new' + data[1_500_000:]
     create(paris, OTHER, changed, geo_policy='everywhere')
-    # Nobody has told paris what rennes has by now.
-    listed = tmp_path / 'has.geo'
+    # Paris has not received the replica reports of rennes.
+    inventory_path = tmp_path / 'has.geo'
     images, chunks = site_inventory.write(
-        listed, 'rennes', rennes.records, rennes.store
+        inventory_path, 'rennes', rennes.records, rennes.store
     )
     assert images == 1 and chunks > 50
-    done = make(paris, rennes, tmp_path / 'next', holdings=listed)
-    assert done.chunk_bytes < 400_000 and done.records == 1
-    taken = import_at(rennes, tmp_path / 'next', 'paris')
-    assert taken.images == [IMAGE, OTHER] and taken.records == 1
-    assert taken.stored_bytes < 400_000
+    result = make(paris, rennes, tmp_path / 'next', holdings=inventory_path)
+    assert result.chunk_bytes < 400_000 and result.records == 1
+    imported = import_at(rennes, tmp_path / 'next', 'paris')
+    assert imported.images == [IMAGE, OTHER] and imported.records == 1
+    assert imported.stored_bytes < 400_000
     assert read(rennes, OTHER) == changed
 
 
-def test_p5_what_the_site_told_last_is_left_out(sites, tmp_path):
+def test_p5_data_that_the_site_last_reported_is_omitted(sites, tmp_path):
     paris, rennes = sites
     data = data_of(2_000_000)
     paris.create(data, geo_policy='everywhere')
     for site in sites:
         site.run()
-    wait(lambda: site_holds(paris, 'rennes', IMAGE))
+    wait(lambda: knows_replica(paris, 'rennes', IMAGE))
     paris.serving.stop()
     create(paris, OTHER, data + b'more', geo_policy='everywhere')
-    done = make(paris, rennes, tmp_path / 'usb')
-    assert done.images == 1 and done.chunk_bytes < 300_000
+    result = make(paris, rennes, tmp_path / 'usb')
+    assert result.images == 1 and result.chunk_bytes < 300_000
     paris.serve(paris.port)
 
 
-def test_images_that_nobody_wants_there_come_if_somebody_says_so(
+def test_images_not_required_by_placement_are_bundled_on_request(
     sites, tmp_path
 ):
     paris, rennes = sites
@@ -125,23 +125,25 @@ def test_images_that_nobody_wants_there_come_if_somebody_says_so(
     assert read(rennes, IMAGE) == data_of(100_000)
 
 
-def test_p7_projects_do_not_share_chunks_that_came_once(sites, tmp_path):
+def test_p7_projects_do_not_share_chunks_that_were_bundled_once(
+    sites, tmp_path
+):
     paris, rennes = sites
     data = data_of(500_000)
     for image, owner in ((IMAGE, 'one'), (OTHER, 'two')):
         create(paris, image, data, geo_policy='everywhere')
         paris.records.update('image', image, lambda p, o=owner: {'owner': o})
         paris.store.share(image, owner)
-    done = make(paris, rennes, tmp_path / 'usb')
-    assert done.images == 2 and done.chunk_bytes < 510_000
-    taken = import_at(rennes, tmp_path / 'usb', 'paris')
-    assert taken.images == [IMAGE, OTHER]
-    assert 1_000_000 < taken.stored_bytes < 1_020_000
+    result = make(paris, rennes, tmp_path / 'usb')
+    assert result.images == 2 and result.chunk_bytes < 510_000
+    imported = import_at(rennes, tmp_path / 'usb', 'paris')
+    assert imported.images == [IMAGE, OTHER]
+    assert 1_000_000 < imported.stored_bytes < 1_020_000
     assert read(rennes, IMAGE) == read(rennes, OTHER) == data
 
 
-def test_p5_an_image_that_was_on_its_way_is_fetched_no_more(sites, tmp_path):
-    """By an agent that knows of it, and waits for its link."""
+def test_p5_an_import_ends_a_pending_pull(sites, tmp_path):
+    """The agent knows the image, and its pull is waiting for the link."""
     paris, rennes = sites
     for site in sites:
         site.run()
@@ -152,13 +154,15 @@ def test_p5_an_image_that_was_on_its_way_is_fetched_no_more(sites, tmp_path):
     assert not has_complete_replica(rennes, manifest)
     make(paris, rennes, tmp_path / 'usb')
     assert import_at(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]
-    wait(lambda: site_holds(paris, 'rennes', IMAGE))
+    wait(lambda: knows_replica(paris, 'rennes', IMAGE))
     ask('/resume', {'kind': 'site', 'name': ''})
     wait(lambda: not rennes.agent.chunks.puller.attempts.states())
     assert not paris.agent.peer_server.chunks_sent
 
 
-def test_any_site_carries_what_it_can_fetch(sites, tmp_path, authority):
+def test_any_site_can_bundle_images_that_it_can_fetch(
+    sites, tmp_path, authority
+):
     paris, rennes = sites
     nantes = Site('nantes', tmp_path, authority)
     for site in sites:
@@ -173,43 +177,43 @@ def test_any_site_carries_what_it_can_fetch(sites, tmp_path, authority):
     )
     paris.agent.exchange.written()
     wait(lambda: rennes.records.get('image', OTHER))
-    making = builder_for(rennes, 'nantes')
-    found = making.plan('nantes')
-    assert IMAGE in found.unavailable
-    failed = making.fetch(found, rennes.agent.storage)
+    builder = builder_for(rennes, 'nantes')
+    plan = builder.plan('nantes')
+    assert IMAGE in plan.unavailable
+    failed = builder.fetch(plan, rennes.agent.storage)
     assert list(failed) == [IMAGE] and 'geo_policy=sites' in failed[IMAGE]
-    done = make(rennes, nantes, tmp_path / 'usb')
-    assert (done.images, done.unavailable) == (1, [IMAGE])
+    result = make(rennes, nantes, tmp_path / 'usb')
+    assert (result.images, result.unavailable) == (1, [IMAGE])
     nantes.connect([])
     assert import_at(nantes, tmp_path / 'usb', 'rennes').images == [OTHER]
     assert read(nantes, OTHER) == b'x' * 9000
     nantes.store.close()
 
 
-def names_in(folder):
-    """Return the names of all chunks in a bundle, each as often as it is."""
-    found = []
-    for path in folder.glob('*-*.geo'):
+def names_in(directory):
+    """Return the names of all chunks in a bundle, including duplicates."""
+    names = []
+    for path in directory.glob('*-*.geo'):
         with bundle_files.ChunkFile(path) as file:
-            found += file.names
-    return found
+            names += file.names
+    return names
 
 
-def parts_of(site, image):
-    """Return (the project of an image, all chunks of it that are here)."""
-    bits = read_image_info(site.records.get('image', image))
-    view = site.store.view([image], bits.manifests[0])
-    return bits.owner or '', {
+def local_chunks(site, image):
+    """Return an image's project and the names of its local chunks."""
+    image_info = read_image_info(site.records.get('image', image))
+    view = site.store.view([image], image_info.manifests[0])
+    return image_info.owner or '', {
         name for names, _ in view.walk() for name in view.locate(names)
     }
 
 
 def test_p5_p7_a_bundle_has_exactly_what_its_site_lacks(sites, tmp_path, rng):
-    """Of images that share data, within projects and beyond."""
+    """The images share data within and across projects."""
     paris, rennes = sites
     blocks = [rng.randbytes(150_000) for _ in range(6)]
     contents = {}
-    has: dict[str, set[bytes]] = {}
+    present_chunks: dict[str, set[bytes]] = {}
     for trip in range(4):
         for _ in range(4):
             image = f'{len(contents):08}{IMAGE[8:]}'
@@ -221,21 +225,27 @@ def test_p5_p7_a_bundle_has_exactly_what_its_site_lacks(sites, tmp_path, rng):
                 'image', image, lambda present, o=owner: {'owner': o or None}
             )
             paris.store.share(image, owner)
-        lacking = set()
+        missing = set()
         for image in contents:
-            project, names = parts_of(paris, image)
-            lacking |= names - has.get(project, set()) - has.get('', set())
-        listed = tmp_path / f'has-{trip}.geo'
-        site_inventory.write(listed, 'rennes', rennes.records, rennes.store)
-        folder = tmp_path / f'usb-{trip}'
-        make(paris, rennes, folder, holdings=listed)
-        assert sorted(names_in(folder)) == sorted(lacking)
-        done = import_at(rennes, folder, 'paris')
-        assert set(done.images) == contents.keys()
+            project, names = local_chunks(paris, image)
+            missing |= (
+                names
+                - present_chunks.get(project, set())
+                - present_chunks.get('', set())
+            )
+        inventory_path = tmp_path / f'has-{trip}.geo'
+        site_inventory.write(
+            inventory_path, 'rennes', rennes.records, rennes.store
+        )
+        directory = tmp_path / f'usb-{trip}'
+        make(paris, rennes, directory, holdings=inventory_path)
+        assert sorted(names_in(directory)) == sorted(missing)
+        result = import_at(rennes, directory, 'paris')
+        assert set(result.images) == contents.keys()
         for image, data in contents.items():
             assert read(rennes, image) == data
-            project, names = parts_of(rennes, image)
-            has.setdefault(project, set()).update(names)
+            project, names = local_chunks(rennes, image)
+            present_chunks.setdefault(project, set()).update(names)
 
 
 # -- deletions, and old bundles ----------------------------------------------
@@ -255,21 +265,23 @@ def test_p4_a_deletion_travels_and_an_old_bundle_revives_nothing(
     assert not is_listed(rennes, IMAGE)
 
 
-def test_p4_a_bundle_says_nothing_of_what_it_presumes(sites, tmp_path):
-    """It was made for a site that had more: what it lacks comes by a link."""
+def test_p4_an_import_does_not_mark_omitted_records_as_seen(sites, tmp_path):
+    """The bundle was built for a site with more records. The missing records
+    are replicated over the network.
+    """
     paris, rennes = sites
     create(paris, IMAGE, b'first')
-    listed = tmp_path / 'has.geo'
-    site_inventory.write(listed, 'paris', paris.records, paris.store)
+    inventory_path = tmp_path / 'has.geo'
+    site_inventory.write(inventory_path, 'paris', paris.records, paris.store)
     create(paris, OTHER, b'second')
-    found = site_inventory.read(listed, 'paris')
-    making = builder_for(paris, 'rennes')
-    making.create(
+    inventory = site_inventory.read(inventory_path, 'paris')
+    builder = builder_for(paris, 'rennes')
+    builder.create(
         tmp_path / 'usb',
         'rennes',
-        making.plan('rennes'),
+        builder.plan('rennes'),
         paris.credentials.signer,
-        found,
+        inventory,
     )
     assert import_at(rennes, tmp_path / 'usb', 'paris').records == 1
     assert is_listed(rennes, OTHER)
@@ -279,40 +291,40 @@ def test_p4_a_bundle_says_nothing_of_what_it_presumes(sites, tmp_path):
 
 
 @pytest.mark.parametrize('what', deletions.DELETED)
-def test_p4_an_old_bundle_revives_nothing_that_all_forgot(
+def test_p4_an_old_bundle_revives_nothing_after_tombstone_gc(
     what, tmp_path, authority
 ):
     kind, create_one, delete_one = deletions.DELETED[what]
-    met = deletions.Sites()
-    create_one(met.api('paris'))
-    met.meet()
+    cluster = deletions.Sites()
+    create_one(cluster.api('paris'))
+    cluster.meet()
     paris = Site('paris', tmp_path, authority)
-    making = BundleBuilder('paris', met['paris'], paris.store)
-    making.create(
+    builder = BundleBuilder('paris', cluster['paris'], paris.store)
+    builder.create(
         tmp_path / 'usb',
         'rennes',
-        making.plan('rennes'),
+        builder.plan('rennes'),
         paris.credentials.signer,
     )
-    delete_one(met.api('rennes'))
-    met.meet()
-    met.forget()
-    assert not met.live(kind)
-    node = bundle_import.ImportTarget('rennes', met['rennes'], paris.store)
+    delete_one(cluster.api('rennes'))
+    cluster.meet()
+    cluster.forget()
+    assert not cluster.live(kind)
+    node = bundle_import.ImportTarget('rennes', cluster['rennes'], paris.store)
     bundle_import.import_bundle(
         bundle_import.open_bundle(
             tmp_path / 'usb', node, paris.credentials.signer, print
         ),
         node,
     )
-    assert not met.live(kind)
+    assert not cluster.live(kind)
     paris.store.close()
 
 
-def test_p4_a_site_that_went_backwards_takes_no_bundle(
-    sites, tmp_path, monkeypatch
-):
-    """It would write again, and not know what was deleted and forgotten."""
+def test_p4_a_rolled_back_site_rejects_bundles(sites, tmp_path, monkeypatch):
+    """The site would accept writes again without knowing the deletions whose
+    tombstones were collected.
+    """
     paris, rennes = sites
     make(paris, rennes, tmp_path / 'usb')
     monkeypatch.setattr(

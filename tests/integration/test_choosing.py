@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance runs unmodified: our data API is chosen in glance-api.conf alone,
-it is all there, and what can't be set up stops the process."""
+"""Glance runs unmodified: glance-api.conf selects the data API, the API is
+complete, and a configuration error stops the process.
+"""
 
 import inspect
 
@@ -14,7 +15,7 @@ pytestmark = pytest.mark.system
 
 run = glance_programs.run  # a fixture
 
-# SQL's own, or used by glance-manage alone.
+# Specific to SQL, or used only by glance-manage.
 SQL_ONLY = {
     'get_session',
     'purge_deleted_rows',
@@ -48,11 +49,11 @@ def unwrapped(function):
 
 def public_functions():
     return {
-        name: its
-        for name, its in vars(sql_api).items()
-        if inspect.isfunction(its)
+        name: function
+        for name, function in vars(sql_api).items()
+        if inspect.isfunction(function)
         and not name.startswith('_')
-        and its.__module__
+        and function.__module__
         in (sql_api.__name__, 'glance.common.utils', 'oslo_db.api')
     }
 
@@ -67,34 +68,35 @@ def test_every_function_of_the_data_api_is_there():
 
 @pytest.mark.parametrize('name', sorted(set(public_functions()) - SQL_ONLY))
 def test_signatures_are_those_of_the_installed_glance(name):
-    theirs = inspect.signature(unwrapped(public_functions()[name]))
+    expected = inspect.signature(unwrapped(public_functions()[name]))
     ours = inspect.signature(getattr(api.load('memory://'), name))
     assert [(p.name, p.default) for p in ours.parameters.values()] == [
-        (p.name, p.default) for p in theirs.parameters.values()
+        (p.name, p.default) for p in expected.parameters.values()
     ]
 
 
-def last_line(done):
-    return done.stderr.strip().splitlines()[-1]
+def last_line(result):
+    return result.stderr.strip().splitlines()[-1]
 
 
-def test_our_lines_choose_our_data_api(run):
-    done = run()
-    assert done.stdout.split() == ['DataAPI'], done.stderr
+def test_the_configuration_selects_the_geo_data_api(run):
+    result = run()
+    assert result.stdout.split() == ['DataAPI'], result.stderr
 
 
-def test_without_our_lines_glance_is_as_without_us(run):
-    done = run('[DEFAULT]\n')
-    assert done.stdout.split() == ['module', 'glance.db.sqlalchemy.api'], (
-        done.stderr
+def test_glance_is_unchanged_without_the_geo_configuration(run):
+    result = run('[DEFAULT]\n')
+    assert result.stdout.split() == ['module', 'glance.db.sqlalchemy.api'], (
+        result.stderr
     )
 
 
-def test_sql_stays_glances_own(run):
-    done = run(metadata='sql')
-    assert done.stdout.split() == ['BoundedAPI', 'glance.db.sqlalchemy.api'], (
-        done.stderr
-    )
+def test_the_sql_backend_uses_the_glance_data_api(run):
+    result = run(metadata='sql')
+    assert result.stdout.split() == [
+        'BoundedAPI',
+        'glance.db.sqlalchemy.api',
+    ], result.stderr
 
 
 @pytest.mark.parametrize(
@@ -109,11 +111,13 @@ def test_sql_stays_glances_own(run):
         ({'driver': 'misspelt'}, 'driver is not glance_geo'),
     ],
 )
-def test_what_cant_be_set_up_stops_with_one_clear_line(run, values, says):
-    done = run(**values)
-    assert done.returncode != 0 and 'glance.db.sqlalchemy' not in done.stdout
-    assert says in last_line(done), done.stderr
-    assert 'Traceback' not in done.stderr
+def test_a_configuration_error_stops_with_one_clear_line(run, values, says):
+    result = run(**values)
+    assert (
+        result.returncode != 0 and 'glance.db.sqlalchemy' not in result.stdout
+    )
+    assert says in last_line(result), result.stderr
+    assert 'Traceback' not in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -123,9 +127,11 @@ def test_what_cant_be_set_up_stops_with_one_clear_line(run, values, says):
         ['scrubber'],
     ),
 )
-def test_glances_other_programs_get_it_too(run, tmp_path, program):
-    """They read the same file: whatever asks for the data API gets ours."""
-    done = run(
+def test_other_glance_programs_use_the_geo_data_api(run, tmp_path, program):
+    """These programs read the same configuration file, so they get the same
+    data API.
+    """
+    result = run(
         program=(
             f'import sys\n'
             f'from glance.cmd import {program}\n'
@@ -137,4 +143,4 @@ def test_glances_other_programs_get_it_too(run, tmp_path, program):
             f'print(type(glance.db.get_api()).__name__)\n'
         )
     )
-    assert done.stdout.split() == ['DataAPI'], done.stderr
+    assert result.stdout.split() == ['DataAPI'], result.stderr

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The chunk store and the process that uses it: its end, and its memory."""
+"""The chunk store after a process crash, and its memory use."""
 
 import subprocess
 import sys
@@ -13,7 +13,7 @@ from tests.support.chunks import IMAGE
 store = chunks.store  # a fixture
 
 
-def test_p1_a_dead_writer_leaves_nothing_after_a_collection(store):
+def test_p1_gc_removes_the_data_of_a_killed_writer(store):
     script = (
         'import io, os, sys, random\n'
         'from glance_geo.store.chunks.chunkstore import ChunkStore\n'
@@ -25,8 +25,8 @@ def test_p1_a_dead_writer_leaves_nothing_after_a_collection(store):
         'session.put_blob(random.randbytes(30000))\n'
         'os.kill(os.getpid(), 9)\n'
     )
-    done = subprocess.run([sys.executable, '-c', script, str(store.path)])
-    assert done.returncode == -9
+    result = subprocess.run([sys.executable, '-c', script, str(store.path)])
+    assert result.returncode == -9
     assert store.index.totals()[0] == 50
     store.collect()
     assert store.index.totals()[0] == 0 and store.pack_files() == []

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is sent to a CockroachDB, against what its documentation allows; how
-its errors are understood. Nothing here needs a server."""
+"""Check the statements sent to CockroachDB against its documentation, and the
+translation of its errors. These tests need no server.
+"""
 
 import itertools
 import re
@@ -129,7 +130,7 @@ def test_a_reference_names_both_tables():
     )
 
 
-def test_what_is_explained_is_one_line_with_advice():
+def test_an_explanation_is_one_line_with_advice():
     error = exception.DBConnectionError(
         failed(
             None,
@@ -141,7 +142,7 @@ def test_what_is_explained_is_one_line_with_advice():
 
 
 # -- servers and URLs ------------------------------------------------------
-def test_servers_that_do_not_fit_are_refused():
+def test_unsupported_servers_are_rejected():
     plugin.check_server('CockroachDB CCL v23.1.11 (x86_64, built 2023)')
     plugin.check_server('CockroachDB OSS v24.3.0-beta.1 (linux)')
     with pytest.raises(
@@ -152,7 +153,7 @@ def test_servers_that_do_not_fit_are_refused():
         database_errors.UnsupportedServer, match='21.2 is too old'
     ):
         plugin.check_server('CockroachDB CCL v21.2.4 (x86_64)')
-    # So a distribution's own build has it.
+    # The version format of a distribution's build.
     with pytest.raises(
         database_errors.UnsupportedServer, match='19.2 is too old'
     ):
@@ -161,11 +162,11 @@ def test_servers_that_do_not_fit_are_refused():
 
 def arguments(text):
     kwargs = {}
-    made = plugin.CockroachDBPlugin(make_url(text), kwargs)
-    return kwargs['connect_args'], made
+    url_plugin = plugin.CockroachDBPlugin(make_url(text), kwargs)
+    return kwargs['connect_args'], url_plugin
 
 
-def test_tls_is_demanded_but_on_this_machine():
+def test_tls_is_required_except_on_localhost():
     base = 'cockroachdb://glance@{}/glance?plugin=glance_geo'
     assert arguments(base.format('db.paris'))[0]['sslmode'] == 'verify-full'
     assert 'sslmode' not in arguments(base.format('127.0.0.1'))[0]
@@ -176,19 +177,19 @@ def test_tls_is_demanded_but_on_this_machine():
     assert 'sslmode' not in given_mode
 
 
-def test_a_url_without_a_port_means_cockroachdbs():
+def test_the_default_port_is_26257():
     assert arguments('cockroachdb://u@h/d')[0]['port'] == '26257'
     assert 'port' not in arguments('cockroachdb://u@h:1/d')[0]
     assert 'port' not in arguments('cockroachdb://u@/d?host=a:1&host=b:2')[0]
 
 
 def test_the_plugins_arguments_do_not_reach_the_server():
-    given_arguments, made = arguments(
+    given_arguments, url_plugin = arguments(
         'cockroachdb://u@h/d?plugin=glance_geo&geo_statement_timeout=3'
         '&geo_certain_commits=0&options=-c%20a%3Db&sslcert=c'
     )
-    left = made.update_url(made.url)
-    assert dict(left.query) == {'sslcert': 'c'}
+    url = url_plugin.update_url(url_plugin.url)
+    assert dict(url.query) == {'sslcert': 'c'}
     assert given_arguments['options'] == (
         '-c a=b -c default_transaction_isolation=serializable '
         '-c statement_timeout=3000 '
@@ -212,11 +213,11 @@ def test_other_dialects_are_refused():
         ),
     ],
 )
-def test_parameters_that_the_operator_gave_stay(present, expected):
+def test_operator_parameters_are_preserved(present, expected):
     assert plugin.parameters('cockroachdb://h/d', present, 10.0) == expected
 
 
-def test_what_the_url_says_is_not_said_twice():
+def test_url_parameters_are_not_duplicated():
     url = 'cockroachdb://h/d?plugin=glance_geo&geo_statement_timeout=2'
     assert plugin.parameters(url, '', 10.0) == ''
 
@@ -229,7 +230,7 @@ def test_what_the_url_says_is_not_said_twice():
         'geo_statement_timeout=1&geo_statement_timeout=2',
     ],
 )
-def test_a_limit_that_is_none_is_refused(given):
+def test_an_invalid_statement_timeout_is_rejected(given):
     with pytest.raises(sa_exc.ArgumentError, match='geo_statement_timeout'):
         arguments(f'cockroachdb://u@h/d?{given}')
 
@@ -250,7 +251,9 @@ def test_the_verb_of_a_statement(text, word):
 
 
 class Idle(connection.Connection):
-    """Without a server: what would be sent before a statement."""
+    """A connection without a server, to inspect the SQL sent before a
+    statement.
+    """
 
     def __init__(self):
         self._autocommit = self._wrote = False
@@ -276,15 +279,15 @@ class Idle(connection.Connection):
         (call_context.CallContext(), 'CREATE', ''),
     ],
 )
-def test_what_travels_before_a_statement(allowed, word, sent):
+def test_the_prefix_sent_before_a_statement(allowed, word, sent):
     with call_context.within(allowed):
         assert before(word) == sent
 
 
 def before(word):
-    made = Idle.__new__(Idle)
-    Idle.__init__(made)
-    return made.before(word)
+    idle = Idle.__new__(Idle)
+    Idle.__init__(idle)
+    return idle.before(word)
 
 
 def test_a_second_statement_without_a_transaction_is_refused():
@@ -294,7 +297,7 @@ def test_a_second_statement_without_a_transaction_is_refused():
             before('SELECT')
 
 
-def test_what_was_committed_is_not_read_back_twice():
+def test_a_committed_write_is_not_read_back_twice():
     with (
         call_context.within(
             call_context.CallContext(reads_back=True, committed=True)
@@ -306,7 +309,7 @@ def test_what_was_committed_is_not_read_back_twice():
         assert before('SELECT') == 'BEGIN; '
 
 
-def test_only_lists_may_be_old():
+def test_only_list_calls_may_read_stale_data():
     assert calls.LISTS < calls.READERS
     assert not any(
         name.startswith(('task', 'user', 'image_member'))
@@ -315,12 +318,12 @@ def test_only_lists_may_be_old():
 
 
 def test_readers_are_those_functions_that_only_read():
-    """A Glance that changes what a function does shows here."""
+    """Detects a Glance release that changes whether a function writes."""
     import inspect
 
     import glance.db.sqlalchemy.api as api
 
-    found = {
+    readers = {
         name
         for name, function in inspect.getmembers(api, inspect.isfunction)
         if name[0] != '_'
@@ -329,10 +332,10 @@ def test_readers_are_those_functions_that_only_read():
         and 'session_for_write()' not in text
         and name not in ('session_for_read', 'session_for_write')
     }
-    assert found == calls.READERS
+    assert readers == calls.READERS
 
 
-def test_of_those_that_write_four_read_back():
+def test_the_write_calls_that_read_back_are_listed():
     import inspect
 
     import glance.db.sqlalchemy.api as api
@@ -347,9 +350,10 @@ def test_of_those_that_write_four_read_back():
             ), name
 
 
-def test_statements_keep_to_what_cockroachdb_documents():
-    """What Glance sends is looked at in test_cockroachdb_contention, changes
-    of the schema in test_cockroachdb_schema."""
+def test_statements_use_only_documented_syntax():
+    """Glance's statements are checked in test_cockroachdb_contention, and
+    schema changes in test_cockroachdb_schema.
+    """
     for text in (
         commits.CREATE,
         commits.insert_marker_sql(commits.new_marker()),
@@ -370,7 +374,7 @@ names = st.lists(
 
 
 @given(names, st.booleans(), st.data())
-def test_no_region_is_asked_for_more_than_there_is(regions, near, data):
+def test_zone_constraints_do_not_exceed_the_replica_count(regions, near, data):
     primary = data.draw(st.sampled_from(regions))
     steps = locality.plan('glance', regions, primary, near)
     (zone,) = [step.statement for step in steps if not step.licensed]
@@ -379,24 +383,24 @@ def test_no_region_is_asked_for_more_than_there_is(regions, near, data):
     voters = int(voters[1]) if voters else replicas
     assert voters in (3, 5) and voters <= replicas
     listed = re.search(r"(?<!voter_)constraints = '\{(.*?)\}'", zone)[1]
-    asked = dict(re.findall(r'\+region=([a-z0-9-]+): (\d+)', listed))
-    assert sum(map(int, asked.values())) <= replicas
+    constraints = dict(re.findall(r'\+region=([a-z0-9-]+): (\d+)', listed))
+    assert sum(map(int, constraints.values())) <= replicas
     assert f"lease_preferences = '[[+region={primary}]]'" in zone
     if near:
-        assert set(asked) == set(regions)
+        assert set(constraints) == set(regions)
     # Any one region may be lost without losing the majority.
     if 3 <= len(regions) <= voters:
-        assert max(map(int, asked.values())) <= voters // 2
+        assert max(map(int, constraints.values())) <= voters // 2
 
 
-def test_what_needs_a_licence_is_marked():
+def test_steps_that_need_a_licence_are_marked():
     steps = locality.plan('glance', ['paris', 'rennes', 'nantes'])
     for step in steps:
         assert step.licensed != ('CONFIGURE ZONE' in step.statement)
     assert [step.licensed for step in steps].count(False) == 1
 
 
-def test_every_table_of_glance_has_its_place():
+def test_every_glance_table_has_a_locality():
     from glance.db.sqlalchemy import models, models_metadef
 
     tables = {
@@ -415,7 +419,7 @@ def test_every_table_of_glance_has_its_place():
     'regions, primary',
     [([], None), (['paris'], 'rennes'), (["a'b"], None), (['x: 1}'], None)],
 )
-def test_regions_that_cannot_be(regions, primary):
+def test_invalid_regions_are_rejected(regions, primary):
     with pytest.raises(errors.ConfigurationInvalid):
         locality.plan('glance', regions, primary)
 
@@ -442,7 +446,8 @@ def test_a_call_that_needs_a_transaction_now_and_then_stays_fast():
         tried = []
         call(number % 10 == 0)
         assert tried == ([True, False] if number % 10 == 0 else [True])
-    for _ in range(50):  # always: it is not tried for ever
+    # a call that always needs a transaction stops trying without
+    for _ in range(50):
         tried = []
         call(True)
     assert tried == [False]

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A conflict is shown on the image to those who may settle it, and the
-commands settle it."""
+"""A conflict is shown on the image to the users who may resolve it, and the
+commands resolve it.
+"""
 
 import json
 
@@ -27,11 +28,13 @@ from tests.support.migrations import command, configure
 
 @pytest.fixture
 def sites(tmp_path):
-    """Two sites that changed one image without each other."""
-    made = []
+    """Two sites that changed one image concurrently."""
+    data_apis = []
     for name in ('paris', 'rennes'):
-        made.append(api.load(f'sqlite:///{tmp_path}/{name}.db', site=name))
-    paris, rennes = made
+        data_apis.append(
+            api.load(f'sqlite:///{tmp_path}/{name}.db', site=name)
+        )
+    paris, rennes = data_apis
     paris.image_create(
         ADMIN,
         {
@@ -51,34 +54,36 @@ def sites(tmp_path):
         ADMIN, ID, {'name': 'by-rennes', 'properties': {'os': 'b'}}
     )
     merge_all(paris, rennes)
-    yield made
-    for data_api in made:
+    yield data_apis
+    for data_api in data_apis:
         data_api.close()
 
 
 def conflict_of(data_api, context):
     image = data_api.image_get(context, ID)
     listed = data_api.image_get_all(context, {'deleted': False})[0]
-    found = [p.value for p in image['properties'] if p.name == rows.CONFLICTS]
-    assert found == [
+    conflict = [
+        p.value for p in image['properties'] if p.name == rows.CONFLICTS
+    ]
+    assert conflict == [
         p.value for p in listed['properties'] if p.name == rows.CONFLICTS
     ]
-    return json.loads(found[0]) if found else None
+    return json.loads(conflict[0]) if conflict else None
 
 
 def test_owner_and_admin_see_the_conflict_and_others_do_not(sites):
     for data_api in sites:
         for context in (ADMIN, caller('one')):
-            found = conflict_of(data_api, context)
+            conflict = conflict_of(data_api, context)
             assert {
-                value['site']: value['value'] for value in found['name']
+                value['site']: value['value'] for value in conflict['name']
             } == {'paris': 'by-paris', 'rennes': 'by-rennes'}
-            assert sorted(v['value'] for v in found['os']) == ['a', 'b']
-            assert [v['shown'] for v in found['name']] == [True, False]
+            assert sorted(v['value'] for v in conflict['os']) == ['a', 'b']
+            assert [v['shown'] for v in conflict['name']] == [True, False]
         assert conflict_of(data_api, caller('two')) is None
 
 
-def test_what_a_client_writes_back_is_not_stored(sites):
+def test_a_conflict_property_sent_by_a_client_is_not_stored(sites):
     paris, _ = sites
     image = paris.image_get(ADMIN, ID)
     paris.image_update(
@@ -123,12 +128,12 @@ def test_the_commands_list_show_and_resolve(sites, tmp_path):
         assert not conflicts(data_api.records.get('image', ID))
 
 
-def test_an_image_that_moved_aside_says_so_until_it_is_seen_to(tmp_path):
-    made = [
+def test_a_displaced_image_is_a_conflict_until_resolved(tmp_path):
+    data_apis = [
         api.load(f'sqlite:///{tmp_path}/{name}.db', site=name)
         for name in ('paris', 'rennes')
     ]
-    for data_api in made:
+    for data_api in data_apis:
         data_api.image_create(
             ADMIN,
             {
@@ -139,7 +144,7 @@ def test_an_image_that_moved_aside_says_so_until_it_is_seen_to(tmp_path):
                 'visibility': 'public',
             },
         )
-    merge_all(*made)
+    merge_all(*data_apis)
     config = configure(tmp_path, f'sqlite:///{tmp_path}/paris.db')
     (row,) = json.loads(command(config, 'conflicts', 'list', '-f', 'json'))
     assert (row['field'], row['value'], row['state']) == (
@@ -149,11 +154,11 @@ def test_an_image_that_moved_aside_says_so_until_it_is_seen_to(tmp_path):
     )
     command(config, 'conflicts', 'resolve', row['id'], 'id', '--keep-current')
     assert json.loads(command(config, 'conflicts', 'list', '-f', 'json')) == []
-    for data_api in made:
+    for data_api in data_apis:
         data_api.close()
 
 
-def test_a_deletion_that_met_a_change_leaves_the_bits_in_the_trash(sites):
+def test_a_deletion_with_a_concurrent_update_keeps_data_in_the_trash(sites):
     paris, rennes = sites
     url = f'geo://geo/{ID}/{"a" * 64}/{"0" * 16}/k1.{"b" * 64}'
     paris.image_location_add(
@@ -177,10 +182,10 @@ def test_a_deletion_that_met_a_change_leaves_the_bits_in_the_trash(sites):
         assert read_image_info(record).deleted
 
 
-def test_p4_an_image_copied_at_both_sides_of_a_cut_has_no_conflict(
+def test_p4_imports_on_both_sides_of_a_partition_do_not_conflict(
     sites, tmp_path
 ):
-    """Each site took the lock of its own import away."""
+    """Each site removed the lock of its own import."""
     paris, rennes = sites
     paris.image_update(ADMIN, ID, {'status': 'active'})
     merge_all(paris, rennes)
@@ -211,7 +216,7 @@ def test_p4_an_image_copied_at_both_sides_of_a_cut_has_no_conflict(
         assert conflict_of(data_api, ADMIN) is None
 
 
-def test_null_takes_a_property_away_that_sites_disagree_on(sites, tmp_path):
+def test_resolving_to_null_removes_the_property(sites, tmp_path):
     paris, _ = sites
     config = configure(tmp_path, f'sqlite:///{tmp_path}/paris.db')
     command(config, 'conflicts', 'resolve', ID, 'os', '--value', 'null')
@@ -238,14 +243,14 @@ def stored(sites):
     return sites
 
 
-def test_p8_what_a_scrubber_removed_is_not_in_the_trash(stored):
-    """What a scrubber notes comes after the deletion: it met nothing."""
+def test_p8_a_scrubbed_image_is_not_in_the_trash(stored):
+    """The scrubber's write follows the deletion, so it is not a conflict."""
     paris, rennes = stored
     delayed_deletion(paris)
     merge_all(paris, rennes)
     for data_api in stored:
         assert not read_image_info(data_api.records.get('image', ID)).deleted
-    # Each site's scrubber finds it, and neither knows of the other.
+    # Both sites scrub the image concurrently.
     scrub(paris)
     scrub(rennes)
     for data_api in stored:
@@ -256,8 +261,10 @@ def test_p8_what_a_scrubber_removed_is_not_in_the_trash(stored):
 
 
 @pytest.mark.parametrize('met', ['before', 'between', 'after'])
-def test_p4_what_a_scrubber_removed_stays_if_a_change_met_it(stored, met):
-    """... before it was scrubbed here, while it was, or afterwards."""
+def test_p4_a_scrubbed_image_with_a_concurrent_update_is_in_the_trash(
+    stored, met
+):
+    """The change arrives before, during or after the local scrub."""
     paris, rennes = stored
     delayed_deletion(paris)
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``geo_policy=replicas``: one site decides who holds an image, all follow, and
-everybody can see why (P9)."""
+"""``geo_policy=replicas``: one site chooses the replica set, all sites apply
+it, and every site can show the reason (P9).
+"""
 
 import pytest
 
@@ -26,17 +27,17 @@ authority = agents.authority  # a fixture
 
 @pytest.fixture
 def start(tmp_path, authority, monkeypatch):
-    """Return what starts some sites, each with so much room."""
+    """Return a function that starts sites with the given free space."""
 
-    def prepare(site, room):
-        free = room.get(site.name, 1 << 40)
+    def prepare(site, free_space):
+        free = free_space.get(site.name, 1 << 40)
         site.agent.contacts.publisher.free = lambda: free
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
 
 
-def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
+def test_p9_the_requested_number_of_replicas_is_placed(start):
     sites = start()
     paris = sites[0]
     data = data_of(300_000)
@@ -44,26 +45,30 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     wait(lambda: len(holders(sites, manifest)) == 2)
     for site in sites:
         wait(lambda s=site: chosen(s) == chosen(paris))
-    found = chosen(paris)
-    assert holders(sites, manifest) == {*found.sites}
-    assert found.reason.startswith('geo_replicas=2: the farthest site is ')
-    # All can tell why, and others may read it.
-    other = next(site for site in sites if site.name not in found.sites)
-    told = {
-        place.site: (place.placement, place.reason)
-        for place in replica_status.list_replicas(
+    replica_set = chosen(paris)
+    assert holders(sites, manifest) == {*replica_set.sites}
+    assert replica_set.reason.startswith(
+        'geo_replicas=2: the farthest site is '
+    )
+    # Every site can show the reason, and other sites can read the image.
+    other = next(site for site in sites if site.name not in replica_set.sites)
+    statuses = {
+        replica.site: (replica.placement, replica.reason)
+        for replica in replica_status.list_replicas(
             other.records,
             read_image_info(other.records.get('image', IMAGE)),
             replica_status.members(other.records, ()),
         )
     }
-    assert told[other.name] == (
+    assert statuses[other.name] == (
         'allowed',
-        f'{found.reason}; downloaded to this site when it is read',
+        f'{replica_set.reason}; downloaded to this site when it is read',
     )
-    assert {told[site] for site in found.sites} == {('required', found.reason)}
+    assert {statuses[site] for site in replica_set.sites} == {
+        ('required', replica_set.reason)
+    }
     assert read(other, manifest) == data
-    # Copies that came so change no decision, and neither does time.
+    # Neither cached replicas nor a periodic check change the replica set.
     before = paris.records.get('placement', IMAGE)
     for site in sites:
         site.agent.storage.placement._all_due = 0.0
@@ -71,14 +76,14 @@ def test_p9_as_many_sites_hold_it_as_were_asked_for(start):
     assert paris.records.get('placement', IMAGE) == before
 
 
-def test_p9_more_and_fewer_copies_and_none(start):
+def test_p9_the_replica_set_follows_policy_changes(start):
     sites = start()
     manifest = sites[0].create(
         data_of(300_000), geo_policy='replicas', geo_replicas='1'
     )
     wait(lambda: chosen(sites[0]))
     assert chosen(sites[0]).sites == ('paris',)
-    # Anybody may ask for more; the home decides.
+    # Any site can request more replicas. The home chooses the sites.
     sites[2].place(geo_replicas='3')
     wait(lambda: len(holders(sites, manifest)) == 3)
     sites[2].place(geo_policy='local')
@@ -86,7 +91,7 @@ def test_p9_more_and_fewer_copies_and_none(start):
         wait(lambda s=site: chosen(s) is None)
 
 
-def test_p9_zones_and_room_are_kept(start):
+def test_p9_placement_respects_zones_and_free_space(start):
     sites = start(rennes=0)
     manifest = sites[0].create(
         data_of(300_000),
@@ -95,19 +100,22 @@ def test_p9_zones_and_room_are_kept(start):
         geo_zones='paris,rennes,nantes',
     )
     wait(lambda: holders(sites, manifest) == {'paris', 'nantes'})
-    found = chosen(sites[0])
-    assert (found.sites, found.shortfall) == (('nantes', 'paris'), 2)
-    assert '2 more not placed: no other eligible site' in found.reason
+    replica_set = chosen(sites[0])
+    assert (replica_set.sites, replica_set.shortfall) == (
+        ('nantes', 'paris'),
+        2,
+    )
+    assert '2 more not placed: no other eligible site' in replica_set.reason
     wait(lambda: sites[3].records.get('image', IMAGE))
     assert not sites[3].store.replicas()
 
 
-def test_p9_another_site_is_chosen_if_one_has_no_room_after_all(start):
+def test_p9_another_site_is_chosen_if_the_image_does_not_fit(start):
     sites = start(nantes=1 << 27, lyon=0)  # so rennes is the first choice
     full = sites[1].agent.chunks.puller.capacity
 
-    def check(bits, manifest, part):
-        full.lacking[bits.image] = 1 << 60
+    def check(image_info, manifest, part):
+        full.lacking[image_info.image] = 1 << 60
         raise errors.InsufficientSpace('it takes more than there is')
 
     full.check = check
@@ -118,7 +126,7 @@ def test_p9_another_site_is_chosen_if_one_has_no_room_after_all(start):
     assert chosen(sites[0]).sites == ('nantes', 'paris')
 
 
-def test_p9_a_copy_that_is_lost_with_its_site_is_replaced(start):
+def test_p9_a_replica_at_a_retired_site_is_replaced(start):
     sites = start()
     paris = sites[0]
     manifest = paris.create(
@@ -130,12 +138,12 @@ def test_p9_a_copy_that_is_lost_with_its_site_is_replaced(start):
         'site', lost, lambda present: {'retired': {'by': 'paris', 'at': 1}}
     )
     paris.agent.exchange.written()
-    left = [site for site in sites if site.name != lost]
-    wait(lambda: len(holders(left, manifest)) == 2)
+    remaining = [site for site in sites if site.name != lost]
+    wait(lambda: len(holders(remaining, manifest)) == 2)
     assert lost not in chosen(paris).sites
 
 
-def test_p9_another_site_decides_while_the_home_is_silent(start):
+def test_p9_another_site_coordinates_while_the_home_is_down(start):
     sites = start()
     paris, *others = sites
     paris.agent.storage.placement.worker.stop()
@@ -155,13 +163,13 @@ def test_p9_another_site_decides_while_the_home_is_silent(start):
     assert has_complete_replica(paris, manifest)
 
 
-def test_sites_tell_their_room_in_steps(start):
+def test_sites_report_free_space_in_steps(start):
     paris = start()[0]
-    standing = paris.agent.contacts.publisher
+    publisher = paris.agent.contacts.publisher
 
     def told(free):
-        standing.free = lambda: free
-        standing.announce()
+        publisher.free = lambda: free
+        publisher.announce()
         return resolved_values(paris.records.get('site', 'paris'))['site'][
             'free'
         ]

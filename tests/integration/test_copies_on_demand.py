@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an operator asks of a node's copies: listing, pulling, retrying, and
-evicting, which never takes a copy that is needed (P8)."""
+"""Operator commands for replicas: list, pull, retry and evict. Eviction never
+removes a required replica (P8).
+"""
 
 import json
 from concurrent import futures
@@ -45,7 +46,7 @@ def created(sites, **properties):
     return manifest
 
 
-def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
+def test_p8_a_pulled_replica_is_evicted_only_when_not_required(sites, run):
     paris, rennes, _ = sites
     manifest = created(sites)
     run(ImagePull, rennes, IMAGE)
@@ -56,8 +57,8 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
             and not run(PullList, rennes)
         )
     )
-    for site, why in ((paris, 'its home'), (rennes, 'prefetch cancel')):
-        with pytest.raises(errors.ReplicaRequired, match=why):
+    for site, reason in ((paris, 'its home'), (rennes, 'prefetch cancel')):
+        with pytest.raises(errors.ReplicaRequired, match=reason):
             run(ImageEvict, site, IMAGE)
     run(PrefetchCancel, rennes, '--image', IMAGE)
     assert run(ImageEvict, rennes, IMAGE)['stored_bytes'] >= len(DATA)
@@ -66,7 +67,7 @@ def test_p8_a_pulled_copy_goes_only_when_nobody_wants_it(sites, run):
     assert read(rennes, manifest) == DATA
 
 
-def test_p8_of_the_last_two_copies_one_stays_whoever_asks_at_once(sites):
+def test_p8_concurrent_evictions_keep_one_of_the_last_two_replicas(sites):
     paris, *others = sites
     manifest = created(sites)
     for site in others:
@@ -75,22 +76,22 @@ def test_p8_of_the_last_two_copies_one_stays_whoever_asks_at_once(sites):
     paris.serving.stop()
     paris.serving = None
     with futures.ThreadPoolExecutor(6) as pool:
-        asked = [
+        evictions = [
             pool.submit(pulls.evict, agent_of(site), IMAGE)
             for site in others * 3
         ]
-    assert {type(its.exception()) for its in asked if its.exception()} == {
-        errors.ReplicaRequired
-    }
+    assert {
+        type(future.exception()) for future in evictions if future.exception()
+    } == {errors.ReplicaRequired}
     assert any(
         site.store.cached_replicas() and has_complete_replica(site, manifest)
         for site in others
     )
 
 
-def test_p9_what_fails_is_listed_and_retried_on_demand(sites, run):
+def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
     rennes = sites[1]
-    # Nothing but the command has it tried again.
+    # Only the command can trigger a retry.
     rennes.agent.chunks.puller.queue._retry = 1e6
     rennes.agent.transfers.traffic.on_resumed = lambda: None
     transfers.pause(agent_of(rennes))
@@ -109,7 +110,7 @@ def test_p9_what_fails_is_listed_and_retried_on_demand(sites, run):
     with pytest.raises(errors.ConfigurationInvalid, match='no site lyon'):
         run(ImageList, rennes, '--site', 'lyon')
     assert {
-        its['site']: its['pending_bytes'] for its in run(LinkList, sites[0])
+        link['site']: link['pending_bytes'] for link in run(LinkList, sites[0])
     } == {'rennes': len(DATA), 'nantes': 0}
     assert run(PullRetry, rennes, IMAGE) == {'retried': 1}
     wait(lambda: run(PullList, rennes)[0]['next_attempt'])
@@ -129,9 +130,11 @@ def test_p9_links_that_fail_and_return_are_events(sites):
     paris, rennes, _ = sites
 
     def last():
-        asked = {'after': 0, 'of': None, 'limit': 100}
-        found = agent_of(paris).call('/events', asked)['events']
-        return [its['type'] for its in found if its['site'] == 'rennes'][-1:]
+        request = {'after': 0, 'of': None, 'limit': 100}
+        events = agent_of(paris).call('/events', request)['events']
+        return [
+            event['type'] for event in events if event['site'] == 'rennes'
+        ][-1:]
 
     rennes.serving.stop()
     wait(lambda: last() == ['site.unreachable'])
