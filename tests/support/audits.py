@@ -30,7 +30,7 @@ def by_ranges(log, peer, digest_cache=None):
 def compare(log, peer, digest_cache):
     """Audit a site against a peer, by ranges if both have digests.
 
-    :param digest_cache: the site's digest cache; None simulates an older release
+    :param digest_cache: the site's cache; None simulates an older release
     """
     if digest_cache is None:
         return anti_entropy.audit(log, peer)

@@ -106,7 +106,7 @@ FAULTS = (
 
 
 def check_found(history, fault, rule):
-    """Assert that a rule detects every variant; return the number of variants."""
+    """Assert that a rule detects every variant; return their number."""
     judge = checker if rule in checker.RULES else register
     images, count = collections.defaultdict(list), 0
     for event in history:

@@ -62,7 +62,7 @@ def announce(*data_apis):
 
 
 def remove(data_api, url):
-    """Remove a location as Glance does, by API or when it reverts an import."""
+    """Remove a location as Glance does, by API or to revert an import."""
     for entry in seen(data_api):
         if entry['url'] == url:
             data_api.image_location_delete(ADMIN, ID, entry['id'], 'deleted')

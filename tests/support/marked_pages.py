@@ -7,7 +7,7 @@ from tests.support.batched_audits import Link
 
 
 class Marked(Link):
-    """A peer that sends its deletion markers to new sites, as a server does."""
+    """A peer that sends deletion markers to new sites, as a server does."""
 
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False, **going_on):

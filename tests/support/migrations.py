@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Run the commands of a site in a directory, and create metadata to migrate."""
+"""Run a site's commands, and create metadata to migrate."""
 
 import datetime
 import os

@@ -15,7 +15,7 @@ def reported_chunk_counts(site, of):
 
 
 def compact_reports(records, node):
-    """Compact a node's replica reports into pages, as its agent does weekly."""
+    """Compact a node's replica reports into pages, as agents do weekly."""
     compactor = ReportCompactor(records, node)
     compactor._round = 0
     for _ in range(2):

@@ -80,7 +80,7 @@ def restore_snapshot(stores, site, backup):
 
 
 def pending_transfers(stores):
-    """Return the records that a pull between the sites would still transfer."""
+    """Return the records that pulls between sites would still transfer."""
     return [
         (source, to, record.key)
         for to in stores

@@ -99,7 +99,7 @@ class RedisServer:
         os.kill(self._process.pid, signal.SIGCONT)
 
     def wipe(self):
-        """Simulate the loss of the disk: kill, delete all data, and restart."""
+        """Simulate a lost disk: kill, delete all data, and restart."""
         self.kill()
         for path in self.folder.iterdir():
             if path.name != 'log':

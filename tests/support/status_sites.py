@@ -131,7 +131,7 @@ def site(tmp_path, authority):
 
 
 def among_500(folder, authority, rng):
-    """Return a site in a cloud of 500 sites and six zones; edge-007 is down."""
+    """Return one of 500 sites in six zones; edge-007 is down."""
     site = WatchedSite(
         folder, authority, [f'edge-{number:03}' for number in range(499)]
     )

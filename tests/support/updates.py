@@ -21,7 +21,7 @@ CHANGED, FIRST = 1_500_000, 200_000
 
 
 def newer(data):
-    """Return the data with scattered changes to every chunk of its last part."""
+    """Return the data with changes to every chunk of its last part."""
     changed, source = bytearray(data), random.Random(5)
     for place in range(len(data) // 4, len(data) - 100, 10_000):
         changed[place : place + 8] = source.randbytes(8)

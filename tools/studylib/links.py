@@ -43,7 +43,7 @@ class _Bodies:
 
 
 def run() -> dict[str, Any]:
-    """Return [request, response] overhead bytes of a handshake and each RPC."""
+    """Return [request, response] overhead bytes per handshake and RPC."""
     with tempfile.TemporaryDirectory(prefix='geo-study-') as folder:
         return _run(Path(folder))
 

@@ -159,7 +159,7 @@ def _certificate(host: str) -> dict[str, Any]:
 
 
 class Answer:
-    """A response with the parts of httpx's interface that ``PeerClient`` uses."""
+    """The parts of an httpx response that ``PeerClient`` uses."""
 
     def __init__(self, shown: dict[str, Any], status: int, content: bytes):
         self.status_code = status

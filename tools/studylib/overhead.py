@@ -12,7 +12,7 @@ _SEGMENT, _HEADERS = 1448, 52
 def exchange(
     path: str, request_bytes: int, response_bytes: int
 ) -> tuple[int, int]:
-    """Return the wire sizes of a request and response, given their body sizes."""
+    """Return the wire sizes of request and response from their body sizes."""
     there, back = _ADDED.get(path, _OTHERS)
     return (
         there + request_bytes + request_bytes // _SEGMENT * _HEADERS,

@@ -215,7 +215,7 @@ class _Measurement:
     def idle(
         self, seconds: float
     ) -> tuple[list[Traffic], float, Counter[str]]:
-        """Return the idle traffic per site, the duration and requests by path."""
+        """Return idle traffic per site, duration and requests by path."""
         count = len(self._agents.sites)
         if overlay.degree(count) < count - 1:
             self._pass_drawing(seconds)

@@ -199,7 +199,7 @@ class Node:
                 sync.maintenance._agreed = agreed
 
     def read_records(self) -> None:
-        """Prepare the digests for audits, as agents do soon after they start."""
+        """Prepare the digests for audits, as agents do after startup."""
         digests = DigestCache(self.records)
         digests.prepare()
         self._server._digests = digests

@@ -40,7 +40,7 @@ class User:
         return response.raise_for_status()
 
     def create(self, data: bytes | None = None, **values) -> str:
-        """Create an image, upload ``data`` if given, and return the image id."""
+        """Create an image, upload ``data`` if given, and return its id."""
         image = self._ask('POST', '', json={**_RAW, **values}).json()['id']
         if data is not None:
             self.upload(image, data)

@@ -50,7 +50,7 @@ def _ratio(pairs):
 
 
 def judge(times: dict[str, Starts]) -> dict[str, dict]:
-    """Return medians, ratio, corrected ``p`` and ``change`` by request kind."""
+    """Return medians, ratio, corrected ``p`` and ``change`` by kind."""
     pairs = {kind: sum(starts, []) for kind, starts in times.items()}
     verdicts, corrected = {}, 0.0
     ranked = sorted(

@@ -75,6 +75,6 @@ class Results:
         return {Cell(**document['cell']): document for document in documents}
 
     def lacking(self, wanted: list[Cell]) -> list[Cell]:
-        """Return the cells that have no figures yet, including failed cells."""
+        """Return the cells without figures, including failed cells."""
         kept = self.cells()
         return [cell for cell in wanted if 'figures' not in kept.get(cell, {})]

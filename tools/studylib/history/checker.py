@@ -117,7 +117,9 @@ def _diverged(image: _Image) -> Iterator[str]:
         if event.outcome != OK:
             yield f'{event.site} does not answer the final read'
         elif event.shown != finals[0].shown:
-            yield f'{event.site}: {event.shown}, but {finals[0].shown} elsewhere'
+            yield (
+                f'{event.site}: {event.shown}, but {finals[0].shown} elsewhere'
+            )
     if not finals:
         yield 'the history has no final read'
 
@@ -130,7 +132,7 @@ def _bound_twice(image: _Image) -> Iterator[str]:
         event.shown['checksum'] for event in image.reads if event.shown
     }
     if len(checksums - {None}) > 1:
-        yield f'the image had different checksums: {sorted(filter(None, checksums))}'
+        yield f'checksums differ: {sorted(filter(None, checksums))}'
 
 
 def _made_up(image: _Image) -> Iterator[str]:

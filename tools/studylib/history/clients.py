@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients at all sites that use the same few images and record each request."""
+"""Clients at all sites that share a few images and record each request."""
 
 import contextlib
 import json
@@ -145,7 +145,7 @@ class Recorder:
             each.result()
 
     def look_at_last(self, endpoints: dict[str, str], seconds: float) -> None:
-        """Record final reads, once all sites agree or ``seconds`` have passed."""
+        """Record final reads, once all sites agree or after ``seconds``."""
         end = time.monotonic() + seconds
         users = {site: User(its) for site, its in endpoints.items()}
         for image in self.images:
