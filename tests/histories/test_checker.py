@@ -141,7 +141,7 @@ def close_early(monkeypatch):
 
     def hasty(self, *arguments, **options):
         names = self._ended_with_gaps(
-            RoundEntry(self.site, self.vector(), self._beyond())
+            RoundEntry(self.site, self.vector(), self._gap_digests())
         )
         self.advance(dict.fromkeys(names, vectors.SEALED))
         return meet(self, *arguments, **options)

@@ -33,7 +33,7 @@ from glance_geo.cmd import configuration
 from glance_geo.db.cockroachdb import events
 metadata.records(configuration.read(sys.argv[1:], 'test', with_glance=False))
 for event in events.SQLEvent:
-    events.tell(event)
+    events.emit(event)
 """
 
 

@@ -344,7 +344,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
             ['rennes/rennes'],
         )
     ]
-    assert is_complete_replica(there.holding)
+    assert is_complete_replica(there.report)
     # It began, and had to begin again: then something is wrong.
     wait(lambda: len(failed) > 2)
     assert failed[:2] == ['', 'store ceph: 403']

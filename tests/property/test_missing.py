@@ -77,7 +77,7 @@ def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
     )
     assert (found is None) == (len(good) >= copies)
     if found is not None:
-        assert (found.copies, found.wanted) == (len(good), copies)
+        assert (found.healthy, found.required) == (len(good), copies)
         assert found.sites.keys() == {*SITES[:copies]} - good
         assert found.since <= NOW and found.text()
 
@@ -90,8 +90,8 @@ def test_p9_with_named_sites_no_other_one_stands_in():
     found = find_under_replication(
         log, read_image_info(log.get('image', ID)), NODES, {}, NOW
     )
-    assert (found.copies, found.wanted, found.since) == (1, 3, 7)
-    assert found.why == 'nantes: waiting; rennes: failed (x)'
+    assert (found.healthy, found.required, found.since) == (1, 3, 7)
+    assert found.reason == 'nantes: waiting; rennes: failed (x)'
 
 
 def test_p7_what_a_site_tells_of_its_clock_is_no_time_to_come():

@@ -149,7 +149,7 @@ def test_p8_over_quota_image_needs_only_one_replica(cloud):
     assert placement.required_other_replicas('lyon', SITES) == 1
     nodes = {site: [f'{site}/{site}'] for site in SITES}
     result = find_under_replication(records, image_info, nodes, {}, 1)
-    assert result is not None and (result.copies, result.wanted) == (0, 1)
+    assert result is not None and (result.healthy, result.required) == (0, 1)
     assert result.sites.keys() == {'paris'}
     # An operator can still prefetch the image to a site.
     request = PrefetchRequest(1 << 52)
