@@ -288,16 +288,13 @@ TABLE = {
         *_RECORDS,
         Covered(
             'integration/test_zones.py',
-            'test_p7_bits_come_to_sites_in_their_zones_alone',
+            'test_p7_image_data_reaches_only_sites_in_its_zones',
         ),
         Impossible("the site that took the user's request checked the rights"),
     ),
     agent_write: (
         *_RECORDS,
-        Covered(
-            'integration/test_zones.py',
-            'test_no_other_policy_brings_them_elsewhere',
-        ),
+        Covered('integration/test_zones.py', 'test_zones_override_the_policy'),
         Impossible('no user is involved'),
     ),
 }

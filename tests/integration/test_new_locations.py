@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What lets a location into metadata: the data API checks it by itself, ours
-and Glance's own SQL, whatever came before the call (P7)."""
+"""P7: the data API verifies every new location itself, whichever call adds it,
+both on our backends and on Glance's SQL database.
+"""
 
 import pytest
 from glance.common import exception
@@ -23,8 +24,8 @@ CID = 'bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku'
 
 
 class Keys(dict):
-    def verify(self, found):
-        location.verify(found, self)
+    def verify(self, parsed_location):
+        location.verify(parsed_location, self)
 
 
 @pytest.fixture
@@ -35,9 +36,9 @@ def keys():
 @pytest.fixture(params=['ours', 'sql'])
 def data_api(request, keys):
     if request.param == 'ours':
-        made = api.load('memory://', verify=keys.verify)
-        yield made
-        made.close()
+        loaded_api = api.load('memory://', verify=keys.verify)
+        yield loaded_api
+        loaded_api.close()
     else:
         sql = request.getfixturevalue('stock')
         clear(sql)
@@ -112,7 +113,7 @@ FOREIGN = {
 
 
 @pytest.mark.parametrize('url', FOREIGN.values(), ids=FOREIGN)
-def test_p7_no_call_lets_in_what_was_not_issued(data_api, url):
+def test_p7_no_call_accepts_a_forged_location(data_api, url):
     with pytest.raises(exception.BadStoreUri):
         create(data_api, url)
     create(data_api, geo(nonce='1' * 16))
@@ -124,15 +125,13 @@ def test_p7_no_call_lets_in_what_was_not_issued(data_api, url):
 
 
 @pytest.mark.parametrize('way', WAYS.values(), ids=WAYS)
-def test_what_was_issued_is_let_in(data_api, way):
+def test_a_signed_location_is_accepted(data_api, way):
     create(data_api, geo(nonce='1' * 16))
     way(data_api, geo())
-    assert geo() in [each['url'] for each in listed(data_api)]
+    assert geo() in [entry['url'] for entry in listed(data_api)]
 
 
-def test_p7_a_removed_key_lets_in_nothing_and_takes_nothing_away(
-    data_api, keys
-):
+def test_p7_removing_a_key_rejects_only_new_locations(data_api, keys):
     create(data_api, geo())
     (before,) = listed(data_api)
     del keys['k1']
@@ -140,8 +139,8 @@ def test_p7_a_removed_key_lets_in_nothing_and_takes_nothing_away(
     for way in WAYS.values():
         with pytest.raises(exception.BadStoreUri):
             way(data_api, geo(nonce='2' * 16))
-    # The image can be changed as before: Glance saves all that it has, and
-    # sets anew what a client sends back.
+    # The image can still be updated, although Glance saves all existing
+    # locations and re-adds those that a client sends back.
     data_api.image_update(
         ADMIN, IMAGE, {'name': 'y', 'status': 'active', 'locations': [before]}
     )
@@ -159,8 +158,8 @@ def test_p7_a_removed_key_lets_in_nothing_and_takes_nothing_away(
     data_api.image_destroy(ADMIN, IMAGE)
 
 
-def test_without_any_key_nothing_is_let_in():
-    def verify(found):
+def test_locations_are_rejected_without_a_key():
+    def verify(parsed_location):
         raise errors.LocationInvalid('this site has none')
 
     with pytest.raises(exception.BadStoreUri, match='not issued for'):
@@ -186,10 +185,10 @@ except exception.BadStoreUri as error:
 @pytest.mark.parametrize(
     'values', [{}, {'metadata': 'sql'}], ids=['ours', 'sql']
 )
-def test_p7_glances_own_process_checks_with_the_sites_keys(
-    run, tmp_path, values
-):
+def test_p7_glance_process_verifies_with_the_site_keys(run, tmp_path, values):
     keys = tmp_path / 'location.keys'
     keys.write_text(f'k9 {"9a" * 32}\n')
-    done = run(program=PROGRAM, more=f'location_keys_file = {keys}', **values)
-    assert "unknown key 'k1'" in done.stdout, done.stderr
+    result = run(
+        program=PROGRAM, more=f'location_keys_file = {keys}', **values
+    )
+    assert "unknown key 'k1'" in result.stdout, result.stderr

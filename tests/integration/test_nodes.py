@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Several nodes of one site, with real agents at one engine."""
+"""Sites with several nodes, whose real agents share one metadata backend."""
 
 import signal
 
@@ -25,25 +25,27 @@ authority = agents.authority  # a fixture
 
 @pytest.fixture
 def make(tmp_path, authority):
-    """Return a function that starts nodes: (site, node, metadata). Each site
-    has the first node of each other one in ``peers``."""
-    made = []
+    """Return a function that starts nodes from (site, node, metadata) tuples.
 
-    def begin(*wanted):
-        found = [RunningNode(tmp_path, authority, *each) for each in wanted]
-        first = {node.site: node.peer for node in reversed(found)}
-        made.extend(found)
-        for node in found:
+    Each site lists the first node of every other site in ``peers``.
+    """
+    all_nodes = []
+
+    def begin(*specs):
+        started = [RunningNode(tmp_path, authority, *spec) for spec in specs]
+        first = {node.site: node.peer for node in reversed(started)}
+        all_nodes.extend(started)
+        for node in started:
             node.values['peers'] = ','.join(
                 peer for site, peer in first.items() if site != node.site
             )
             node.start()
-        for node in found:
+        for node in started:
             until(node.status, 120, f'agent of {node.name}')
-        return found
+        return started
 
     yield begin
-    for node in made:
+    for node in all_nodes:
         node.stop()
 
 
@@ -53,10 +55,13 @@ def redis(tmp_path):
 
 
 def states(node):
-    return {name: its['state'] for name, its in node.status()['nodes'].items()}
+    return {
+        name: node_status['state']
+        for name, node_status in node.status()['nodes'].items()
+    }
 
 
-def test_one_leads_and_another_takes_over(make, redis):
+def test_leadership_fails_over_to_another_node(make, redis):
     first, second, rennes = make(
         ('paris', 'a', redis), ('paris', 'b', redis), ('rennes', 'rennes')
     )
@@ -64,7 +69,7 @@ def test_one_leads_and_another_takes_over(make, redis):
         first, second = second, first
     until(lambda: states(first).get(second.name) == 'running')
     assert sorted(states(second).values()) == ['leader', 'running']
-    # It stands still: another one leads, and goes on with what is due.
+    # While the leader is frozen, the other node takes over its tasks.
     first.signal(signal.SIGSTOP)
     until(lambda: second.is_leader, 60, 'another one leads')
     rennes.records.update('task', 'x', lambda present: {'message': 'new'})
@@ -93,7 +98,7 @@ def test_an_agent_that_stops_hands_over_at_once(make, redis):
     until(lambda: second.is_leader, 60)
 
 
-def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
+def test_p3_a_site_survives_the_loss_of_a_node(make, redis):
     first, second, rennes = make(
         ('paris', 'a', redis), ('paris', 'b', redis), ('rennes', 'rennes')
     )
@@ -108,14 +113,15 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
         60,
         'rennes is told of both nodes',
     )
-    # The one that rennes has in ``peers``, and that may lead.
+    # Kill the node that rennes lists in ``peers``. It may be the leader.
     first.kill()
     until(lambda: second.is_leader, 60)
 
     def is_read():
         try:
             return rennes.read(manifest) == data
-        except errors.ImageDataUnavailable:  # its agent has not looked yet
+        # its agent has not noticed the change yet
+        except errors.ImageDataUnavailable:
             return False
 
     until(is_read, 60)
@@ -123,10 +129,10 @@ def test_p3_the_loss_of_a_node_is_not_that_of_its_site(make, redis):
     until(lambda: rennes.records.get('task', 'x'), 60)
 
 
-# -- at an engine that all sites share ----------------------------------------
+# -- with a backend that all sites share -------------------------------------
 @pytest.fixture(params=['cockroachdb', 'riak', 'sql'])
 def shared(request, tmp_path):
-    """The address of one, also beside Glance's own SQL."""
+    """Return the URL of a shared backend, which may be Glance's SQL database."""
     if request.param != 'sql':
         return metadata_backends.url(request.param, tmp_path)
     url = cockroach.database()
@@ -136,9 +142,10 @@ def shared(request, tmp_path):
     return f'sql+{url}'
 
 
-def named(node):
-    """Return the node that the record of paris names, as another one reads
-    it."""
+def recorded_leader(node):
+    """Return the leader named in the site record of paris, as ``node`` sees
+    it.
+    """
     record = node.records.get('site', 'paris')
     return record and resolved_values(record)['site']['node']
 
@@ -148,7 +155,7 @@ def nodes_of_paris(node):
 
 
 @pytest.mark.long
-def test_one_leads_where_sites_share_an_engine(make, shared):
+def test_each_site_has_one_leader_on_a_shared_backend(make, shared):
     first, second, rennes = make(
         ('paris', 'a', shared), ('paris', 'b', shared), ('rennes', 'c', shared)
     )
@@ -157,17 +164,19 @@ def test_one_leads_where_sites_share_an_engine(make, shared):
     if second.is_leader:
         first, second = second, first
     until(lambda: len(states(second)) == 2)
-    until(lambda: named(rennes) == first.name)
+    until(lambda: recorded_leader(rennes) == first.name)
     first.signal(signal.SIGSTOP)
-    until(lambda: named(rennes) == second.name, 60, 'another one leads')
+    until(
+        lambda: recorded_leader(rennes) == second.name, 60, 'another one leads'
+    )
     first.signal(signal.SIGCONT)
     until(lambda: states(first).get(second.name) == 'leader')
-    assert not first.is_leader and named(rennes) == second.name
+    assert not first.is_leader and recorded_leader(rennes) == second.name
     if not shared.startswith('sql'):
-        _serves_when_one_is_lost(first, second, rennes)
+        _check_serves_after_node_loss(first, second, rennes)
 
 
-def _serves_when_one_is_lost(first, second, rennes):
+def _check_serves_after_node_loss(first, second, rennes):
     data = agents.data_of(3_000_000)
     manifest = first.create(data)
     until(lambda: states(second).get(first.name) == 'running', 60)
@@ -176,7 +185,7 @@ def _serves_when_one_is_lost(first, second, rennes):
     first.kill()
     until(lambda: states(second).get(first.name) == 'down', 60)
     assert rennes.read(manifest) == data
-    # It will not return.
+    # Remove the dead node permanently.
     assert nodes.remove(second.records, second.agent, first.name, False) == []
     until(lambda: list(states(second)) == [second.name], 60)
     until(lambda: list(nodes_of_paris(rennes)) == [second.name], 60)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One process serves one site: that of the configuration which Glance itself
-runs with. Whatever else reads a glance-api.conf changes nothing."""
+"""A process serves only the site of the configuration that Glance runs with.
+
+Other components that parse a glance-api.conf must not change that site.
+"""
 
 import os
 import subprocess
@@ -67,15 +69,15 @@ def run(tmp_path):
     (tmp_path / 'stock.conf').write_text('[DEFAULT]\n')
 
     def call(*lines, code=0, **environment):
-        done = subprocess.run(
+        result = subprocess.run(
             [sys.executable, '-W', 'ignore', '-c', BEGIN + '\n'.join(lines)],
             capture_output=True,
             text=True,
             cwd=tmp_path,
             env={**os.environ, **environment},
         )
-        assert done.returncode == code, done.stdout + done.stderr
-        return done.stdout
+        assert result.returncode == code, result.stdout + result.stderr
+        return result.stdout
 
     return call
 
@@ -104,7 +106,7 @@ def warnings(output):
         ['before glance', 'after asking'],
     ),
 )
-def test_another_reading_does_not_swap_the_data_api(
+def test_parsing_another_config_does_not_swap_the_data_api(
     run, tmp_path, reads, order
 ):
     lines = ['glance_reads("paris.conf")', 'served()']
@@ -119,7 +121,7 @@ def test_another_reading_does_not_swap_the_data_api(
 
 
 @pytest.mark.parametrize('reads', ['filter_reads', 'token_filter_reads'])
-def test_another_reading_of_the_same_values_is_nothing(run, tmp_path, reads):
+def test_parsing_the_same_values_again_logs_no_warning(run, tmp_path, reads):
     (tmp_path / 'same.conf').write_text((tmp_path / 'paris.conf').read_text())
     output = run(
         'glance_reads("paris.conf")',
@@ -131,7 +133,7 @@ def test_another_reading_of_the_same_values_is_nothing(run, tmp_path, reads):
     assert served(output) == ['paris', 'paris'] and not warnings(output)
 
 
-def test_a_reading_with_one_other_value_is_named(run, tmp_path):
+def test_the_warning_names_the_option_that_differs(run, tmp_path):
     (tmp_path / 'near.conf').write_text(
         (tmp_path / 'paris.conf').read_text().replace(':9494', ':9495')
     )
@@ -153,7 +155,7 @@ def test_a_reading_with_one_other_value_is_named(run, tmp_path):
         'driver = glance_geo\nsite_name = o\nsync_interval = often\n',
     ],
 )
-def test_another_reading_that_is_unusable_ends_nothing(run, tmp_path, text):
+def test_parsing_another_invalid_config_is_not_fatal(run, tmp_path, text):
     (tmp_path / 'bad.conf').write_text(text)
     output = run(
         'glance_reads("paris.conf")',
@@ -165,8 +167,8 @@ def test_another_reading_that_is_unusable_ends_nothing(run, tmp_path, text):
     assert served(output) == ['paris', 'paris']
 
 
-def test_a_glance_that_does_not_name_us_stays_stock(run, tmp_path):
-    """Also where the machine's default files name us."""
+def test_glance_stays_stock_unless_it_enables_the_plugin(run, tmp_path):
+    """This holds even if the default configuration files enable the plugin."""
     output = run(
         'glance_reads("stock.conf")',
         'filter_reads("other.conf")',
@@ -180,7 +182,7 @@ def test_a_glance_that_does_not_name_us_stays_stock(run, tmp_path):
     assert not (tmp_path / 'other.db').exists()
 
 
-def test_glance_may_read_again_until_somebody_asks(run, tmp_path):
+def test_glance_can_reload_config_until_the_data_api_is_used(run, tmp_path):
     output = run(
         'glance_reads("other.conf")',
         'glance_reads("paris.conf")',
@@ -195,7 +197,7 @@ def test_glance_may_read_again_until_somebody_asks(run, tmp_path):
     assert len(warnings(output)) == 1
 
 
-def test_the_start_says_once_where_the_configuration_came_from(run):
+def test_startup_logs_the_config_source_once(run):
     output = run(
         'glance_reads("paris.conf")',
         'served()',
@@ -208,7 +210,7 @@ def test_the_start_says_once_where_the_configuration_came_from(run):
     assert 'paris.conf, the environment' in line and 'paris.db' in line
 
 
-def test_the_start_shows_no_secret(run, tmp_path):
+def test_startup_logs_no_secret(run, tmp_path):
     (tmp_path / 'paris.conf').write_text(
         (tmp_path / 'paris.conf').read_text() + '[database]\nconnection = '
         'mysql+pymysql://user:hidden@host/glance?password=hidden\n'
@@ -233,13 +235,13 @@ PROGRAMS = sorted(
     'program', tiers.variants(PROGRAMS, ['api', 'manage'])
 )
 def test_reading_a_configuration_opens_nothing(run, tmp_path, program):
-    """A command of root's must leave no file that glance-api can't write."""
+    """A command run as root must not leave files that glance-api cannot write."""
     run(f'from glance.cmd import {program}', 'glance_reads("paris.conf")')
     assert not (tmp_path / 'paris.db').exists()
 
 
-def test_a_command_that_asks_for_no_metadata_opens_none(run, tmp_path):
-    done = subprocess.run(
+def test_a_command_opens_metadata_only_if_needed(run, tmp_path):
+    result = subprocess.run(
         [
             str(Path(sys.executable).with_name('glance-status')),
             '--config-file',
@@ -251,7 +253,7 @@ def test_a_command_that_asks_for_no_metadata_opens_none(run, tmp_path):
         text=True,
         env={**os.environ, 'PYTHONWARNINGS': 'ignore'},
     )
-    assert 'Upgrade Check' in done.stdout, done.stderr
+    assert 'Upgrade Check' in result.stdout, result.stderr
     assert not (tmp_path / 'paris.db').exists()
 
 
@@ -277,8 +279,10 @@ def test_our_commands_read_the_files_that_glance_api_reads(
     assert configuration.default_files() == wsgi_app._get_config_files()
 
 
-def test_our_commands_read_the_folders_that_glance_api_reads(run, tmp_path):
-    """Those of glance-api, not those named like our command."""
+def test_our_commands_read_the_directories_that_glance_api_reads(
+    run, tmp_path
+):
+    """The directories are named after glance-api, not after our command."""
     folder = tmp_path / 'place' / 'glance-api.conf.d'
     folder.mkdir(parents=True)
     (folder / '50-site.conf').write_text('[glance_geo]\nnode_name = left\n')

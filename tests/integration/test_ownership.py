@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What root's commands make can be written by the user that runs Glance."""
+"""Files created by commands run as root are writable by the Glance user."""
 
 import ast
 import io
@@ -30,8 +30,8 @@ as_root = pytest.mark.skipif(
     reason='only root can give files away: run the tests as root',
 )
 
-#: What makes a file or folder, and may be called in ``ownership`` alone.
-MAKES = {
+#: Calls that create a file or directory. Only ``ownership`` may use them.
+CREATING_CALLS = {
     'mkdir',
     'makedirs',
     'mknod',
@@ -49,37 +49,39 @@ MAKES = {
 }
 
 
-def _makes(call):
-    """Say whether a call could make a file of root's."""
+def _creates_file(call):
+    """Return whether a call could create a file owned by root."""
     name, text = ast.unparse(call.func), ast.unparse(call)
     if name.endswith('open'):
         return 'opener=' not in text and re.search(
             r"O_CREAT|'[wxa]b?\+?'", text
         )
     module, _, method = name.rpartition('.')
-    return method in MAKES and (method != 'connect' or module == 'sqlite3')
+    return method in CREATING_CALLS and (
+        method != 'connect' or module == 'sqlite3'
+    )
 
 
-def test_files_are_made_in_one_place():
-    folder = Path(glance_geo.__file__).parent
+def test_only_the_ownership_module_creates_files():
+    directory = Path(glance_geo.__file__).parent
     elsewhere = [
-        f'{path.relative_to(folder)}:{call.lineno}: {ast.unparse(call)}'
-        for path in sorted(folder.rglob('*.py'))
+        f'{path.relative_to(directory)}:{call.lineno}: {ast.unparse(call)}'
+        for path in sorted(directory.rglob('*.py'))
         for call in ast.walk(ast.parse(path.read_text()))
         if isinstance(call, ast.Call)
-        and _makes(call)
+        and _creates_file(call)
         and path.name != 'ownership.py'
     ]
     allowed = (
-        'conf/location_keys.py',  # has the owner of what it replaces
-        'disk/sqlite.py',  # its file is made before
-        'operations/join.py',  # a folder that goes with the call
-        'store/chunks/inventory.py',  # a temporary database without a name
+        'conf/location_keys.py',  # keeps the owner of the replaced file
+        'disk/sqlite.py',  # the file is created beforehand
+        'operations/join.py',  # a temporary directory
+        'store/chunks/inventory.py',  # an anonymous temporary database
     )
     assert [line for line in elsewhere if not line.startswith(allowed)] == []
 
 
-# -- as an operator does it, who is root -------------------------------------
+# -- commands run as root ----------------------------------------------------
 CONF = """\
 [DEFAULT]
 enabled_backends = geo:geo
@@ -96,10 +98,10 @@ geo_store_datadir = {data}/chunks
 class Node:
     """A node whose data belongs to the user that runs Glance."""
 
-    def __init__(self, folder):
-        self.data = folder / 'data'
+    def __init__(self, directory):
+        self.data = directory / 'data'
         self.data.mkdir(mode=0o750)
-        self.config = folder / 'glance-api.conf'
+        self.config = directory / 'glance-api.conf'
         self.config.write_text(CONF.format(data=self.data))
         self.give()
 
@@ -111,13 +113,13 @@ class Node:
         return command(self.config, *arguments, '-f', 'json')
 
     def not_theirs(self):
-        """Return what its user can't write."""
+        """Return the paths that the Glance user cannot write."""
         return [
             str(path)
             for path in (self.data, *self.data.rglob('*'))
-            if (found := path.lstat()).st_uid != USER
-            or found.st_gid != GROUP
-            or not found.st_mode & 0o200
+            if (stat := path.lstat()).st_uid != USER
+            or stat.st_gid != GROUP
+            or not stat.st_mode & 0o200
         ]
 
 
@@ -127,7 +129,7 @@ def node(tmp_path):
 
 
 @as_root
-def test_what_commands_make_belongs_to_the_folders_owner(node, tmp_path, rng):
+def test_created_files_belong_to_the_directory_owner(node, tmp_path, rng):
     definitions = tmp_path / 'metadefs'
     definitions.mkdir()
     (definitions / 'a.json').write_text('{"namespace": "N"}')
@@ -138,7 +140,7 @@ def test_what_commands_make_belongs_to_the_folders_owner(node, tmp_path, rng):
     upload(store, IMAGE, '0' * 16, io.BytesIO(data), len(data), 'sha512')
     store.collect()
     assert list(node.data.rglob('*.pack'))
-    # SQLite's own files, which are there while somebody has it open.
+    # SQLite's auxiliary files exist while the database is open.
     assert list(node.data.rglob('*-wal')) and list(node.data.rglob('*-shm'))
     assert node.not_theirs() == []
     store.close()
@@ -152,7 +154,7 @@ def test_what_commands_make_belongs_to_the_folders_owner(node, tmp_path, rng):
 
 
 @as_root
-def test_a_site_that_root_begins_anew_is_still_its_users(sites, tmp_path):
+def test_a_bootstrap_by_root_preserves_ownership(sites, tmp_path):
     here = tmp_path / 'here'
     here.mkdir()
     nantes = Nantes(sites, here)
@@ -196,7 +198,7 @@ def test_keys_that_root_renews_are_readable_to_the_group(tmp_path):
 
 @as_root
 def test_a_database_that_is_open_is_not_touched(node):
-    """Closing a file gives up what this process has locked in it."""
+    """Closing a file releases all locks that this process holds on it."""
     path = node.data / 'a.db'
     first = sqlite.connect(path)
     first.execute('CREATE TABLE t (a)')

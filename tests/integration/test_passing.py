@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A read is served also where what it brings can't be kept: the store at its
-limit, the disk full or read-only."""
+"""Pass-through reads, whose chunks cannot be stored locally.
+
+A read succeeds even if the store is at its limit, or the disk is full or
+read-only.
+"""
 
 import io
 import threading
@@ -36,7 +39,7 @@ def _disk_full(site, monkeypatch):
 
 
 def _disk_fills_up(site, monkeypatch):
-    """While it fetches."""
+    """Make the disk fill up during the fetch."""
     append, count = packs.PackWriter.append, [0]
 
     def full(self, *arguments):
@@ -63,7 +66,7 @@ def _index_full(site, monkeypatch):
     monkeypatch.setattr(site.store, 'add_replica', refuse)
 
 
-UNABLE = {
+STORAGE_FAULTS = {
     'at its limit': _at_its_limit,
     'disk full': _disk_full,
     'disk fills up': _disk_fills_up,
@@ -74,7 +77,7 @@ UNABLE = {
 
 @pytest.fixture
 def pair(sites):
-    """A site with an image, and one that heard of it."""
+    """Return a site with an image, and a site with only its metadata."""
     paris, rennes, _ = sites
     data = data_of(9_000_000)
     manifest = paris.create(data)
@@ -84,7 +87,7 @@ def pair(sites):
 
 @pytest.fixture
 def through(pair, tmp_path):
-    """The agent of the other site, as its glance-api asks it."""
+    """Return the client through which glance-api calls the agent of rennes."""
     rennes = pair[1]
     path = str(tmp_path / 'agent.sock')
     serving = serve_local(rennes.agent.local_server, path)
@@ -92,8 +95,8 @@ def through(pair, tmp_path):
     serving.stop()
 
 
-@pytest.mark.parametrize('unable', UNABLE.values(), ids=UNABLE)
-def test_p3_a_read_is_served_though_it_can_not_be_kept(
+@pytest.mark.parametrize('unable', STORAGE_FAULTS.values(), ids=STORAGE_FAULTS)
+def test_p3_a_read_succeeds_if_chunks_cannot_be_stored(
     pair, through, unable, monkeypatch
 ):
     paris, rennes, manifest, data = pair
@@ -103,7 +106,7 @@ def test_p3_a_read_is_served_though_it_can_not_be_kept(
         stop = None if length is None else start + length
         assert b''.join(reader.read(start, length)[0]) == data[start:stop]
     assert rennes.agent.status()['chunks_passed_through'] > 100
-    # Once it can be kept, it is.
+    # The chunks are stored as soon as that is possible again.
     monkeypatch.undo()
     rennes.store.limit = 0
     assert read(rennes, manifest) == data
@@ -112,9 +115,7 @@ def test_p3_a_read_is_served_though_it_can_not_be_kept(
     assert read(rennes, manifest) == data
 
 
-def test_p5_many_readers_of_what_is_not_kept_cause_one_transfer(
-    pair, monkeypatch
-):
+def test_p5_pass_through_readers_share_one_transfer(pair, monkeypatch):
     agents.disable_hedging(monkeypatch)
     paris, rennes, manifest, data = pair
     _disk_full(rennes, monkeypatch)
@@ -136,7 +137,7 @@ def test_p5_many_readers_of_what_is_not_kept_cause_one_transfer(
     )
 
 
-def test_p7_what_must_stay_elsewhere_is_not_passed_either(pair, monkeypatch):
+def test_p7_pass_through_obeys_placement(pair, monkeypatch):
     paris, rennes, manifest, _ = pair
     _disk_full(rennes, monkeypatch)
     paris.records.update(
@@ -154,19 +155,19 @@ def test_p7_what_must_stay_elsewhere_is_not_passed_either(pair, monkeypatch):
         read(rennes, manifest)
 
 
-def test_p2_wrong_bytes_are_not_passed(pair, monkeypatch):
+def test_p2_pass_through_rejects_corrupt_chunks(pair, monkeypatch):
     paris, rennes, manifest, _ = pair
     _disk_full(rennes, monkeypatch)
     load = type(paris.store.view([IMAGE], manifest)).load
 
     def flipped(self, names):
-        found, missing = load(self, names)
+        chunks, missing = load(self, names)
         if self._store is paris.store:
-            found = {
+            chunks = {
                 name: data[:-1] + bytes([data[-1] ^ 1])
-                for name, data in found.items()
+                for name, data in chunks.items()
             }
-        return found, missing
+        return chunks, missing
 
     monkeypatch.setattr(
         'glance_geo.store.chunks.view.LocalChunkView.load', flipped
@@ -177,17 +178,15 @@ def test_p2_wrong_bytes_are_not_passed(pair, monkeypatch):
         read(rennes, manifest)
 
 
-def test_p2_a_corrupt_chunk_that_can_not_be_replaced_is_passed(
-    pair, monkeypatch
-):
-    """The store is full or read-only, and has a chunk that can't be read."""
+def test_p2_pass_through_bypasses_a_corrupt_local_chunk(pair, monkeypatch):
+    """The store is full or read-only, and contains an unreadable chunk."""
     paris, rennes, manifest, data = pair
     assert read(rennes, manifest) == data
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
     for path in rennes.store.pack_files():
-        held = bytearray(path.read_bytes())
-        held[len(held) // 2] ^= 1
-        path.write_bytes(held)
+        content = bytearray(path.read_bytes())
+        content[len(content) // 2] ^= 1
+        path.write_bytes(content)
 
     def refuse(*arguments):
         raise errors.StoreFull('disk full')
@@ -198,7 +197,7 @@ def test_p2_a_corrupt_chunk_that_can_not_be_replaced_is_passed(
     assert rennes.agent.storage.pass_through.chunks_passed_through
 
 
-def test_nobody_has_it(pair, monkeypatch):
+def test_pass_through_fails_without_a_source(pair, monkeypatch):
     paris, rennes, manifest, _ = pair
     _disk_full(rennes, monkeypatch)
     paris.serving.stop()
@@ -215,7 +214,7 @@ def test_p3_a_read_does_not_fail_for_chunks_that_it_needs_only_later(
 ):
     _, rennes, manifest, _ = pair
     _read_only(rennes, monkeypatch)
-    names = [manifest, bytes(32)]  # Nobody gives the second one.
+    names = [manifest, bytes(32)]  # No site has the second chunk.
     reading = ReadPosition('reader', 0, 9, 1, False)
     assert [*through.ensure(IMAGE, manifest, names, reading=reading)] == [
         manifest

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that tests start sooner do what those from a shell do."""
+"""Preloaded programs behave like programs started from a shell."""
 
 import os
 import signal
@@ -31,17 +31,15 @@ def test_output_and_exit_status_are_those_of_the_program(command):
     fresh = subprocess.run(
         command, env=apart.environment(), capture_output=True, text=True
     )
-    done = processes.run(command)
-    assert (done.returncode, done.stdout, done.stderr) == (
+    result = processes.run(command)
+    assert (result.returncode, result.stdout, result.stderr) == (
         fresh.returncode,
         fresh.stdout,
         fresh.stderr,
     )
 
 
-def test_it_has_the_environment_folder_and_session_that_were_asked_for(
-    tmp_path,
-):
+def test_process_gets_the_requested_environment_cwd_and_session(tmp_path):
     process = preloaded.start(
         [
             program('gunicorn'),
@@ -57,10 +55,12 @@ def test_it_has_the_environment_folder_and_session_that_were_asked_for(
         wait((tmp_path / 'here.sock').exists)
         assert process.poll() is None
         assert os.getsid(process.pid) == process.pid
-        shown = Path(f'/proc/{process.pid}/environ').read_bytes().split(b'\0')
-        assert b'SEEN=yes' in shown
+        environ = (
+            Path(f'/proc/{process.pid}/environ').read_bytes().split(b'\0')
+        )
+        assert b'SEEN=yes' in environ
         assert {
-            name.partition(b'=')[0].decode() for name in shown if name
+            name.partition(b'=')[0].decode() for name in environ if name
         } == {*apart.environment(), 'SEEN'}
     finally:
         os.kill(process.pid, signal.SIGTERM)

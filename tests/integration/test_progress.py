@@ -189,7 +189,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
         return {holding['image']: holding for holding in found}
 
     for number in range(200):
-        tells.tell(
+        tells.publish(
             {
                 **replica_reports.as_removed(MINIMAL),
                 'image': f'i{number}',
@@ -199,7 +199,7 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
         )
     assert len(written()) == reporter._BURST
     # That one is whole is told at once, and not what was to be told before.
-    tells.tell({**MINIMAL, 'image': 'i199', 'here': 40})
+    tells.publish({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
     tells._limiter = EventRateLimiter(200, 3600)
     tells.flush()
@@ -225,7 +225,7 @@ def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
 
     for here in range(1, 36):
         for image in 'ab':
-            tells.tell({**MINIMAL, 'image': image, 'here': here})
+            tells.publish({**MINIMAL, 'image': image, 'here': here})
         now[0] += 1
         tells.flush()
         assert {*told().values()} == {1 if here < 30 else 30}
@@ -256,17 +256,22 @@ def test_p9_progress_does_not_fall_back_while_all_is_looked_for():
             )
 
         def count(self, images, manifest):
-            if held._counted[IMAGE, b'm'].found is not None:
-                seen.append((held.of([IMAGE], b'm'), held.data([IMAGE], b'm')))
+            if held._counted[IMAGE, b'm'].counts is not None:
+                seen.append(
+                    (
+                        held.get_counts([IMAGE], b'm'),
+                        held.present_bytes([IMAGE], b'm'),
+                    )
+                )
             return self.here, 100, self.here
 
     store = Store()
     held = ChunkCountCache(store)
     held.count([IMAGE], b'm')
-    held.came(IMAGE, b'm', 20, 20)
+    held.add_received(IMAGE, b'm', 20, 20)
     store.here = 30
     for _ in range(2):
-        assert held.data([IMAGE], b'm') == 300
+        assert held.present_bytes([IMAGE], b'm') == 300
         held.count([IMAGE], b'm')
     assert seen == [((30, 100, 30), 300)] * 2
 
@@ -294,13 +299,13 @@ def test_an_image_is_known_to_be_whole_when_its_last_chunk_came():
 
     store = Store()
     held = ChunkCountCache(store)
-    assert held.of([IMAGE], b'm')[0] == 30
-    held.came(IMAGE, b'm', 69, 69)
-    assert held.of([IMAGE], b'm')[0] == 99
+    assert held.get_counts([IMAGE], b'm')[0] == 30
+    held.add_received(IMAGE, b'm', 69, 69)
+    assert held.get_counts([IMAGE], b'm')[0] == 99
     assert store.looks == 1
     store.here = 100
-    held.came(IMAGE, b'm', 1, 1)
-    assert held.of([IMAGE], b'm') == (100, 100, 100)
+    held.add_received(IMAGE, b'm', 1, 1)
+    assert held.get_counts([IMAGE], b'm') == (100, 100, 100)
 
 
 def test_a_budget_is_spent_and_comes_back():
@@ -312,10 +317,10 @@ def test_a_budget_is_spent_and_comes_back():
         budget.take(),
         budget.take(),
     ] == [True, False, True, True, False]
-    assert not budget.allows()
+    assert not budget.has_token()
     budget = EventRateLimiter(1, 0.01)
     budget.take()
-    wait(budget.allows)
+    wait(budget.has_token)
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which sites run: a link that is cut is not taken for a site that is down,
-and one that never answers holds nothing up."""
+"""Liveness: a cut link is not mistaken for a site that is down, and a peer
+that never responds blocks nothing.
+"""
 
 import contextlib
 import socket
@@ -25,31 +26,31 @@ authority = agents.authority  # a fixture
 
 @pytest.fixture
 def cut(tmp_path, authority):
-    """Three sites; paris reaches nantes at a port where nobody answers."""
+    """Return three sites. Paris calls nantes at a port that never responds."""
     with socket.create_server(('127.0.0.1', 0)) as silent:
-        made = [
+        all_sites = [
             Site(name, tmp_path, authority)
             for name in ('paris', 'rennes', 'nantes')
         ]
-        paris, rennes, nantes = made
-        for site in made:
+        paris, rennes, nantes = all_sites
+        for site in all_sites:
             site.serve()
         wrong = SimpleNamespace(name='nantes', port=silent.getsockname()[1])
         paris.connect([rennes, wrong])
         rennes.connect([paris, nantes])
         nantes.connect([rennes])
-        for site in made:
+        for site in all_sites:
             site.run()
-        yield made
-        for site in made:
+        yield all_sites
+        for site in all_sites:
             with contextlib.suppress(OSError):
                 site.stop()
 
 
 def states(site):
     return {
-        name: (found.state, found.reached_by)
-        for name, found in site.agent.exchange.liveness.look().items()
+        name: (status.state, status.reached_by)
+        for name, status in site.agent.exchange.liveness.look().items()
     }
 
 
@@ -62,7 +63,7 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
         'nantes': (State.ALIVE, None),
     }
     monkeypatch.setattr(liveness, '_WAIT_SECONDS', 1.0)
-    # It takes connections, and never answers: nothing else waits for it.
+    # The port accepts connections but never responds. Other work continues.
     wait(
         lambda: (
             states(paris)
@@ -78,7 +79,7 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
     nantes.serving.stop()
     wait(lambda: states(paris)['nantes'] == (State.DOWN, None))
     assert states(paris)['rennes'] == (State.ALIVE, None)
-    # With nobody to ask, it is not known which end is cut off.
+    # With no peer to ask, paris cannot tell which side is cut off.
     rennes.serving.stop()
     wait(
         lambda: (
@@ -91,38 +92,43 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
     )
 
 
-def away(name, port=1):
-    """A site at a port where nobody listens."""
+def unreachable_site(name, port=1):
+    """Return a site at a port that has no listener."""
     return SimpleNamespace(name=name, port=port)
 
 
 @pytest.fixture
 def make(tmp_path, authority):
-    """Make sites that run, each with those that it has in ``peers``."""
-    made = {}
+    """Return a function that starts sites, given the ``peers`` of each."""
+    all_sites = {}
 
     def all_of(**peers):
-        made.update({name: Site(name, tmp_path, authority) for name in peers})
-        for site in made.values():
+        all_sites.update(
+            {name: Site(name, tmp_path, authority) for name in peers}
+        )
+        for site in all_sites.values():
             site.serve()
-        for name, its in peers.items():
-            made[name].connect(
-                [made[peer] if type(peer) is str else peer for peer in its]
+        for name, peer_list in peers.items():
+            all_sites[name].connect(
+                [
+                    all_sites[peer] if type(peer) is str else peer
+                    for peer in peer_list
+                ]
             )
-        for site in made.values():
+        for site in all_sites.values():
             site.run()
-        return made.values()
+        return all_sites.values()
 
     yield all_of
-    for site in made.values():
+    for site in all_sites.values():
         site.stop()
 
 
-def test_p9_who_calls_here_is_not_down_whoever_can_not_call_it(make):
-    """A link that works one way: behind a NAT, or a firewall."""
+def test_p9_a_site_that_calls_in_is_not_down(make):
+    """The link works in one direction only, as behind a NAT or a firewall."""
     paris, _, _ = make(
-        paris=['rennes', away('nantes')],
-        rennes=['paris', away('nantes')],
+        paris=['rennes', unreachable_site('nantes')],
+        rennes=['paris', unreachable_site('nantes')],
         nantes=['paris'],
     )
     wait(lambda: paris.agent.syncs.has_asked('nantes'))
@@ -131,11 +137,11 @@ def test_p9_who_calls_here_is_not_down_whoever_can_not_call_it(make):
         assert states(paris)['rennes'] == (State.ALIVE, None)
 
 
-def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
+def test_p9_status_and_health_agree_on_liveness(make, monkeypatch):
     monkeypatch.setattr(liveness, '_WATCH_SECONDS', 0.1)
     paris, rennes, _ = make(
-        paris=['rennes', away('nantes'), away('lyon')],
-        rennes=['paris', 'nantes', away('lyon')],
+        paris=['rennes', unreachable_site('nantes'), unreachable_site('lyon')],
+        rennes=['paris', 'nantes', unreachable_site('lyon')],
         nantes=['rennes'],
     )
 
@@ -161,7 +167,7 @@ def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
         'nantes': 'suspect',
         'lyon': 'down',
     }
-    # Once rennes has reached it.
+    # Wait until rennes has reached nantes.
     wait(
         lambda: (
             told()
@@ -176,7 +182,7 @@ def test_p9_all_that_tell_of_a_site_tell_the_same(make, monkeypatch):
 def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
     with socket.create_server(('127.0.0.1', 0), backlog=1024) as silent:
         others = [
-            away(f's{number}', silent.getsockname()[1])
+            unreachable_site(f's{number}', silent.getsockname()[1])
             for number in range(500)
         ]
         before = threading.active_count()
@@ -187,24 +193,24 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
             counted.setattr(
                 PeerSync, 'ask_soon', lambda sync: tried.append(sync)
             )
-            wanted = {'sites': [f's{number}' for number in range(64)]}
+            request = {'sites': [f's{number}' for number in range(64)]}
             for _ in range(10):
-                rennes.agent.peers['paris'].ask(liveness.CALL, wanted)
+                rennes.agent.peers['paris'].ask(liveness.CALL, request)
             assert len(tried) <= 2, 'a member keeps all threads busy'
         paris.agent.syncs.pull_soon()
-        most = 0
+        max_threads = 0
         for number in range(5):
             id = f'{number}{IMAGE[1:]}'
             rennes.records.create('image', id, lambda present: {'name': 'x'})
             rennes.agent.exchange.written()
             wait(lambda id=id: paris.records.get('image', id))
-            most = max(most, threading.active_count() - before)
-        # Pools of two agents, which start threads as they need them, take
-        # up to about 80 however many peers there are.
-        assert most < len(others) // 4
+            max_threads = max(max_threads, threading.active_count() - before)
+        # The pools of two agents start threads on demand, up to about 80
+        # regardless of the number of peers.
+        assert max_threads < len(others) // 4
 
 
-def test_p9_a_clock_that_is_a_year_off_is_told(cut, monkeypatch):
+def test_p9_a_clock_skew_of_a_year_is_reported(cut, monkeypatch):
     paris, rennes, _ = cut
     honest = clock_skew.format_date
     monkeypatch.setattr(
@@ -244,7 +250,7 @@ def test_p9_a_clock_that_jumps_changes_nothing(make, monkeypatch):
         )
 
 
-def test_p7_questions_that_make_no_sense_are_refused(cut):
+def test_p7_malformed_liveness_requests_are_rejected(cut):
     paris, rennes, _ = cut
     for sites in (None, 7, [7], ['x'] * 65, ['\n']):
         with pytest.raises(errors.PeerRefused, match='malformed'):

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: a chunk store's index made anew, where images are in Glance's own
-database."""
+"""P8: rebuilding a chunk store index when images are in Glance's SQL database."""
 
 import types
 
@@ -29,56 +28,63 @@ CONF = {
 
 
 def rebuild(store):
-    """Make the index anew; return what is kept, after a collection."""
+    """Rebuild the index, run garbage collection and return the reopened store."""
     store.close()
     store.directory.index.unlink()
     stores.rebuild_index(
         str(store.path), '', image_data.referenced_image_data(CONF, 'geo')
     )
-    again = ChunkStore(store.path)
-    again.collect()
-    return again
+    rebuilt = ChunkStore(store.path)
+    rebuilt.collect()
+    return rebuilt
 
 
 def damaged_upload(store):
-    """Store an image of which one chunk is lost then."""
-    mine = upload_as(store, data_of(900_000, holes=False), IMAGE, 'red')
+    """Store an image, then corrupt one of its chunks."""
+    uploaded = upload_as(store, data_of(900_000, holes=False), IMAGE, 'red')
     path, entry = entry_at(store, 5)
     flip(path, entry.offset - packs.HEADER_BYTES + 39)  # the stored length
-    return mine.manifest
+    return uploaded.manifest
 
 
-def test_p8_what_a_site_has_of_its_images_stays(store, tmp_path, monkeypatch):
-    """A copy too, and an upload that is damaged in part; but nothing of an
-    image that the database does not have."""
+def test_p8_a_rebuild_keeps_the_data_of_existing_images(
+    store, tmp_path, monkeypatch
+):
+    """Replicas and partly damaged uploads stay. Images that are not in the
+    database do not.
+    """
     glance = RecordStore(MemoryBackend(), 'paris')
-    log = SQLRecords(MemoryBackend(), 'paris', None)
-    monkeypatch.setattr(log, '_images', lambda where: glance.list('image'))
-    monkeypatch.setattr(image_data, 'records', lambda conf: log)
-    mine = damaged_upload(store)
+    sql_records = SQLRecords(MemoryBackend(), 'paris', None)
+    monkeypatch.setattr(
+        sql_records, '_images', lambda where: glance.list('image')
+    )
+    monkeypatch.setattr(image_data, 'records', lambda conf: sql_records)
+    uploaded = damaged_upload(store)
     other = ChunkStore(tmp_path / 'other')
     copy = put(other, data_of(250_000, 4, False), image=OTHER).manifest
     copied(other, store, copy, OTHER, OTHER)
-    record_image(glance, IMAGE, mine, 'red')
+    record_image(glance, IMAGE, uploaded, 'red')
     record_image(glance, OTHER, copy, 'blue', 'rennes')
-    again = rebuild(store)
-    here, total, _ = again.view([IMAGE], mine).chunk_counts()
-    assert here == total - 1
+    rebuilt = rebuild(store)
+    present, total, _ = rebuilt.view([IMAGE], uploaded).chunk_counts()
+    assert present == total - 1
     assert (
-        again.view([OTHER], copy).chunk_counts()[:2]
+        rebuilt.view([OTHER], copy).chunk_counts()[:2]
         == (other.view([OTHER], copy).chunk_counts()[:2])
     )
-    assert {ref.image for ref in again.refs.all()} == {IMAGE, OTHER}
-    again.close()
+    assert {ref.image for ref in rebuilt.refs.all()} == {IMAGE, OTHER}
+    rebuilt.close()
 
 
-def test_p8_where_no_agent_reads_the_database_uploads_stay(store, monkeypatch):
+def test_p8_a_rebuild_without_database_access_keeps_uploads(
+    store, monkeypatch
+):
     def refuse(conf):
         raise errors.ConfigurationInvalid('no agent follows it')
 
     monkeypatch.setattr(image_data, 'records', refuse)
-    mine = damaged_upload(store)
-    again = rebuild(store)
-    here, total, _ = again.view([IMAGE], mine).chunk_counts()
-    assert here == total - 1
-    again.close()
+    uploaded = damaged_upload(store)
+    rebuilt = rebuild(store)
+    present, total, _ = rebuilt.view([IMAGE], uploaded).chunk_counts()
+    assert present == total - 1
+    rebuilt.close()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site that leaves: what goes with it is named first, what it held ends,
-and it takes no more writes."""
+"""Retiring a site: images that would be lost are listed first, its replica
+reports are removed, and it accepts no more writes.
+"""
 
 import pytest
 import webob.exc
@@ -47,13 +48,13 @@ def image(site, *locations, status='active', home='nantes'):
         home=home,
         data={'status': status, 'bound': status == 'active', 'size': 5},
         **{
-            f'loc:{number}': row(*each)
-            for number, each in enumerate(locations)
+            f'loc:{number}': row(*entry)
+            for number, entry in enumerate(locations)
         },
     )
 
 
-def hold(at, site, here=3, total=3, manifest=MANIFEST, **more):
+def report_replica(at, site, here=3, total=3, manifest=MANIFEST, **more):
     at.records.update(
         'holding',
         report_id(ID, f'{site}/{site}'),
@@ -74,7 +75,8 @@ def hold(at, site, here=3, total=3, manifest=MANIFEST, **more):
 
 SHARED, OWN = (GEO,), (FILE, 'nantes')
 CASES = {
-    # Locations, holdings as (site, here of 3), and whether it goes.
+    # Locations, replicas as (site, chunks out of 3), whether the image is
+    # lost.
     'never said': ([SHARED], [], True),
     'whole there alone': ([SHARED], [('nantes', 3)], True),
     'a part elsewhere': ([SHARED], [('nantes', 3), ('paris', 2)], True),
@@ -89,20 +91,22 @@ CASES = {
 
 @pytest.mark.parametrize('case', CASES.values(), ids=CASES)
 def test_p8_a_site_is_not_retired_with_the_only_copy(sites, case):
-    locations, held, goes = case
-    # Each site says itself what is in its own stores.
-    others = [each for each in locations if each[1:] == ('paris',)]
-    image(sites['nantes'], *(each for each in locations if each not in others))
+    locations, replicas, is_lost = case
+    # Each site records the locations in its site-local stores itself.
+    others = [entry for entry in locations if entry[1:] == ('paris',)]
+    image(
+        sites['nantes'], *(entry for entry in locations if entry not in others)
+    )
     if others:
         sync_sites(sites)
         sites['paris'].records.update(
             'image', ID, lambda present: {'loc:9': row(*others[0])}
         )
-    for site, here in held:
-        hold(sites[site], site, here)
+    for site, here in replicas:
+        report_replica(sites[site], site, here)
     sync_sites(sites)
     paris = sites['paris'].records
-    if goes:
+    if is_lost:
         with pytest.raises(errors.PeerRefused, match=ID):
             retirement.retire(paris, 'nantes', 'paris', False)
         assert not membership.retired(paris.get('site', 'nantes'))
@@ -112,18 +116,18 @@ def test_p8_a_site_is_not_retired_with_the_only_copy(sites, case):
         assert retirement.retire(paris, 'nantes', 'paris', False) == []
 
 
-def test_what_it_holds_is_named_also_while_writes_are_missing(sites):
+def test_sole_replicas_are_listed_even_if_writes_are_missing(sites):
     image(sites['nantes'], SHARED)
     sync_sites(sites)
     create(sites['nantes'], 'more', name='y')
-    has = client(sites, 'paris', 'nantes').digest({})['vector']
+    vector = client(sites, 'paris', 'nantes').digest({})['vector']
     with pytest.raises(errors.PeerRefused, match=f'writes.*{ID}'):
         retirement.retire(
-            sites['paris'].records, 'nantes', 'paris', False, has
+            sites['paris'].records, 'nantes', 'paris', False, vector
         )
 
 
-def test_what_another_site_alone_holds_keeps_nobody_here(sites):
+def test_sole_replicas_elsewhere_do_not_block_retirement(sites):
     image(sites['paris'], SHARED, home='paris')
     sync_sites(sites)
     assert (
@@ -132,10 +136,10 @@ def test_what_another_site_alone_holds_keeps_nobody_here(sites):
     )
 
 
-def test_p8_a_copy_at_a_retired_site_counts_no_more(sites):
+def test_p8_a_replica_at_a_retired_site_does_not_count(sites):
     image(sites['nantes'], SHARED)
     for site in ('nantes', 'rennes'):
-        hold(sites[site], site)
+        report_replica(sites[site], site)
     sync_sites(sites)
     paris = sites['paris'].records
     assert retirement.retire(paris, 'rennes', 'paris', False) == []
@@ -143,10 +147,10 @@ def test_p8_a_copy_at_a_retired_site_counts_no_more(sites):
         retirement.retire(paris, 'nantes', 'paris', False)
 
 
-def test_p9_the_holdings_of_a_retired_site_end(sites):
+def test_p9_replica_reports_of_a_retired_site_are_removed(sites):
     image(sites['nantes'], SHARED, (SWARM,))
-    hold(sites['nantes'], 'nantes')
-    hold(sites['rennes'], 'rennes')
+    report_replica(sites['nantes'], 'nantes')
+    report_replica(sites['rennes'], 'rennes')
     sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
     sync_sites(sites, 'paris', 'rennes')
@@ -157,9 +161,8 @@ def test_p9_the_holdings_of_a_retired_site_end(sites):
         ] == ['rennes']
 
 
-def test_p8_no_promise_of_a_retired_site_counts(sites):
-    """A copy is evicted once another site promised to keep its own: that
-    site must not be one that left."""
+def test_p8_a_retired_site_is_not_asked_for_a_lease(sites):
+    """Eviction needs a lease from another site, which must not be retired."""
     image(sites['paris'], SHARED, home='paris')
     sync_sites(sites)
     agent = sites['paris'].agent
@@ -175,14 +178,14 @@ def test_p8_no_promise_of_a_retired_site_counts(sites):
 
 
 def at_site(site, tmp_path):
-    """Return the data API of a site, beside its agent."""
+    """Return a data API that is connected to the site's agent."""
     path = str(tmp_path / f'{site.name}.sock')
     site.agent.contacts.publisher.marker = tmp_path / retired_path(path)
     node_agent = LocalAgent(path)
-    made = api.load('memory://', site=site.name, node_agent=node_agent)
-    made.records.backend = site.records.backend
-    made.records._writer = site.records._writer
-    return made
+    site_api = api.load('memory://', site=site.name, node_agent=node_agent)
+    site_api.records.backend = site.records.backend
+    site_api.records._writer = site.records._writer
+    return site_api
 
 
 WRITES = {
@@ -231,9 +234,9 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
             write(data_api)
         assert 'bootstrap --from paris' in str(refused.value.__cause__), name
     assert data_api.image_get(ADMIN, ID)['name'] == 'still'
-    # Its agent may write of itself, and the rest is as it was.
+    # The agent can still announce itself.
     sites['nantes'].agent.contacts.publisher.announce()
-    # It is taken back.
+    # Readmit the site.
     readmit(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
@@ -247,7 +250,7 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
 def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     sites, tmp_path
 ):
-    """It refuses the site until it hears that it was taken back."""
+    """The peer rejects the site until it learns of the readmission."""
     sync_sites(sites)
     data_api = at_site(sites['nantes'], tmp_path)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
@@ -271,7 +274,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     'sent', [b'', b'\x01junk', 'site/rennes', 'image/nantes']
 )
 def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
-    """A peer that refuses a site can't make it store something else."""
+    """A peer that rejects a site cannot make it store any other record."""
     nantes = sites['nantes'].records
     before = dict(nantes.vector())
     if isinstance(sent, str):
@@ -285,7 +288,7 @@ def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
     assert resolved_values(nantes.get('site', 'nantes')).keys() == {'site'}
 
 
-def test_an_agent_marks_what_its_record_says(sites, tmp_path):
+def test_the_retirement_marker_follows_the_site_record(sites, tmp_path):
     data_api = at_site(sites['nantes'], tmp_path)
     agent = sites['nantes'].agent
     for by in ('paris', None):
@@ -302,10 +305,10 @@ def test_an_agent_marks_what_its_record_says(sites, tmp_path):
             wait(lambda: data_api.image_create(ADMIN, {'status': 'queued'}))
 
 
-def test_where_the_engine_replicates_an_admitted_site_takes_part_at_once(
+def test_a_replicating_backend_needs_no_bootstrap_after_admission(
     sites, monkeypatch
 ):
-    """It has all that there is; only its keys have to be new."""
+    """The site already has all records and only needs new keys."""
     sync_sites(sites)
     paris = sites['paris'].records
     retirement.retire(paris, 'nantes', 'paris', True)
@@ -334,6 +337,6 @@ def test_p7_a_site_retired_without_revocation_needs_new_keys_too(sites):
             sites['nantes'].records, client(sites, 'nantes', 'paris')
         )
     sites['nantes'].renew_keys()
-    # Said twice, it revokes no more than once.
+    # Admitting twice revokes keys only once.
     membership.admit(paris, 'nantes', 'paris')
     bootstrap.run(sites['nantes'].records, client(sites, 'nantes', 'paris'))

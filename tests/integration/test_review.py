@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What was set aside is listed, shown, restored as a new write, discarded."""
+"""Listing, showing, restoring and discarding quarantined records."""
 
 import json
 
@@ -26,16 +26,16 @@ DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
 
 @pytest.fixture(params=('memory', 'sqlite', 'redis'))
 def store(request, tmp_path):
-    made = RecordStore(
+    record_store = RecordStore(
         open_backend(metadata_backends.url(request.param, str(tmp_path))),
         'paris',
     )
-    yield made
-    made.backend.close()
+    yield record_store
+    record_store.backend.close()
 
 
 def dropped(store, kind='image'):
-    """Let an audit remove a record that is deleted for good elsewhere."""
+    """Let an audit quarantine a record that another site permanently deleted."""
     store.create(kind, 'i', lambda present: {'name': 'x'})
     store.is_marked = lambda key, creation: key == f'{kind}/i'
     assert (
@@ -44,53 +44,53 @@ def dropped(store, kind='image'):
         ).dropped
         == 1
     )
-    (one,) = quarantine.list_entries(store)
-    return one
+    (entry,) = quarantine.list_entries(store)
+    return entry
 
 
-def test_p4_what_was_dropped_is_restored_as_a_new_write(store):
-    one = dropped(store, 'namespace')
-    assert (one.kind, one.key) == ('dropped', 'namespace/i')
-    assert quarantine.values_of(one) == {'name': 'x'}
+def test_p4_a_dropped_record_is_restored_as_a_new_write(store):
+    entry = dropped(store, 'namespace')
+    assert (entry.kind, entry.key) == ('dropped', 'namespace/i')
+    assert quarantine.values_of(entry) == {'name': 'x'}
     store.is_marked = lambda key, creation: False
     seen = store.vector()
-    made = quarantine.restore(store, one.id)
+    restored = quarantine.restore(store, entry.id)
     assert resolved_values(store.get('namespace', 'i')) == {'name': 'x'}
-    assert list(store.newer(seen)) == [made]  # so that it spreads
-    there = RecordStore(MemoryBackend(), 'rennes')
-    there.advance(seen)
-    pull(there, Peer(store))
-    assert there.get('namespace', 'i') == made
+    assert list(store.newer(seen)) == [restored]  # so that it replicates
+    remote = RecordStore(MemoryBackend(), 'rennes')
+    remote.advance(seen)
+    pull(remote, Peer(store))
+    assert remote.get('namespace', 'i') == restored
     assert not list(quarantine.list_entries(store))
 
 
 @pytest.mark.parametrize('how', ('marked', 'tombstone'))
 def test_p4_a_deleted_image_is_restored_under_another_id(store, how):
-    """An id never comes back; the bits are found by the one it had."""
-    one = dropped(store)
+    """An id is never reused. The image data is found through the old id."""
+    entry = dropped(store)
     if how == 'tombstone':
         store.is_marked = lambda key, creation: False
         store.create('image', 'i', lambda present: {'deletion': DELETED})
-    made = quarantine.restore(store, one.id)
-    assert made.id != 'i' and resolved_values(made)['name'] == 'x'
-    assert made.id in [record.id for record in store.images_of('i')]
+    restored = quarantine.restore(store, entry.id)
+    assert restored.id != 'i' and resolved_values(restored)['name'] == 'x'
+    assert restored.id in [record.id for record in store.images_of('i')]
 
 
-def test_nothing_is_restored_over_what_is_there(store):
-    one = dropped(store, 'namespace')
+def test_restore_does_not_overwrite_an_existing_record(store):
+    entry = dropped(store, 'namespace')
     store.create('namespace', 'i', lambda present: {'name': 'new'})
     with pytest.raises(errors.RecordInvalid, match='would be overwritten'):
-        quarantine.restore(store, one.id)
+        quarantine.restore(store, entry.id)
     assert resolved_values(store.get('namespace', 'i'))['name'] == 'new'
-    assert quarantine.find(store, one.id) == one
-    assert quarantine.discard(store, one.id) == one
+    assert quarantine.find(store, entry.id) == entry
+    assert quarantine.discard(store, entry.id) == entry
     with pytest.raises(
         errors.QuarantineEntryNotFound, match='quarantine list'
     ):
-        quarantine.discard(store, one.id)
+        quarantine.discard(store, entry.id)
 
 
-def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
+def test_an_invalid_record_from_a_peer_cannot_be_restored(store):
     bad = Record(
         'image',
         'bad',
@@ -99,41 +99,43 @@ def test_what_a_peer_sent_is_restored_only_if_it_can_be_meant(store):
         {'visibility': {('lyon.1', 1): Sibling(1, 'everybody')}},
     )
     origin = RecordStore(MemoryBackend(), 'rennes')
-    pull(store, Peer(origin, lambda found: [codec.encode(bad), b'\1x']))
-    listed = sorted(quarantine.list_entries(store), key=lambda one: one.key)
-    assert [(one.kind, one.peer, one.key) for one in listed] == [
+    pull(store, Peer(origin, lambda frames: [codec.encode(bad), b'\1x']))
+    listed = sorted(
+        quarantine.list_entries(store), key=lambda entry: entry.key
+    )
+    assert [(entry.kind, entry.peer, entry.key) for entry in listed] == [
         ('refused', 'rennes', 'image/bad'),
         ('refused', 'rennes', 'not known'),
     ]
-    for one in listed:
+    for entry in listed:
         with pytest.raises(errors.RecordInvalid):
-            quarantine.restore(store, one.id)
-        quarantine.discard(store, one.id)
+            quarantine.restore(store, entry.id)
+        quarantine.discard(store, entry.id)
     assert not list(quarantine.list_entries(store))
 
 
 def configured(tmp_path):
     url = f'sqlite:///{tmp_path}/paris.db'
-    made = api.load(url, site=SITE)
+    data_api = api.load(url, site=SITE)
     for id in ('i', 'k'):
-        made.records.create(
+        data_api.records.create(
             'namespace',
             id,
             lambda present, id=id: {'id': 7, 'description': f'about {id}'},
         )
-    return made, configure(tmp_path, url)
+    return data_api, configure(tmp_path, url)
 
 
-def test_the_commands_show_and_settle_what_is_kept(tmp_path):
-    made, config = configured(tmp_path)
-    damage(made.records, 'namespace/i', 'cut short')
-    made.records.add_to_quarantine(
+def test_the_commands_list_show_restore_and_discard(tmp_path):
+    data_api, config = configured(tmp_path)
+    damage(data_api.records, 'namespace/i', 'cut short')
+    data_api.records.add_to_quarantine(
         'dropped',
         'namespace/k',
         'the record was permanently deleted at other sites',
-        codec.encode(made.records.get('namespace', 'k')),
+        codec.encode(data_api.records.get('namespace', 'k')),
     )
-    made.records.update(
+    data_api.records.update(
         'namespace', 'k', lambda present: {'deleted': True, 'deleted_at': 1}
     )
     listed = {
@@ -144,34 +146,34 @@ def test_the_commands_show_and_settle_what_is_kept(tmp_path):
     }
     assert listed['unreadable']['record'] == 'namespace/i'
     assert 'discard' in listed['unreadable']['advice']
-    shows = json.loads(
+    details = json.loads(
         command(
             config, 'quarantine', 'show', '-f', 'json', listed['dropped']['id']
         )
     )
-    assert shows['values']['description'] == 'about k'
-    done = command(
+    assert details['values']['description'] == 'about k'
+    output = command(
         config, 'quarantine', 'restore', listed['dropped']['id'], '-f', 'json'
     )
-    assert json.loads(done) == {'kind': 'namespace', 'id': 'k'}
+    assert json.loads(output) == {'kind': 'namespace', 'id': 'k'}
     assert (
-        resolved_values(made.records.get('namespace', 'k'))['description']
+        resolved_values(data_api.records.get('namespace', 'k'))['description']
         == 'about k'
     )
     command(config, 'quarantine', 'discard', listed['unreadable']['id'])
-    assert made.records.get('namespace', 'i') is None
+    assert data_api.records.get('namespace', 'i') is None
     assert not json.loads(command(config, 'quarantine', 'list', '-f', 'json'))
-    made.close()
+    data_api.close()
 
 
-def test_what_is_kept_for_review_outlives_a_bootstrap(store):
+def test_the_quarantine_survives_a_bootstrap(store):
     store.create('namespace', 'n', lambda present: {'name': 'n'})
     dropped(store)
     store.add_to_quarantine('damaged', 'namespace/n', 'a test', b'\1x')
-    kept = list(quarantine.list_entries(store))
+    entries = list(quarantine.list_entries(store))
     quarantine.reset_metadata(store)
     assert store.get('namespace', 'n') is None
     assert {
-        (one.id, one.kind, one.key, one.value)
-        for one in quarantine.list_entries(store)
-    } == {(one.id, one.kind, one.key, one.value) for one in kept}
+        (entry.id, entry.kind, entry.key, entry.value)
+        for entry in quarantine.list_entries(store)
+    } == {(entry.id, entry.kind, entry.key, entry.value) for entry in entries}

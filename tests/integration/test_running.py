@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How the tests run: the same each time, and in company."""
+"""Test infrastructure: reproducible seeds, and ports for parallel runs."""
 
 import hypothesis
 import pytest
@@ -18,7 +18,7 @@ def test_a_test_has_one_seed_unless_another_is_asked_for(monkeypatch):
     assert len({seeds.seed_of('a') for _ in range(10)}) > 1
 
 
-def test_hypothesis_does_as_the_seeds_do():
+def test_hypothesis_follows_the_seed_setting():
     assert hypothesis.settings.default.derandomize is (seeds.given() is None)
 
 
@@ -32,21 +32,21 @@ def test_what_hypothesis_generates_is_marked(_):
 
 
 def test_both_kinds_are_chosen_by_their_mark(request):
-    here = {
+    marked = {
         item.name
         for item in request.session.items
         if item.path == request.path and item.get_closest_marker('generated')
     }
-    assert here in (
+    assert marked in (
         {
             'test_what_is_generated_is_marked',
             'test_what_hypothesis_generates_is_marked',
         },
         set(),
-    ), here
+    ), marked
 
 
-def test_ports_are_ones_own_and_never_the_same_twice(monkeypatch):
+def test_ports_come_from_the_assigned_range_without_repeats(monkeypatch):
     monkeypatch.setenv(planning.PORTS_VARIABLE, '20000-20019')
     monkeypatch.setattr(planning, '_allocated_ports', set())
     ports = planning.free_ports()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sample configuration is what the options say, and it is usable."""
+"""The sample configuration matches the options and is usable."""
 
 import subprocess
 import sys
@@ -9,7 +9,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def test_the_sample_is_up_to_date(tmp_path):
-    made = tmp_path / 'sample.conf'
+    generated = tmp_path / 'sample.conf'
     subprocess.run(
         [
             str(Path(sys.executable).parent / 'oslo-config-generator'),
@@ -18,19 +18,19 @@ def test_the_sample_is_up_to_date(tmp_path):
             '--wrap-width',
             '78',
             '--output-file',
-            str(made),
+            str(generated),
         ],
         check=True,
         capture_output=True,
     )
     assert (
-        made.read_text()
+        generated.read_text()
         == (ROOT / 'etc' / 'glance-geo-site.conf.sample').read_text()
     ), 'run "make config"'
 
 
 def test_drivers_options_can_share_a_group():
-    """As glance_store registers them where stores are not named."""
+    """glance_store registers them in one group if stores are not named."""
     from glance_store import backend
     from oslo_config import cfg
 

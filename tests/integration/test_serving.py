@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent serves: bounds, lanes of this node's calls, and words."""
+"""The agent's servers: connection limits, local worker pools and logging."""
 
 import logging
 import socket
@@ -21,9 +21,9 @@ from glance_geo.replication.rpc.rejection_counters import RejectionCounters
 from tests.support.agents import Site, wait
 
 
-class Guest:
-    def __init__(self, rules, address='', who=''):
-        self._rules = rules
+class FakeConnection:
+    def __init__(self, limiter, address='', who=''):
+        self._rules = limiter
         self.address, self.client = address, who or address
         self.busy, self.why = False, None
 
@@ -32,101 +32,105 @@ class Guest:
         self._rules.remove(self)
 
 
-def test_the_oldest_silent_one_of_an_address_makes_room():
-    rules = connection_limiter.ConnectionLimiter(
+def test_the_oldest_unauthenticated_connection_per_address_is_closed():
+    limiter = connection_limiter.ConnectionLimiter(
         Limits(handshakes_per_address=2)
     )
-    guests = [Guest(rules, address) for address in 'aabaa']
-    for guest in guests:
-        rules.add_unauthenticated(guest)
-    assert [guest.why for guest in guests] == [
+    connections = [FakeConnection(limiter, address) for address in 'aabaa']
+    for connection in connections:
+        limiter.add_unauthenticated(connection)
+    assert [connection.why for connection in connections] == [
         connection_limiter.TOO_MANY_UNAUTHENTICATED,
         connection_limiter.TOO_MANY_UNAUTHENTICATED,
         None,
         None,
         None,
     ]
-    assert rules.state()['without_certificate'] == 3
+    assert limiter.state()['without_certificate'] == 3
 
 
-def test_the_oldest_silent_one_of_all_makes_room():
-    rules = connection_limiter.ConnectionLimiter(
+def test_the_oldest_unauthenticated_connection_overall_is_closed():
+    limiter = connection_limiter.ConnectionLimiter(
         Limits(handshakes_per_address=2, connections=16)
     )
-    guests = [Guest(rules, str(number)) for number in range(6)]
-    for guest in guests:
-        rules.add_unauthenticated(guest)
-    assert [guest.why for guest in guests] == [
+    connections = [FakeConnection(limiter, str(number)) for number in range(6)]
+    for connection in connections:
+        limiter.add_unauthenticated(connection)
+    assert [connection.why for connection in connections] == [
         connection_limiter.TOO_MANY_UNAUTHENTICATED
     ] * 2 + [None] * 4
 
 
-def test_who_is_idle_makes_room_for_its_site_and_nobody_who_is_busy_does():
-    rules = connection_limiter.ConnectionLimiter(
+def test_the_site_limit_closes_only_idle_connections():
+    limiter = connection_limiter.ConnectionLimiter(
         Limits(connections_per_site=3)
     )
-    guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
-    for guest in guests:
-        assert rules.admit_authenticated(guest)
-    guests[0].busy = True
-    assert rules.admit_authenticated(Guest(rules, 'a', 'nantes'))
-    assert [guest.why for guest in guests] == [
+    connections = [FakeConnection(limiter, 'a', 'nantes') for _ in range(3)]
+    for connection in connections:
+        assert limiter.admit_authenticated(connection)
+    connections[0].busy = True
+    assert limiter.admit_authenticated(FakeConnection(limiter, 'a', 'nantes'))
+    assert [connection.why for connection in connections] == [
         None,
         connection_limiter.TOO_MANY_FROM_SITE,
         None,
     ]
-    assert rules.admit_authenticated(Guest(rules, 'a', 'rennes'))
+    assert limiter.admit_authenticated(FakeConnection(limiter, 'a', 'rennes'))
 
 
-def test_where_all_of_a_site_are_busy_the_new_one_is_refused():
-    rules = connection_limiter.ConnectionLimiter(
+def test_a_connection_is_rejected_if_all_of_its_site_are_busy():
+    limiter = connection_limiter.ConnectionLimiter(
         Limits(connections_per_site=3)
     )
-    guests = [Guest(rules, 'a', 'nantes') for _ in range(3)]
-    for guest in guests:
-        assert rules.admit_authenticated(guest)
-        guest.busy = True
-    last = Guest(rules, 'a', 'nantes')
+    connections = [FakeConnection(limiter, 'a', 'nantes') for _ in range(3)]
+    for connection in connections:
+        assert limiter.admit_authenticated(connection)
+        connection.busy = True
+    last = FakeConnection(limiter, 'a', 'nantes')
     assert (
-        not rules.admit_authenticated(last)
+        not limiter.admit_authenticated(last)
         and last.why == connection_limiter.TOO_MANY_FROM_SITE
     )
-    assert not any(guest.why for guest in guests)
+    assert not any(connection.why for connection in connections)
 
 
-def test_all_sites_together_have_a_bound():
-    rules = connection_limiter.ConnectionLimiter(Limits(connections=2))
-    busy, idle, more, refused = (Guest(rules, 'a', who) for who in 'wxyz')
+def test_total_connections_are_limited():
+    limiter = connection_limiter.ConnectionLimiter(Limits(connections=2))
+    busy, idle, more, refused = (
+        FakeConnection(limiter, 'a', who) for who in 'wxyz'
+    )
     busy.busy = more.busy = True
-    assert rules.admit_authenticated(busy) and rules.admit_authenticated(idle)
-    assert rules.admit_authenticated(more)
+    assert limiter.admit_authenticated(busy) and limiter.admit_authenticated(
+        idle
+    )
+    assert limiter.admit_authenticated(more)
     assert idle.why == connection_limiter.TOO_MANY_CONNECTIONS
-    assert not rules.admit_authenticated(refused)
-    assert rules.state()['connections'] == 2
+    assert not limiter.admit_authenticated(refused)
+    assert limiter.state()['connections'] == 2
 
 
-def test_p5_a_short_answer_is_sent_at_once():
-    """Each write is a packet, and so is what acknowledges it."""
+def test_p5_a_short_response_is_sent_in_one_write():
+    """Each write costs one packet and one acknowledgement."""
 
     def application(environ, start_response):
         start_response('200 OK', [])
         return iter([b'some', b'thing'])
 
     serving = serve_metrics(application, ('127.0.0.1', 0), Limits())
-    with socket.create_connection(serving.address) as asking:
-        asking.sendall(b'GET / HTTP/1.1\r\nHost: x\r\n\r\n')
-        assert asking.recv(4096).endswith(b'\r\n\r\nsomething')
+    with socket.create_connection(serving.address) as sock:
+        sock.sendall(b'GET / HTTP/1.1\r\nHost: x\r\n\r\n')
+        assert sock.recv(4096).endswith(b'\r\n\r\nsomething')
     serving.stop()
 
 
-def test_p5_a_short_request_is_sent_at_once():
-    came = []
+def test_p5_a_short_request_is_sent_in_one_write():
+    received = []
 
     def answer():
-        asking, _ = listener.accept()
-        with asking:
-            came.append(asking.recv(4096))
-            asking.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n')
+        sock, _ = listener.accept()
+        with sock:
+            received.append(sock.recv(4096))
+            sock.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n')
 
     transport = rpc_transport.Transport(
         None, rpc_transport.RequestTimers(), 1, 0.0
@@ -136,7 +140,7 @@ def test_p5_a_short_request_is_sent_at_once():
         url = f'http://127.0.0.1:{listener.getsockname()[1]}/'
         with httpx.Client(transport=transport) as client:
             assert client.post(url, content=b'something').status_code == 200
-    assert came[0].endswith(b'\r\n\r\nsomething')
+    assert received[0].endswith(b'\r\n\r\nsomething')
 
 
 @pytest.mark.parametrize(
@@ -149,43 +153,44 @@ def test_p5_a_short_request_is_sent_at_once():
         ('', ''),
     ],
 )
-def test_what_one_host_is_given_counts_as_one_address(address, counts_as):
+def test_the_addresses_of_one_host_count_as_one(address, counts_as):
     assert addresses.host(address) == counts_as
 
 
-def test_p9_refusals_are_said_once_when_they_begin_and_once_when_they_end(
-    caplog,
-):
+def test_p9_rejections_are_logged_when_they_begin_and_end(caplog):
     now = [1000.0]
-    refusals = RejectionCounters('Connections to peers', lambda: now[0])
+    rejections = RejectionCounters('Connections to peers', lambda: now[0])
     with caplog.at_level(logging.INFO):
         for _ in range(100):
-            refusals.note('192.0.2.1', 'no TLS handshake')
-            refusals.log_ended()
+            rejections.note('192.0.2.1', 'no TLS handshake')
+            rejections.log_ended()
             now[0] += 1
         assert len(caplog.records) == 1
         now[0] += 60
-        refusals.log_ended()
-        refusals.log_ended()
+        rejections.log_ended()
+        rejections.log_ended()
     begin, end = caplog.messages
     assert '192.0.2.1' in begin and 'no TLS handshake' in begin
     assert '100' in end and '99 s' in end
-    (told,) = refusals.state()
-    assert told['count'] == 100 and not told['ongoing']
+    (reported,) = rejections.state()
+    assert reported['count'] == 100 and not reported['ongoing']
 
 
 def test_refusals_of_many_addresses_stay_bounded(caplog):
-    refusals = RejectionCounters('Connections to peers')
+    rejections = RejectionCounters('Connections to peers')
     for number in range(10_000):
-        refusals.note(f'192.0.{number // 256}.{number % 256}', 'silent')
-    told = refusals.state()
-    assert len(told) <= 257 and sum(each['count'] for each in told) == 10_000
+        rejections.note(f'192.0.{number // 256}.{number % 256}', 'silent')
+    reported = rejections.state()
+    assert (
+        len(reported) <= 257
+        and sum(item['count'] for item in reported) == 10_000
+    )
     assert len(caplog.records) <= 257
 
 
 @pytest.fixture
 def local(tmp_path):
-    """A local server whose fetches wait until they are let go."""
+    """Start a local server whose fetches block until the gate is opened."""
     gate, begun = threading.Event(), threading.Semaphore(0)
 
     def application(environ, start_response):
@@ -256,12 +261,12 @@ def test_p9_metrics_are_served_beside_silent_connections():
         'reason="too slow",server="peers",site="paris"} 7.0'
     ) in text
     assert serving.state()['connections'] < 50
-    for each in silent:
-        each.close()
+    for item in silent:
+        item.close()
     serving.stop()
 
 
-def test_p7_a_renewed_certificate_is_shown_without_a_restart(tmp_path):
+def test_p7_a_renewed_certificate_is_used_without_a_restart(tmp_path):
     identity.create_authority(tmp_path / 'ca')
     site = Site('paris', tmp_path, tmp_path / 'ca')
     site.serve()
@@ -283,7 +288,7 @@ def test_p7_a_renewed_certificate_is_shown_without_a_restart(tmp_path):
 def test_without_file_descriptors_the_server_waits_and_goes_on(
     tmp_path, monkeypatch
 ):
-    """And it says so once, instead of spinning."""
+    """The server reports the problem once, and does not spin."""
     import resource
 
     identity.create_authority(tmp_path / 'ca')
@@ -291,7 +296,7 @@ def test_without_file_descriptors_the_server_waits_and_goes_on(
     site.serve()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     client = socket.socket()
-    # The lowest that is free is the next one that it would get.
+    # The server would get the lowest free file descriptor next.
     with open('/dev/null') as free:
         resource.setrlimit(resource.RLIMIT_NOFILE, (free.fileno(), hard))
         try:
@@ -299,8 +304,10 @@ def test_without_file_descriptors_the_server_waits_and_goes_on(
             wait(lambda: site.serving.state()['rejected'])
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    (told,) = site.serving.state()['rejected']
-    assert 'file descriptors' in told['reason'] and told['count'] < 1000
+    (reported,) = site.serving.state()['rejected']
+    assert (
+        'file descriptors' in reported['reason'] and reported['count'] < 1000
+    )
     with site.context(ssl.Purpose.SERVER_AUTH).wrap_socket(
         client, server_hostname='127.0.0.1'
     ) as connected:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites of several nodes: any serves any image, and answers other sites."""
+"""Multi-node sites: any node serves any image and responds to other sites."""
 
 import json
 import time
@@ -38,34 +38,37 @@ DATA = data_of(5_000_000)
 
 @pytest.fixture
 def make(tmp_path, authority):
-    """Return a function that makes nodes that run, and know the first one
-    of each other site."""
-    engines, made = {}, []
+    """Return a function that starts nodes, each of which knows the first node
+    of every other site.
+    """
+    backends, all_nodes = {}, []
 
     def begin(*names, shares=True):
-        found = []
+        started = []
         for name in names:
             site, _, node = name.partition('/')
-            engine = (
-                engines.setdefault(site, MemoryBackend()) if node else None
+            backend = (
+                backends.setdefault(site, MemoryBackend()) if node else None
             )
             if not shares:
-                engine = None
-            found.append(Site(site, tmp_path, authority, node or None, engine))
-            found[-1].serve()
-        made.extend(found)
-        first = {site.name: site for site in reversed(made)}
-        for site in found:
+                backend = None
+            started.append(
+                Site(site, tmp_path, authority, node or None, backend)
+            )
+            started[-1].serve()
+        all_nodes.extend(started)
+        first = {site.name: site for site in reversed(all_nodes)}
+        for site in started:
             site.connect(
                 [peer for peer in first.values() if peer.name != site.name],
                 finds=True,
             )
-        for site in found:
+        for site in started:
             site.run()
-        return found
+        return started
 
     yield begin
-    for site in made:
+    for site in all_nodes:
         if site.serving:
             site.stop()
 
@@ -75,7 +78,7 @@ def stop(site):
     site.serving = None
 
 
-def knows_nodes(site, of, number):
+def wait_for_nodes(site, of, number):
     """Wait until a site knows the nodes of another one."""
 
     def does():
@@ -86,25 +89,29 @@ def knows_nodes(site, of, number):
     wait(does, 60)
 
 
-def beside(site, number=1):
+def wait_for_neighbours(site, number=1):
     wait(lambda: len(site.agent.contacts.nodes.same_site()) == number, 60)
 
 
 def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     a, b = make('paris/a', 'paris/b')
-    beside(b)
+    wait_for_neighbours(b)
     manifest = a.create(DATA)
     assert read(b, manifest) == DATA
-    # Placement wants an image at its home, at each node.
+    # Placement requires a replica on every node of the image's home.
     wait(lambda: has_complete_replica(b, manifest), 60)
     wait(lambda: b.agent.status()['pulls']['pulling'] == 0, 60)
     assert not b.agent.chunks.inventory.damaged
 
 
-def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
+def test_p5_an_image_is_transferred_to_a_site_once(make, monkeypatch):
     agents.disable_hedging(monkeypatch)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
+    (
+        wait_for_neighbours(a),
+        wait_for_neighbours(b),
+        wait_for_nodes(rennes, 'paris', 2),
+    )
     manifest = rennes.create(DATA, geo_policy='everywhere')
     wait(
         lambda: (
@@ -117,13 +124,11 @@ def test_p5_an_image_comes_to_a_site_once(make, monkeypatch):
     assert rennes.agent.peer_server.chunks_sent <= total + 1
 
 
-def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(
-    make, monkeypatch
-):
+def test_p5_nodes_of_the_same_site_are_preferred_as_sources(make, monkeypatch):
     agents.disable_hedging(monkeypatch)
     data = data_of(30_000_000)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(b)
+    wait_for_neighbours(b)
     manifest = rennes.create(data)
     wait(lambda: a.records.get('image', IMAGE))
     assert read(a, manifest) == data
@@ -134,18 +139,22 @@ def test_p5_what_a_node_beside_has_is_asked_of_no_other_site(
 
 
 def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
-    """Also by what its agent says now, elsewhere and at another node."""
+    """Live agent status is shown too, at other sites and at other nodes."""
     monkeypatch.setattr(remote_progress, '_IDLE_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
+    (
+        wait_for_neighbours(a),
+        wait_for_neighbours(b),
+        wait_for_nodes(rennes, 'paris', 2),
+    )
     rennes.create(DATA, geo_policy='everywhere')
     wait(lambda: a.records.get('image', IMAGE), 60)
 
     def shown(at):
-        said = answer(images.ImageShow, at, monkeypatch, IMAGE, '-f', 'json')
+        output = answer(images.ImageShow, at, monkeypatch, IMAGE, '-f', 'json')
         return {
             row['node']: (row['state'], bool(row['transferred_bytes']))
-            for row in json.loads(said)
+            for row in json.loads(output)
         }
 
     for node in (a, b, rennes):
@@ -164,8 +173,8 @@ def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
     assert '| paris/a ' in table and '| rennes ' in table
 
 
-def copy_at(node, manifest, *others):
-    """Read an image at a node, and wait until others know of its copy."""
+def replicate_to(node, manifest, *others):
+    """Read an image at a node, and wait until ``others`` know of the replica."""
     wait(lambda: node.records.get('image', IMAGE), 60)
     assert read(node, manifest) == DATA
     node.agent.transfers.fetcher.close_idle_sessions(force=True)
@@ -181,51 +190,55 @@ def copy_at(node, manifest, *others):
         wait(lambda s=site: is_told(s), 60)
 
 
-def test_p8_the_node_that_has_a_copy_promises_to_keep_it(make):
-    """Not the one by which its site is known to the one that leaves."""
+def test_p8_the_node_with_the_replica_grants_the_lease(make):
+    """It need not be the node through which the draining site knows the site."""
     a, b, paris = make('rennes/a', 'rennes/b', 'paris')
-    beside(b), knows_nodes(paris, 'rennes', 2)
+    wait_for_neighbours(b), wait_for_nodes(paris, 'rennes', 2)
     manifest = paris.create(DATA)
-    copy_at(b, manifest, paris)
-    departure = paris.agent.storage.drain
-    departure.begin()
-    wait(lambda: departure.progress and departure.progress.safe, 60)
+    replicate_to(b, manifest, paris)
+    drain = paris.agent.storage.drain
+    drain.begin()
+    wait(lambda: drain.progress and drain.progress.safe, 60)
     assert has_complete_replica(b, manifest) and b.store.refs.leases()
     assert not has_complete_replica(a, manifest) and not a.store.refs.leases()
 
 
-def test_p8_a_site_that_leaves_hands_on_what_any_of_its_nodes_has(make):
+def test_p8_drain_covers_the_replicas_of_all_nodes(make):
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(a), knows_nodes(rennes, 'paris', 2)
+    wait_for_neighbours(a), wait_for_nodes(rennes, 'paris', 2)
     manifest = rennes.create(DATA)
-    copy_at(b, manifest, a)
-    departure = a.agent.storage.drain
-    departure.begin()
-    wait(lambda: departure.progress and departure.progress.safe, 60)
-    assert departure.progress.images == 1
+    replicate_to(b, manifest, a)
+    drain = a.agent.storage.drain
+    drain.begin()
+    wait(lambda: drain.progress and drain.progress.safe, 60)
+    assert drain.progress.images == 1
     ((image, _, site, _),) = rennes.store.refs.leases()
     assert (image, site) == (IMAGE, 'paris')
 
 
 def test_p3_another_site_reaches_whichever_node_is_left(make):
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
+    (
+        wait_for_neighbours(a),
+        wait_for_neighbours(b),
+        wait_for_nodes(rennes, 'paris', 2),
+    )
     manifest = a.create(DATA)
     wait(lambda: has_complete_replica(b, manifest), 60)
     wait(lambda: rennes.records.get('image', IMAGE), 60)
-    # rennes has this one in ``peers``.
+    # rennes lists this node in ``peers``.
     stop(a)
     assert read(rennes, manifest) == DATA
     b.records.update('task', 'x', lambda present: {'message': 'new'})
     b.agent.exchange.written()
-    fares = set()
+    reachability = set()
 
     def came():
-        fares.add(rennes.agent.syncs['paris'].reachable)
+        reachability.add(rennes.agent.syncs['paris'].reachable)
         return rennes.records.get('task', 'x')
 
     wait(came, 60)
-    assert fares == {True}, 'one node is not the site'
+    assert reachability == {True}, 'one node is not the site'
     wait(lambda: b.agent.contacts.heartbeat.is_leader(), 60)
     rennes.records.update('task', 'y', lambda present: {'message': 'new'})
     rennes.agent.exchange.written()
@@ -233,25 +246,25 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
 
 
 def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
-    """Nothing else would tell that it answers."""
+    """Only a retry can show that the node responds again."""
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(a), knows_nodes(rennes, 'paris', 2)
+    wait_for_neighbours(a), wait_for_nodes(rennes, 'paris', 2)
     manifest = a.create(data_of(1000), geo_policy='local')
     wait(lambda: rennes.records.get('image', IMAGE), 60)
-    bits = read_image_info(rennes.records.get('image', IMAGE))
+    image_info = read_image_info(rennes.records.get('image', IMAGE))
     for peer in rennes.agent.contacts.nodes.for_site(
         rennes.agent.peers['paris']
     ).values():
         peer.last_error, peer._failed_at = 'timed out', time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
-        rennes.agent.transfers.check_sources(bits, manifest)
+        rennes.agent.transfers.check_sources(image_info, manifest)
     monkeypatch.setattr(http_client, '_UNRESPONSIVE_SECONDS', 0.0)
-    rennes.agent.transfers.check_sources(bits, manifest)
+    rennes.agent.transfers.check_sources(image_info, manifest)
 
 
-def test_p7_a_node_does_not_pass_for_another_one(make):
+def test_p7_a_node_cannot_impersonate_another(make):
     a, b = make('paris/a', 'paris/b')
-    beside(a)
+    wait_for_neighbours(a)
     (to_b,) = a.agent.contacts.nodes.same_site().values()
     to_b.hint()
     to_b.node = 'paris/c'
@@ -264,52 +277,62 @@ def test_a_second_node_is_refused_where_the_metadata_is_a_file(make):
     b = Site('paris', a.folder.parent, a.authority, 'b')
     b.serve()
     b.connect([], finds=True)
-    # It hears of the first one by another site.
+    # The second node learns of the first through another site.
     b.records.merge(a.records.get('site', 'paris'))
     with pytest.raises(errors.ConfigurationInvalid, match='share'):
         b.agent.contacts.heartbeat.join()
-    # A node that was renamed is none.
+    # A renamed node does not count as a second node.
     a.serving.stop()
     b.agent.contacts.heartbeat.join()
     b.serving.stop()
 
 
-def test_a_site_of_one_node_says_what_it_said_before(make):
+def test_a_single_node_site_announces_no_node_list(make):
     (paris,) = make('paris')
-    said = resolved_values(paris.records.get('site', 'paris'))['site']
-    assert 'nodes' not in said and said['node'] == 'paris/paris'
-    assert said['address'] == str(Address('127.0.0.1', paris.port))
+    announcement = resolved_values(paris.records.get('site', 'paris'))['site']
+    assert (
+        'nodes' not in announcement and announcement['node'] == 'paris/paris'
+    )
+    assert announcement['address'] == str(Address('127.0.0.1', paris.port))
 
 
 def test_a_node_that_will_not_return_is_removed(make):
     a, b = make('paris/a', 'paris/b')
-    beside(a), beside(b)
+    wait_for_neighbours(a), wait_for_neighbours(b)
     manifest = b.create(DATA)
     wait(lambda: has_complete_replica(a, manifest), 60)
-    wait(lambda: _told(a, 'paris/a') and _told(a, 'paris/b'), 60)
-    agent = types.SimpleNamespace(call=lambda path, asked: a.agent.status())
+    wait(
+        lambda: (
+            _has_reported_replica(a, 'paris/a')
+            and _has_reported_replica(a, 'paris/b')
+        ),
+        60,
+    )
+    agent = types.SimpleNamespace(call=lambda path, request: a.agent.status())
     with pytest.raises(errors.PeerRefused, match='runs'):
         nodes.remove(a.records, agent, 'paris/b', False)
     stop(b)
     wait(lambda: a.agent.status()['nodes']['paris/b']['state'] == 'down', 60)
     assert nodes.remove(a.records, agent, 'paris/b', False) == []
-    assert not _told(a, 'paris/b')
+    assert not _has_reported_replica(a, 'paris/b')
     wait(
         lambda: list(a.agent.contacts.heartbeat.list_nodes()) == ['paris/a'],
         60,
     )
 
 
-def _told(site, node):
-    """Say whether a node is known to have all of the image."""
+def _has_reported_replica(site, node):
+    """Return whether ``site`` knows that a node has a complete replica."""
     record = site.records.get('holding', report_id(IMAGE, node))
-    held = record and resolved_values(record)['holding']
-    return bool(held and held['total'] and held['here'] == held['total'])
+    report = record and resolved_values(record)['holding']
+    return bool(
+        report and report['total'] and report['here'] == report['total']
+    )
 
 
-def test_what_one_node_pauses_is_paused_at_all_of_its_site(make):
+def test_a_pause_applies_to_all_nodes_of_the_site(make):
     a, b, far = make('paris/a', 'paris/b', 'rennes')
-    beside(a)
+    wait_for_neighbours(a)
 
     def is_paused():
         try:
@@ -322,21 +345,23 @@ def test_what_one_node_pauses_is_paused_at_all_of_its_site(make):
         {'kind': 'site', 'name': 'rennes', 'names': []}
     )
     wait(is_paused)
-    # Nodes of one site are no link apart.
+    # The pause does not apply between nodes of one site.
     manifest = a.create(DATA)
     assert read(b, manifest) == DATA
     a.agent.transfers.traffic.resume({})
     wait(lambda: not is_paused())
 
 
-def test_p5_the_rest_of_what_two_nodes_read_in_part_comes_to_one(
-    make, monkeypatch
-):
+def test_p5_only_one_node_fills_a_partly_read_image(make, monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
     monkeypatch.setattr(fill, '_CHECK_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
-    beside(a), beside(b), knows_nodes(rennes, 'paris', 2)
+    (
+        wait_for_neighbours(a),
+        wait_for_neighbours(b),
+        wait_for_nodes(rennes, 'paris', 2),
+    )
     manifest = rennes.create(DATA, geo_fill='always')
     for site in (a, b):
         site.agent.transfers.traffic.incoming.set_limits(

@@ -52,21 +52,21 @@ for thread in [threading.Thread(target=send) for _ in range(streams)]:
 """
 
 
-def up(folder, shape):
-    (folder / 'run').mkdir()
-    plan = planning.wan(folder, ('paris', 'rennes'), shape)['links']
-    return WanLinks(folder, plan)
+def up(directory, shape):
+    (directory / 'run').mkdir()
+    plan = planning.wan(directory, ('paris', 'rennes'), shape)['links']
+    return WanLinks(directory, plan)
 
 
 @pytest.fixture
 def links(tmp_path, request):
-    made = up(tmp_path, request.param)
+    wan_links = up(tmp_path, request.param)
     try:
-        made.start()
-        yield made
+        wan_links.start()
+        yield wan_links
     finally:
         processes.end(tmp_path)
-        made.remove()
+        wan_links.remove()
 
 
 def inside(links, site, *command):
@@ -79,33 +79,33 @@ def inside(links, site, *command):
 
 def send(links, size, streams=1):
     """Send bytes from paris to rennes; return what was printed."""
-    taker = inside(links, 'rennes', '-c', TAKE, str(PORT))
+    receiver = inside(links, 'rennes', '-c', TAKE, str(PORT))
     try:
-        assert taker.stdout.readline() == 'ready\n'
+        assert receiver.stdout.readline() == 'ready\n'
         address = links.address('paris-rennes', 'rennes')
         sender = inside(
             links,
             'paris',
             *('-c', SEND, address, str(PORT), str(size), str(streams)),
         )
-        said = sender.communicate(timeout=600)[0]
+        output = sender.communicate(timeout=600)[0]
         assert not sender.returncode
-        return said.split()
+        return output.split()
     finally:
-        taker.kill()
-        taker.wait()
+        receiver.kill()
+        receiver.wait()
 
 
 @pytest.mark.parametrize(
     'links', ['delay=10ms,rate=100mbit,loss=1%,cc=cubic'], indirect=True
 )
-def test_fast_streams_cross_a_lossy_link_whole(links):
-    began = time.monotonic()
+def test_fast_streams_cross_a_lossy_link_intact(links):
+    start_time = time.monotonic()
     assert send(links, 500_000, 4) == ['cubic'] * 4
-    # By the link's arithmetic: the delay both ways, twice, and the rate.
-    assert time.monotonic() - began > 0.04 + 2_000_000 / 12.5e6
-    there, back = links.traffic()['paris-rennes'].values()
-    assert there['lost'] and 2_000_000 < there['bytes'] < 2_300_000
+    # Lower bound: two round trips plus the size divided by the rate.
+    assert time.monotonic() - start_time > 0.04 + 2_000_000 / 12.5e6
+    forward, back = links.traffic()['paris-rennes'].values()
+    assert forward['lost'] and 2_000_000 < forward['bytes'] < 2_300_000
     assert back['bytes'] < 200_000
 
     def is_told_twice():
@@ -132,7 +132,7 @@ def test_a_link_is_cut_one_way(links):
         *('-c', SEND, links.address('paris-rennes', 'rennes')),
         *(str(PORT), '1', '1'),
     )
-    # Its first packet arrives; the answer, that nobody listens, does not.
+    # The SYN arrives, but the reset from the closed port does not.
     wait(lambda: sent()[0] > before[0])
     assert sender.poll() is None and sent()[1] == before[1]
     links.heal([('paris', 'rennes')])

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P2, P8: an image that is spread is whole nowhere, and can be read
-everywhere."""
+"""P2, P8: a sharded image is complete at no site, but readable at all sites."""
 
 import pytest
 from geolab import uploads
@@ -27,71 +26,71 @@ sites = agents.sites
 DATA = data_of(8_000_000)
 
 
-def held(site, manifest):
-    """Return how much of the image a site has, from 0 to 1."""
-    here, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
-    return here / total if total else 0.0
+def stored_fraction(site, manifest):
+    """Return the fraction of the image's chunks that a site has."""
+    present, total, _ = site.store.view([IMAGE], manifest).chunk_counts()
+    return present / total if total else 0.0
 
 
 @pytest.fixture
 def spread(sites):
-    """All sites have their shares, and one of them the whole."""
+    """Give every site its shard, and one site the complete image."""
     manifest = sites[0].create(DATA, geo_policy='spread')
     wait(lambda: all(chosen(site) for site in sites))
     for site in sites[1:]:
-        wait(lambda s=site: held(s, manifest) > 0.5)
+        wait(lambda s=site: stored_fraction(s, manifest) > 0.5)
     for site in sites:
-        # Who has all of it tells that alone.
-        wait(lambda s=site: is_good_at(s))
+        # A site with a complete replica reports only that.
+        wait(lambda s=site: is_healthy_at(s))
     return sites, manifest
 
 
-def is_good_at(site):
-    (its,) = site.agent.chunks.inventory.current_reports(IMAGE)
-    return is_healthy(its)
+def is_healthy_at(site):
+    (report,) = site.agent.chunks.inventory.current_reports(IMAGE)
+    return is_healthy(report)
 
 
-def give_up(site):
+def trim_to_shard(site):
     freed = site.agent.storage.evictor.shards.trim_to_shard(IMAGE)
-    # Somebody counts it while all is there still.
+    # Recount before garbage collection removes the chunks.
     site.agent.chunks.inventory.verify(IMAGE)
     site.agent.chunks.collector.collect(always=False)
     return freed
 
 
-def test_p8_no_site_has_to_have_all_of_it(spread):
+def test_p8_no_site_needs_a_complete_replica(spread):
     sites, manifest = spread
-    found = chosen(sites[0])
-    assert (len(found.sites), found.chunk_replicas, found.shortfall) == (
-        3,
-        2,
-        0,
-    )
-    assert give_up(sites[0]) > 1_000_000
+    replica_set = chosen(sites[0])
+    assert (
+        len(replica_set.sites),
+        replica_set.chunk_replicas,
+        replica_set.shortfall,
+    ) == (3, 2, 0)
+    assert trim_to_shard(sites[0]) > 1_000_000
     for site in sites:
-        assert 0.5 < held(site, manifest) < 0.8
-    assert not give_up(sites[0])
-    (told,) = sites[0].agent.chunks.inventory.current_reports(IMAGE)
-    assert told['here'] < told['total'] and is_healthy(told)
+        assert 0.5 < stored_fraction(site, manifest) < 0.8
+    assert not trim_to_shard(sites[0])
+    (report,) = sites[0].agent.chunks.inventory.current_reports(IMAGE)
+    assert report['here'] < report['total'] and is_healthy(report)
     assert sites[0].store.cached_count(IMAGE, manifest) is None
-    # It is so for good, and nobody takes it for damage.
+    # The missing chunks stay missing, and are not mistaken for damage.
     sites[0].agent.chunks.collector.recheck_replicas()
     assert not sites[0].agent.chunks.inventory.damaged
     for site in sites:
         assert read(site, manifest) == DATA
 
 
-def test_what_another_image_has_too_counts_as_no_room(spread):
-    """Or nothing else would ever make room."""
+def test_chunks_shared_with_another_image_are_counted_as_freed_once(spread):
+    """Otherwise eviction would never move on to other replicas."""
     sites, manifest = spread
     paris, other = sites[0], 'aaaaaaaa-2222-3333-4444-555555555555'
     uploads.create(paris.records, paris.store, 'paris', other, DATA)
-    assert give_up(paris) > 1_000_000
+    assert trim_to_shard(paris) > 1_000_000
     assert has_complete_replica(paris, manifest)
-    assert not give_up(paris)
+    assert not trim_to_shard(paris)
 
 
-def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
+def test_a_prefetch_completes_a_shard_until_it_is_cancelled(spread):
     sites, manifest = spread
     paris, _, nantes = sites
     images = [paris.records.get('image', IMAGE)]
@@ -103,20 +102,20 @@ def test_all_of_it_comes_where_it_is_staged_and_goes_after(spread):
     prefetch.cancel(paris.records, [IMAGE])
     paris.agent.exchange.written()
     wait(lambda: IMAGE in nantes.agent.storage.evictor.sharded, 60)
-    assert give_up(nantes) > 1_000_000
+    assert trim_to_shard(nantes) > 1_000_000
 
 
-def test_p2_it_is_read_while_one_of_the_sites_is_away(spread):
+def test_p2_the_image_is_readable_while_one_site_is_down(spread):
     sites, manifest = spread
     for site in sites:
-        give_up(site)
+        trim_to_shard(site)
     sites[1].serving.stop()
     sites[1].serving = None
     assert read(sites[2], manifest) == DATA
     assert read(sites[0], manifest) == DATA
 
 
-def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
+def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     sites, manifest = spread
     paris, rennes, nantes = sites
     nantes.serving.stop()
@@ -124,49 +123,57 @@ def test_p8_nothing_is_given_up_that_another_site_does_not_promise(spread):
     with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
         paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
     nantes.serve(nantes.port)
-    # Of what its disk has lost it tells with the next look at it.
-    share = decisions.decide(nantes.records, bits_of(nantes), 'nantes').shard
+    # The site reports a lost chunk the next time that it checks its shard.
+    shard = decisions.decide(
+        nantes.records, image_info_of(nantes), 'nantes'
+    ).shard
     lost = next(
         name
-        for names, _ in nantes.store.view([IMAGE], manifest).walk(share.has)
+        for names, _ in nantes.store.view([IMAGE], manifest).walk(shard.has)
         for name in names[1:]
     )
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
-    with pytest.raises(errors.ImageDataUnavailable, match='has not read all'):
+    with pytest.raises(
+        errors.ImageDataUnavailable, match='no complete, verified shard'
+    ):
         paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
     assert has_complete_replica(paris, manifest)
 
 
-def bits_of(site):
+def image_info_of(site):
     return read_image_info(site.records.get('image', IMAGE))
 
 
-def test_p8_a_copy_that_was_read_goes_where_no_share_is_kept(sites):
+def test_p8_a_site_without_a_shard_can_evict_its_replica(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(
         DATA, geo_policy='spread', geo_sites='paris,rennes'
     )
     wait(lambda: chosen(nantes))
-    assert chosen(nantes).chunk_replicas == 1  # or both would have all of it
-    wait(lambda: held(rennes, manifest) > 0.3)
-    wait(lambda: is_good_at(rennes))
-    assert give_up(paris) > 1_000_000
-    assert held(paris, manifest) + held(rennes, manifest) < 1.1
+    # with 2, both sites would have every chunk
+    assert chosen(nantes).chunk_replicas == 1
+    wait(lambda: stored_fraction(rennes, manifest) > 0.3)
+    wait(lambda: is_healthy_at(rennes))
+    assert trim_to_shard(paris) > 1_000_000
+    assert (
+        stored_fraction(paris, manifest) + stored_fraction(rennes, manifest)
+        < 1.1
+    )
     assert read(nantes, manifest) == DATA
     nantes.agent.transfers.fetcher.close_idle_sessions(force=True)
     evictor = nantes.agent.storage.evictor
-    (copy,) = evictor.evictable()
-    assert evictor.evict(copy) > 1_000_000
+    (replica,) = evictor.evictable()
+    assert evictor.evict(replica) > 1_000_000
     nantes.agent.chunks.collector.collect()
-    assert held(nantes, manifest) == 0.0
+    assert stored_fraction(nantes, manifest) == 0.0
     assert read(nantes, manifest) == DATA
 
 
-def test_p8_all_of_it_comes_back_when_it_is_spread_no_more(spread):
+def test_p8_replicas_are_completed_when_the_policy_changes(spread):
     sites, manifest = spread
     for site in sites:
-        give_up(site)
+        trim_to_shard(site)
     sites[0].records.update(
         'image',
         IMAGE,

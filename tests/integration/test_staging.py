@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images come to sites before somebody asks for them there, as the operator
-wants it; everybody can see how far that is (P9)."""
+"""Prefetch: an operator replicates images to sites before they are read there,
+and every site shows the progress (P9).
+"""
 
 import json
 import random
@@ -34,33 +35,33 @@ def request(hours=24, by=None):
     )
 
 
-def stage(site, *names, **when):
+def request_prefetch(site, *names, **when):
     image = site.records.get('image', IMAGE)
     prefetch.request_images(site.records, [image], names, request(**when))
     site.agent.exchange.written()
 
 
-def look(site, **which):
+def prefetch_statuses(site, **which):
     agent = SimpleNamespace(call=site.agent.local_server._dispatch)
-    found, silent = prefetch_status.get_status(site.records, agent, **which)
+    result, silent = prefetch_status.get_status(site.records, agent, **which)
     assert silent is None
-    return {each.site: each for each in found}
+    return {entry.site: entry for entry in result}
 
 
-def known(sites):
+def wait_for_metadata(sites):
     for site in sites:
         wait(lambda s=site: s.records.get('image', IMAGE))
         wait(lambda s=site: len(list(s.records.list('site'))) == len(sites))
 
 
-def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
+def test_a_prefetched_image_stays_until_the_request_ends(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(1_500_000))
-    known(sites)
-    # At any site, for any other.
-    stage(nantes, 'rennes', by=2)
+    wait_for_metadata(sites)
+    # Any site can request a prefetch for any other.
+    request_prefetch(nantes, 'rennes', by=2)
     wait(lambda: has_complete_replica(rennes, manifest))
-    wait(lambda: look(paris)['rennes'].is_complete)
+    wait(lambda: prefetch_statuses(paris)['rennes'].is_complete)
     assert not nantes.store.replicas()
     evictor = rennes.agent.storage.evictor
     assert not evictor.evictable()
@@ -68,32 +69,32 @@ def test_a_staged_image_comes_and_stays_until_its_time_is_over(sites):
     paris.agent.exchange.written()
     wait(lambda: len(evictor.evictable()) == 1)
     assert has_complete_replica(rennes, manifest)
-    wait(lambda: not look(rennes))
+    wait(lambda: not prefetch_statuses(rennes))
 
 
-def test_a_site_that_was_down_gets_it_when_it_is_back(sites):
+def test_a_site_that_was_down_prefetches_after_restart(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(1_500_000))
-    known(sites)
+    wait_for_metadata(sites)
     port = rennes.port
     rennes.serving.stop()
     rennes.agent.syncs.stop()
     rennes.agent.storage.watcher.stop()
-    stage(paris, 'rennes', by=2)
-    wait(lambda: look(paris)['rennes'].is_unreachable)
-    assert not look(paris)['rennes'].is_complete
-    # Its agent is started again, and has to learn of it.
+    request_prefetch(paris, 'rennes', by=2)
+    wait(lambda: prefetch_statuses(paris)['rennes'].is_unreachable)
+    assert not prefetch_statuses(paris)['rennes'].is_complete
+    # The restarted agent has to learn of the request.
     rennes.connect([site for site in sites if site is not rennes])
     rennes.serve(port)
     rennes.run()
     wait(lambda: has_complete_replica(rennes, manifest))
-    wait(lambda: look(paris)['rennes'].is_complete)
+    wait(lambda: prefetch_statuses(paris)['rennes'].is_complete)
 
 
-def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
+def test_lateness_is_reported_and_cancel_stops_at_once(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(9_000_000))
-    known(sites)
+    wait_for_metadata(sites)
     rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(500_000)}
     )
@@ -105,9 +106,14 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
         PrefetchRequest(now + HOUR, now + 8_000_000),
     )
     paris.agent.exchange.written()
-    # Known before its time has come.
+    # Lateness is predicted before the deadline.
     seen = []
-    wait(lambda: seen.append(look(paris)['rennes']) or seen[-1].expected)
+    wait(
+        lambda: (
+            seen.append(prefetch_statuses(paris)['rennes'])
+            or seen[-1].expected
+        )
+    )
     assert seen[-1].is_late and seen[-1].expected > seen[-1].request.by
     wait(lambda: rennes.agent.status()['prefetches_late'] == 1)
     prefetch.cancel(paris.records, [IMAGE], ['rennes'])
@@ -120,36 +126,36 @@ def test_what_is_taken_back_ends_at_once_and_what_is_late_is_said(sites):
     )
 
 
-def test_narrower_zones_end_it(sites):
+def test_narrower_zones_stop_a_prefetch(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(9_000_000))
-    known(sites)
+    wait_for_metadata(sites)
     rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(500_000)}
     )
-    stage(paris, 'rennes')
+    request_prefetch(paris, 'rennes')
     wait(lambda: rennes.store.replicas())
     paris.place(geo_zones='paris,nantes')
-    wait(lambda: look(rennes)['rennes'].excluded_reason)
+    wait(lambda: prefetch_statuses(rennes)['rennes'].excluded_reason)
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working, 8)
     assert not has_complete_replica(rennes, manifest)
     with pytest.raises(errors.ConfigurationInvalid, match='geo_zones=paris'):
-        stage(paris, 'rennes')
+        request_prefetch(paris, 'rennes')
 
 
 # -- the commands -------------------------------------------------------------
 def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(1_500_000), os='linux')
-    known(sites)
+    wait_for_metadata(sites)
 
     def run(kind, *arguments, site=paris):
         return json.loads(
             answer(kind, site, monkeypatch, '-f', 'json', *arguments)
         )
 
-    found = run(
+    result = run(
         commands.Prefetch,
         *('--property', 'os=linux', '--sites', 'rennes,nant*'),
         *('--by', '06:00', '--wait'),
@@ -157,7 +163,7 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
     assert has_complete_replica(rennes, manifest) and has_complete_replica(
         nantes, manifest
     )
-    assert {(row['site'], row['state'], row['late']) for row in found} == {
+    assert {(row['site'], row['state'], row['late']) for row in result} == {
         ('rennes', 'complete', False),
         ('nantes', 'complete', False),
     }
@@ -182,9 +188,9 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
         (('--sites', 'rennes'), 'select images with'),
     ],
 )
-def test_what_is_not_known_is_refused(sites, monkeypatch, arguments, why):
+def test_invalid_selections_are_rejected(sites, monkeypatch, arguments, why):
     sites[0].create(data_of(1000))
-    known(sites)
+    wait_for_metadata(sites)
     command, _ = at_site(commands.Prefetch, sites[0], monkeypatch)
     parsed = command.get_parser('x').parse_args(list(arguments))
     with pytest.raises(errors.ConfigurationInvalid, match=why):
@@ -192,26 +198,28 @@ def test_what_is_not_known_is_refused(sites, monkeypatch, arguments, why):
 
 
 @pytest.mark.parametrize('text', ['6', '24:00', '2001-01-01', 'soon', ''])
-def test_times_that_are_none_or_past_are_refused(text, capsys):
+def test_invalid_or_past_deadlines_are_rejected(text, capsys):
     parser = commands.Prefetch(SimpleNamespace(), None).get_parser('x')
     with pytest.raises(SystemExit):
         parser.parse_args(['--by', text])
     assert 'argument --by' in capsys.readouterr().err
 
 
-def test_a_time_of_day_is_the_next_one():
+def test_a_time_of_day_means_its_next_occurrence():
     now = time.time()
     for text in ('00:00', '6:00', '23:59'):
-        found = commands._parse_deadline(text) / 1e6
-        assert now < found <= now + 25 * 3600
-        assert time.strftime('%H:%M', time.localtime(found)) == f'{text:0>5}'
+        result = commands._parse_deadline(text) / 1e6
+        assert now < result <= now + 25 * 3600
+        assert time.strftime('%H:%M', time.localtime(result)) == f'{text:0>5}'
 
 
 @pytest.mark.parametrize('stalls', [5, 7])
-def test_what_is_due_first_comes_first_by_a_slow_link(
+def test_a_slow_link_serves_the_earliest_deadline_first(
     sites, monkeypatch, caplog, stalls
 ):
-    """Also if the first image ends while the thread of another one stalls."""
+    """The order holds even if the first image completes while the thread of
+    another stalls.
+    """
     monkeypatch.setattr(replicas_puller, '_LARGE_BYTES', 1000)
     caplog.set_level('INFO', replicas_puller.LOG.name)
     paris, rennes, _ = sites
@@ -226,9 +234,9 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
     traffic.incoming.set_limits({'paris': RateSchedule(500_000)})
     traffic.pause({'kind': 'site', 'name': '', 'names': []})
     for by, image in images.items():
-        found = [paris.records.get('image', image)]
+        result = [paris.records.get('image', image)]
         prefetch.request_images(
-            paris.records, found, ['rennes'], request(by=by)
+            paris.records, result, ['rennes'], request(by=by)
         )
     paris.agent.exchange.written()
     wait(lambda: all(map(puller.attempts.has_failed, images.values())))
@@ -236,23 +244,25 @@ def test_what_is_due_first_comes_first_by_a_slow_link(
     wait(lambda: not puller.pulled)
     check = puller.capacity.check
 
-    def check_late(bits, *others):
-        if bits.image == images.get(stalls) and puller.is_throttled(images[1]):
+    def check_late(image_info, *others):
+        if image_info.image == images.get(stalls) and puller.is_throttled(
+            images[1]
+        ):
             wait(lambda: not puller.queue.has(images[1]))
-        check(bits, *others)
+        check(image_info, *others)
 
     monkeypatch.setattr(puller.capacity, 'check', check_late)
     traffic.resume({})
-    # News of the last one does not put it before those that were stopped.
+    # An update to the last image does not move it ahead of the paused ones.
     paris.records.update('image', images[9], lambda _: {'name': 'renamed'})
     paris.agent.exchange.written()
     wait(lambda: not any(map(puller.queue.has, images.values())), 40)
-    came = [
+    completed = [
         record.getMessage().split()[1]
         for record in caplog.records
         if 'is whole at this node' in record.getMessage()
     ]
-    assert came == [images[by] for by in (1, 5, 7, 9)]
+    assert completed == [images[by] for by in (1, 5, 7, 9)]
 
 
 def test_many_images_at_once(sites):
@@ -263,9 +273,9 @@ def test_many_images_at_once(sites):
         uploads.create(paris.records, paris.store, 'paris', image, data)
     paris.agent.exchange.written()
     wait(lambda: len(list(paris.records.list('site'))) == len(sites))
-    found = prefetch.find_images(paris.records, 'paris', images)
+    result = prefetch.find_images(paris.records, 'paris', images)
     assert not prefetch.request_images(
-        paris.records, found, ['rennes'], request(by=1)
+        paris.records, result, ['rennes'], request(by=1)
     )
     paris.agent.exchange.written()
     wait(lambda: len(rennes.store.replicas()) == 5)

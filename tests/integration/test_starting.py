@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A start that can't serve ends with one clear line: in the log file, and on
-standard error."""
+"""A failed startup exits with one clear line, in the log file and on standard
+error.
+"""
 
 import functools
 import json
@@ -55,7 +56,7 @@ geo_store_datadir = {folder}/chunks
 """
 API = 'glance.wsgi.api:application'
 ADMIN = get_admin_context()
-TOLD_AS_IT_TAKES_A_LOCK = """\
+SIGNAL_WHILE_LOCKING = """\
 import signal, sys, threading
 from glance_geo.cmd import agent
 
@@ -72,7 +73,7 @@ def started(*arguments, start=agent._start):
 agent._start = started
 sys.exit(agent.main())
 """
-TOLD_IN_ANOTHER_THREAD = """\
+SIGNAL_IN_ANOTHER_THREAD = """\
 import signal, sys
 from glance_geo.cmd import agent
 
@@ -126,14 +127,14 @@ PROGRAMS = {
     'agent, told as it takes a lock': [
         sys.executable,
         '-c',
-        TOLD_AS_IT_TAKES_A_LOCK,
+        SIGNAL_WHILE_LOCKING,
         '--config-file',
         'glance-api.conf',
     ],
     'agent, told in another thread': [
         sys.executable,
         '-c',
-        TOLD_IN_ANOTHER_THREAD,
+        SIGNAL_IN_ANOTHER_THREAD,
         '--config-file',
         'glance-api.conf',
     ],
@@ -141,17 +142,17 @@ PROGRAMS = {
 
 
 class Site:
-    """A site that would start."""
+    """A site with a valid configuration."""
 
-    def __init__(self, folder, authority):
-        self.folder, self.port = folder, servers.free_port()
+    def __init__(self, directory, authority):
+        self.folder, self.port = directory, servers.free_port()
         identity.create_node(
-            authority, folder / 'keys', 'paris', 'paris', ['127.0.0.1']
+            authority, directory / 'keys', 'paris', 'paris', ['127.0.0.1']
         )
         for name in ('staging', 'tasks', 'chunks'):
-            (folder / name).mkdir()
-        self.conf = folder / 'glance-api.conf'
-        self.conf.write_text(CONF.format(folder=folder, port=self.port))
+            (directory / name).mkdir()
+        self.conf = directory / 'glance-api.conf'
+        self.conf.write_text(CONF.format(folder=directory, port=self.port))
 
     def option(self, name, value):
         self.conf.write_text(
@@ -182,9 +183,9 @@ class Site:
 
 @pytest.fixture(scope='module')
 def authority(tmp_path_factory):
-    folder = tmp_path_factory.mktemp('authority')
-    identity.create_authority(folder)
-    return folder
+    directory = tmp_path_factory.mktemp('authority')
+    identity.create_authority(directory)
+    return directory
 
 
 @pytest.fixture
@@ -256,8 +257,8 @@ CAUSES = [
     (port_taken, ('agent',), 'listen .*in use'),
     (certificate_missing, ('agent',), 'cert_file.*"glance-geo site init"'),
 ]
-# Each cause with one program, and each program with one cause.
-EACH_TIME = {(cause, programs[0]) for cause, programs, _ in CAUSES} | {
+# Cover each cause with one program, and each program with one cause.
+FAST_CASES = {(cause, programs[0]) for cause, programs, _ in CAUSES} | {
     next((cause, program) for cause, its, _ in CAUSES if program in its)
     for _, programs, _ in CAUSES
     for program in programs
@@ -272,64 +273,63 @@ EACH_TIME = {(cause, programs[0]) for cause, programs, _ in CAUSES} | {
             program,
             says,
             id=f'{program}-{cause.__name__}',
-            marks=() if (cause, program) in EACH_TIME else pytest.mark.long,
+            marks=() if (cause, program) in FAST_CASES else pytest.mark.long,
         )
         for cause, programs, says in CAUSES
         for program in programs
     ],
 )
-def test_a_start_that_can_not_serve_ends_with_one_line(
-    site, cause, program, says
-):
+def test_a_failed_startup_prints_one_line(site, cause, program, says):
     cause(site)
     process = site.run(program)
-    output, said = process.communicate(timeout=120)
+    output, stderr = process.communicate(timeout=120)
     log = (site.folder / 'glance.log').read_text()
-    assert process.returncode not in (0, None), said
-    for text in (said, log):
+    assert process.returncode not in (0, None), stderr
+    for text in (stderr, log):
         (line,) = [
             line for line in text.splitlines() if 'glance_geo: ' in line
         ]
         assert re.search(says, line), text
-    assert 'Traceback' not in output + said + log
+    assert 'Traceback' not in output + stderr + log
 
 
-def test_a_command_says_it_where_it_was_typed_and_makes_no_log(site):
+def test_a_command_reports_to_stderr_and_creates_no_log(site):
     option_wrong(site)
     process = site.run('command')
-    output, said = process.communicate(timeout=120)
+    output, stderr = process.communicate(timeout=120)
     assert process.returncode and not output
-    (line,) = said.splitlines()
+    (line,) = stderr.splitlines()
     assert 'site_name' in line
     assert not (site.folder / 'glance.log').exists()
 
 
 def test_commands_load_nothing_of_glance_until_one_needs_it():
-    """Glance's modules take a second, and let the root logger write."""
+    """Glance's modules take a second to import, and enable the root logger."""
     program = (
         'import sys; from glance_geo.cmd import main; main.GlanceGeo(); '
         "print({name.partition('.')[0] for name in sys.modules}"
         " & {'glance', 'glance_store', 'sqlalchemy'})"
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, '-W', 'ignore', '-c', program],
         capture_output=True,
         text=True,
         check=True,
     )
-    assert done.stdout.strip() == 'set()', done.stdout
+    assert result.stdout.strip() == 'set()', result.stdout
 
 
 def test_a_command_that_asks_the_agent_loads_little(site):
-    """What is below Glance's data API takes two seconds; monitoring runs
-    "check" every minute."""
+    """The modules behind Glance's data API take two seconds to import, and
+    monitoring runs "check" every minute.
+    """
     program = (
         'import sys; from glance_geo.cmd import main; '
         "print(main.main(['--config-file', sys.argv[1], 'check']), "
         "{'glance.db', 'sqlalchemy', 'glance_geo.cmd.store'} "
         '& set(sys.modules))'
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             '-W',
@@ -342,19 +342,19 @@ def test_a_command_that_asks_the_agent_loads_little(site):
         text=True,
         check=True,
     )
-    assert 'does not respond' in done.stdout, done.stderr
-    assert done.stdout.endswith('2 set()\n'), done.stdout
+    assert 'does not respond' in result.stdout, result.stderr
+    assert result.stdout.endswith('2 set()\n'), result.stdout
 
 
 def test_an_agent_loads_nothing_below_glances_data_api(site):
-    """It would keep 25 MB of it, and there are machines with little."""
+    """These modules would cost 25 MB, which matters on small machines."""
     program = (
         'import sys; from glance_geo.cmd import agent; start = agent._start; '
         'agent._start = lambda conf: (start(conf).stop(), '
         "sys.exit(str({'glance.db', 'sqlalchemy'} & set(sys.modules)))); "
         'agent.main()'
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             '-W',
@@ -367,11 +367,11 @@ def test_an_agent_loads_nothing_below_glances_data_api(site):
         capture_output=True,
         text=True,
     )
-    assert done.stderr.endswith('set()\n'), done.stderr
+    assert result.stderr.endswith('set()\n'), result.stderr
 
 
 def running(site, program='agent'):
-    """Start the agent; return it once it answers."""
+    """Start the agent, and return its process and client once it responds."""
     process = site.run(program)
     agent = LocalAgent(f'{site.folder}/agent.sock')
 
@@ -394,16 +394,17 @@ def end(process):
         process.kill()
 
 
-def test_a_site_that_is_whole_starts(site):
+def test_a_valid_site_starts(site):
     process, _ = running(site)
     end(process)
     assert 'CRITICAL' not in (site.folder / 'glance.log').read_text()
 
 
 @pytest.mark.parametrize('how', ['as it takes a lock', 'in another thread'])
-def test_a_signal_is_heard_at_the_worst_moment(site, how):
-    """A handler that takes a lock hangs if the main thread holds it; one that
-    waits for the main thread, if that waits for it."""
+def test_a_signal_is_handled_at_the_worst_moment(site, how):
+    """A signal handler deadlocks if it takes a lock that the main thread
+    holds, or waits for the main thread while that waits for the handler.
+    """
     process, agent = running(site, f'agent, told {how}')
     for _ in range(3000):
         process.send_signal(signal.SIGHUP)
@@ -412,11 +413,11 @@ def test_a_signal_is_heard_at_the_worst_moment(site, how):
 
 
 def command(site, *words):
-    """Run a command as its user does; return what programs get."""
+    """Run a command in a subprocess and return its JSON output."""
     program = (
         'import sys; from glance_geo.cmd.main import main; sys.exit(main())'
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [
             *(sys.executable, '-W', 'ignore', '-c', program, '--config-file'),
             *(str(site.conf), *words, '-f', 'json'),
@@ -424,11 +425,11 @@ def command(site, *words):
         capture_output=True,
         text=True,
     )
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout)
 
 
-def test_p6_rates_change_while_it_runs_and_a_pause_outlives_it(site):
+def test_p6_rates_are_reloaded_and_a_pause_survives_a_restart(site):
     text = site.conf.read_text()
     site.conf.write_text(
         text.replace('gc_interval', 'transfer_rate = 10M\ngc_interval')
@@ -463,7 +464,7 @@ def test_p6_rates_change_while_it_runs_and_a_pause_outlives_it(site):
 
 @pytest.fixture
 def disk(tmp_path):
-    """A disk that can be made read-only."""
+    """Mount a disk that can be made read-only."""
     point = tmp_path / 'disk'
     point.mkdir()
     if (
@@ -475,8 +476,8 @@ def disk(tmp_path):
     subprocess.run(['umount', '-l', point], check=True)
 
 
-def test_p3_a_disk_that_is_read_only_ends_no_start_and_is_told(site, disk):
-    """What it has is read; the agent says that it is not well."""
+def test_p3_the_agent_starts_on_a_read_only_disk_and_reports_it(site, disk):
+    """Stored data stays readable, and the agent reports that it is unhealthy."""
     url = f'sqlite:///{disk}/metadata.db'
     site.option('metadata_backend', url)
     site.option('geo_store_datadir', disk / 'chunks')
@@ -502,7 +503,7 @@ def test_p3_a_disk_that_is_read_only_ends_no_start_and_is_told(site, disk):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason='of what root makes')
-def test_a_log_that_root_begins_belongs_to_the_folders_owner(site):
+def test_a_log_created_by_root_belongs_to_the_directory_owner(site):
     os.chown(site.folder, 12345, 12345)
     option_wrong(site)
     site.run('agent').communicate(timeout=120)
@@ -510,10 +511,10 @@ def test_a_log_that_root_begins_belongs_to_the_folders_owner(site):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason='of what root may not do')
-def test_root_does_not_run_the_agent_on_anothers_data(site):
+def test_root_cannot_run_the_agent_on_another_users_data(site):
     os.chown(site.folder / 'chunks', 12345, 12345)
-    _, said = site.run('agent').communicate(timeout=120)
-    (line,) = said.splitlines()
+    _, stderr = site.run('agent').communicate(timeout=120)
+    (line,) = stderr.splitlines()
     assert 'belongs to #12345' in line and 'runuser -u' in line
     assert not (site.folder / 'glance.log').exists()
 
@@ -540,4 +541,4 @@ def test_the_systemd_unit_may_write_where_the_configuration_says():
     }
     assert len(named) > 4
     for path in named:
-        assert any(path.startswith(folder) for folder in writable), path
+        assert any(path.startswith(directory) for directory in writable), path

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Only evidence deletes (P1, P8): what can't be read, and what the index has
-lost, is never taken for what is not there."""
+"""P1, P8: the chunk store deletes only data that is proven to be unreferenced.
+
+Data that is unreadable, or missing from the index, is never treated as absent.
+"""
 
 import os
 import shutil
@@ -40,7 +42,7 @@ MANY = '11111111-2222-3333-4444-88888888888'
 
 
 def part_at(store, image, stored, number=0):
-    """Return (pack file, place) of a segment of an image's manifest."""
+    """Return the pack file and position of a segment of an image's manifest."""
     view = store.view([image], stored.manifest)
     name = view.manifest().segments[number].name
     place = view.locate([name])[name]
@@ -50,15 +52,15 @@ def part_at(store, image, stored, number=0):
     )
 
 
-def tidy(store):
+def gc_and_compact(store):
     store.collect()
     store.compact()
     store.collect()
 
 
-# -- a decision to delete rests on one consistent reading --------------------
+# -- deletion is based on one consistent snapshot ----------------------------
 @pytest.mark.parametrize('deletion', ['drop', 'settle'])
-def test_p8_an_equal_image_is_deleted_while_a_collection_marks(
+def test_p8_deleting_an_identical_image_during_gc_mark_is_safe(
     store, monkeypatch, deletion
 ):
     data = data_of(700_000, holes=False)
@@ -83,16 +85,16 @@ def test_p8_an_equal_image_is_deleted_while_a_collection_marks(
     assert get(store, stored, image=OTHER) == data
 
 
-def test_p8_a_copy_beside_begins_while_a_collection_sweeps(store, monkeypatch):
+def test_p8_adding_a_replica_during_gc_sweep_is_safe(store, monkeypatch):
     data = data_of(300_000, holes=False)
     stored = upload_as(store, data, IMAGE, 'red')
     begin = gc._begin
 
     def beside(store):
-        found = begin(store)
+        result = begin(store)
         store.add_replica(OTHER, stored.manifest, 'red')
         store.refs.drop(IMAGE, stored.manifest, '0' * 16)
-        return found
+        return result
 
     monkeypatch.setattr(gc, '_begin', beside)
     store.collect()
@@ -119,8 +121,8 @@ def test_p8_a_reference_dropped_while_it_moves_stays_dropped(
     assert not store.pack_files()
 
 
-def test_p1_a_writer_that_was_forgotten_acknowledges_nothing(store):
-    """A collection took what it relied on for garbage."""
+def test_p1_a_writer_that_lost_its_session_cannot_commit(store):
+    """Garbage collection has removed data that the writer relied on."""
     session = store.session()
     name = session.put_blob(b'something')
     session.flush()
@@ -132,12 +134,10 @@ def test_p1_a_writer_that_was_forgotten_acknowledges_nothing(store):
     assert not store.refs.all()
 
 
-# -- what can't be read ------------------------------------------------------
+# -- unreadable data ---------------------------------------------------------
 @pytest.mark.parametrize('damage', ['bit', 'row', 'set aside'])
 @pytest.mark.parametrize('part', ['root', 'segment'])
-def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
-    store, part, damage
-):
+def test_p8_gc_keeps_the_chunks_of_a_damaged_manifest(store, part, damage):
     data = data_of(1_500_000, holes=False)
     stored = put(store, data)
     gone = put(store, data_of(900_000, 2, False), OTHER)
@@ -160,48 +160,46 @@ def test_p8_damage_to_a_manifest_destroys_nothing_that_it_names(
     else:
         store.damaged.quarantine(name, place, 'a test')
     for _ in range(2):
-        done = store.collect()
-        assert done.blocked == [IMAGE] and not done.chunks
+        stats = store.collect()
+        assert stats.blocked == [IMAGE] and not stats.chunks
         store.compact()
     assert set(view.locate(names)) == set(names) - {name}
     assert gone and IMAGE in {p.subject for p in check.check(store)}
-    # Fetched again, or deleted: then it goes on.
+    # Garbage collection resumes once the image is fetched again or deleted.
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
     assert store.index.totals()[0] == 0 and not store.pack_files()
 
 
-def test_p8_damage_to_a_copy_s_manifest_destroys_nothing_either(
-    store, tmp_path
-):
+def test_p8_gc_keeps_the_chunks_of_a_damaged_replica_manifest(store, tmp_path):
     other = ChunkStore(tmp_path / 'other')
-    copy = put(other, data_of(900_000, 4, False))
-    copied(other, store, copy.manifest)
-    path, place = part_at(store, THIRD, copy)
+    replica = put(other, data_of(900_000, 4, False))
+    copied(other, store, replica.manifest)
+    path, place = part_at(store, THIRD, replica)
     flip(path, place.offset + 20)
-    names = names_of(other.view([IMAGE], copy.manifest))
+    names = names_of(other.view([IMAGE], replica.manifest))
     for _ in range(3):
         assert store.collect().blocked == [THIRD]
         store.compact()
-    assert len(store.view([THIRD], copy.manifest).missing(names)) == 1
+    assert len(store.view([THIRD], replica.manifest).missing(names)) == 1
     assert ('image', '1 of 2 chunks are missing') not in problems(store)
     assert [kind for kind, _ in problems(store)] == ['image']
     other.close()
 
 
-def test_p8_a_copy_in_part_blocks_nothing(store, tmp_path):
+def test_p8_a_partial_replica_does_not_block_gc(store, tmp_path):
     other = ChunkStore(tmp_path / 'other')
-    copy = put(other, data_of(900_000, 4, False))
-    store.add_replica(THIRD, copy.manifest, '')
+    replica = put(other, data_of(900_000, 4, False))
+    store.add_replica(THIRD, replica.manifest, '')
     put(store, data_of(300_000), IMAGE)
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
-    done = store.collect()
-    assert done.chunks and not done.blocked
+    stats = store.collect()
+    assert stats.chunks and not stats.blocked
     other.close()
 
 
-def test_p2_what_was_set_aside_keeps_its_bytes_and_is_taken_back(store):
-    """A disk that was away, or failed for a while."""
+def test_p2_quarantined_chunks_are_kept_and_recovered(store):
+    """The disk was unmounted or failed temporarily."""
     data = data_of(900_000, holes=False)
     stored = put(store, data)
     hidden = store.path / 'hidden'
@@ -209,19 +207,19 @@ def test_p2_what_was_set_aside_keeps_its_bytes_and_is_taken_back(store):
     store.directory.packs.mkdir()
     with pytest.raises(errors.ImageDataUnavailable):
         get(store, stored)
-    tidy(store)
+    gc_and_compact(store)
     store.directory.packs.rmdir()
     hidden.rename(store.directory.packs)
     assert store.check_consistency()
     assert get(store, stored) == data
-    tidy(store)
+    gc_and_compact(store)
     assert get(store, stored) == data
     assert not problems(store, sample_fraction=1.0)
 
 
-# -- an index that was lost, or is an older one ------------------------------
-def killed(path, script):
-    """Run a writer that is killed, so that the log stays."""
+# -- a lost or outdated index ------------------------------------------------
+def run_killed_writer(path, script):
+    """Run a writer and kill it, so that the write-ahead log remains."""
     subprocess.run(
         [
             sys.executable,
@@ -248,10 +246,10 @@ def test_p1_packs_that_the_index_does_not_know_are_never_removed(
     path = tmp_path / 'c'
     data = data_of(400_000)
     if lost == 'older':
-        killed(path, 'put(store, data_of(100_000, 3), OTHER)')
+        run_killed_writer(path, 'put(store, data_of(100_000, 3), OTHER)')
         ChunkStore(path).close()
         shutil.copy(path / 'index.db', tmp_path / 'backup')
-    killed(path, 'put(store, data_of(400_000))')
+    run_killed_writer(path, 'put(store, data_of(400_000))')
     before = sorted((path / 'packs').iterdir())
     index, log = path / 'index.db', path / 'index.db-wal'
     if lost in ('log', 'format too'):
@@ -311,8 +309,10 @@ def test_p1_a_lost_reference_is_found_in_its_pack(store):
     assert not store.pack_files() and not store.refs.all()
 
 
-def test_p1_the_end_of_a_pack_that_the_index_lost_is_asked(store):
-    """A log that was lost in part: the pack is known, its end is not."""
+def test_p1_the_unindexed_end_of_a_pack_is_scanned(store):
+    """After a partial loss of the log, the index knows the pack but not its
+    end.
+    """
     data = data_of(400_000)
     stored = put(store, data)
     with store.index.transaction() as connection:
@@ -334,20 +334,20 @@ def test_p1_a_torn_pack_of_a_killed_writer_is_reclaimed(store):
     assert not store.pack_files()
 
 
-def test_p8_a_pack_stays_while_any_row_needs_it_whatever_was_counted(store):
+def test_p8_a_referenced_pack_stays_despite_a_wrong_live_count(store):
     data = data_of(900_000, holes=False)
     stored = put(store, data)
     with store.index.transaction() as connection:
         connection.execute('UPDATE packs SET live = 1')
-    for path in store.pack_files():  # and no header can be read
+    for path in store.pack_files():  # also make every header unreadable
         for entry in list(packs.entries(path)):
             flip(path, entry.offset - packs.HEADER_BYTES + 5)
     store.compact()
     assert get(store, stored) == data
 
 
-# -- what metadata says is here ----------------------------------------------
-def test_p9_check_names_what_metadata_says_is_here(store):
+# -- replicas that the metadata expects --------------------------------------
+def test_p9_check_reports_missing_expected_replicas(store):
     stored = put(store, data_of(300_000))
     expected = [
         check.ExpectedReplica(image, frozenset({image}), manifest, True)
@@ -357,8 +357,8 @@ def test_p9_check_names_what_metadata_says_is_here(store):
             (THIRD, bytes(32)),
         )
     ]
-    found = list(check.check(store, expected=expected))
-    assert [(p.kind, p.subject) for p in found] == [
+    result = list(check.check(store, expected=expected))
+    assert [(p.kind, p.subject) for p in result] == [
         ('image', OTHER),
         ('image', THIRD),
     ]
@@ -367,7 +367,7 @@ def test_p9_check_names_what_metadata_says_is_here(store):
 # -- reads do not depend on writes -------------------------------------------
 @pytest.fixture
 def small_disk(tmp_path):
-    """A disk of 8 MiB that can be filled, and made read-only."""
+    """Mount an 8 MiB disk that can be filled or made read-only."""
     point = tmp_path / 'disk'
     point.mkdir()
     if (
@@ -384,7 +384,7 @@ def small_disk(tmp_path):
 @pytest.mark.system
 @pytest.mark.parametrize('log', ['log', 'no log'])
 @pytest.mark.parametrize('disk', ['full', 'read-only'])
-def test_p3_what_is_here_is_read_with_nothing_writable(
+def test_p3_local_data_is_readable_on_an_unwritable_disk(
     small_disk, monkeypatch, disk, log
 ):
     from glance_geo.store.chunks import directory, references
@@ -392,7 +392,7 @@ def test_p3_what_is_here_is_read_with_nothing_writable(
     monkeypatch.setattr(references, '_TOUCH_INTERVAL_SECONDS', -10)
     monkeypatch.setattr(directory, 'RESERVE', 0)
     path = small_disk / 'c'
-    killed(
+    run_killed_writer(
         path,
         'from glance_geo.store.chunks import directory\n'
         'directory.RESERVE = 0\nput(store, data_of(400_000))',
@@ -414,20 +414,20 @@ def test_p3_what_is_here_is_read_with_nothing_writable(
         subprocess.run(
             ['mount', '-o', 'remount,ro', str(small_disk)], check=True
         )
-    for each in filter(None, (running, ChunkStore(path))):
-        (ref,) = each.refs.all()
+    for chunk_store in filter(None, (running, ChunkStore(path))):
+        (ref,) = chunk_store.refs.all()
 
         class Away:
             def ensure(self, *arguments, **reading):
                 raise AssertionError('it is here')
 
-        reader = ImageReader(each, IMAGE, ref.manifest, Away())
+        reader = ImageReader(chunk_store, IMAGE, ref.manifest, Away())
         assert b''.join(reader.read()[0]) == data_of(400_000)
-        assert not problems(each, sample_fraction=1.0)
-        each.close()
+        assert not problems(chunk_store, sample_fraction=1.0)
+        chunk_store.close()
 
 
-def test_p3_a_corrupt_chunk_that_can_not_be_set_aside_is_no_other_error(
+def test_p3_a_failed_quarantine_does_not_change_the_read_error(
     store, monkeypatch
 ):
     stored = put(store, data_of(400_000, holes=False))

@@ -11,7 +11,7 @@ from tests.support.tiers import variants
 
 @pytest.fixture(autouse=True)
 def quiet():
-    """Sites say a lot about links that are cut."""
+    """Silence the many log messages about cut links."""
     logger = logging.getLogger('glance_geo')
     before = logger.level
     logger.setLevel(logging.CRITICAL)
@@ -20,17 +20,17 @@ def quiet():
 
 
 def ignore(text):
-    """Take no notice of progress."""
+    """Discard a progress message."""
 
 
-def check(found):
-    """Check a cloud by the goals of one of 500 sites."""
-    summary = scale.summary(found)
+def check(result):
+    """Check a result against the targets for a cloud of 500 sites."""
+    summary = scale.summary(result)
     assert summary['idle_bytes_per_s'] <= 2000
     assert summary['spread_hops'] <= 5
     assert summary['spread_sends_per_site'] <= 3
-    # Not each site that hears of a change asks whether there is one.
-    assert summary['spread_questions'] <= found['partners']
+    # Not every site that is notified of a change polls for it.
+    assert summary['spread_questions'] <= result['partners']
 
 
 def test_p4_a_cloud_is_idle_when_nothing_changes():
@@ -47,7 +47,7 @@ def test_p4_a_large_cloud_is_idle_when_nothing_changes():
 
 
 def check_outcome(name, sites):
-    """Let sites go through a trouble; see that they agree afterwards."""
+    """Run a fault scenario and check that the sites converge afterwards."""
     outcome = scenarios.run(name, sites, 1, ignore)
     assert outcome.is_good, outcome
 
@@ -55,11 +55,11 @@ def check_outcome(name, sites):
 @pytest.mark.parametrize(
     'name', variants(['cuts', 'nodes that stop'], ['cuts'])
 )
-def test_p3_sites_agree_after_troubles(name):
+def test_p3_sites_converge_after_faults(name):
     check_outcome(name, 6)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize('name', scenarios.SCENARIOS)
-def test_p3_many_sites_agree_after_troubles(name):
+def test_p3_many_sites_converge_after_faults(name):
     check_outcome(name, 20)

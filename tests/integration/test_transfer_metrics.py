@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: what metrics tell of transfers, and of those who wait for them."""
+"""P9: metrics of transfers, and of the readers that wait for them."""
 
 import shutil
 import subprocess
@@ -26,7 +26,7 @@ def metrics(site):
     }
 
 
-def test_p9_metrics_tell_what_readers_found_and_waited_for(sites, tmp_path):
+def test_p9_metrics_count_read_hits_and_waits(sites, tmp_path):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(3_000_000))
     wait(lambda: rennes.records.get('image', IMAGE))
@@ -45,14 +45,14 @@ def test_p9_metrics_tell_what_readers_found_and_waited_for(sites, tmp_path):
     listener.stop()
     assert len(hints) == 1
     site = ('site', 'rennes')
-    found = metrics(rennes)
-    assert found['glance_geo_reads_waiting', site] == 0
-    purpose = ('priority', 'read')
-    assert found['glance_geo_read_waits_total', purpose, site] > 0
-    assert found['glance_geo_read_wait_seconds_total', purpose, site] > 0
+    samples = metrics(rennes)
+    assert samples['glance_geo_reads_waiting', site] == 0
+    priority = ('priority', 'read')
+    assert samples['glance_geo_read_waits_total', priority, site] > 0
+    assert samples['glance_geo_read_wait_seconds_total', priority, site] > 0
     for where, count in (('local', 7), ('missing', 3)):
         name = 'glance_geo_read_chunks_total'
-        assert found[name, ('result', where), site] == count
+        assert samples[name, ('result', where), site] == count
 
 
 def test_p9_the_first_transfer_over_a_link_is_an_increase(sites):
@@ -63,12 +63,12 @@ def test_p9_the_first_transfer_over_a_link_is_an_increase(sites):
     read(rennes, manifest)
     name = 'glance_geo_transfer_bytes_total'
     moved = [
-        key for key, its in metrics(rennes).items() if name in key and its
+        key for key, value in metrics(rennes).items() if name in key and value
     ]
     assert [before.get(key) for key in moved] == [0]
 
 
-def test_p9_metrics_count_what_a_site_did_not_give(sites):
+def test_p9_metrics_count_transfer_failures(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(100_000))
     wait(lambda: rennes.records.get('image', IMAGE))

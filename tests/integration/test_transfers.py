@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images between real agents: reads that outlast a link, and crowds."""
+"""Transfers between real agents, with link failures and concurrent readers."""
 
 import logging
 import threading
@@ -29,79 +29,81 @@ authority = agents.authority  # fixtures
 sites = agents.sites
 
 
-def known(manifest, *readers):
+def wait_for_metadata(manifest, *readers):
     for site in readers:
         wait(lambda site=site: site.records.get('image', IMAGE))
 
 
-def begin(site, manifest):
-    """Begin a read; return its first piece, and the rest."""
+def start_read(site, manifest):
+    """Start a read, and return its first piece and an iterator over the rest."""
     pieces, _ = ImageReader(
         site.store, IMAGE, manifest, site.agent.storage
     ).read()
     return next(pieces), pieces
 
 
-def hold_up_all_but_the_first(site, monkeypatch):
-    """Have a site answer what a read begins with, and the rest only once the
-    event is set that this returns."""
-    go_on, calls = threading.Event(), site.agent.peer_server._calls
+def block_all_but_first_request(site, monkeypatch):
+    """Make a site answer only the first request of a read.
+
+    :returns: an event that releases the other requests
+    """
+    release, calls = threading.Event(), site.agent.peer_server._calls
     answer = calls[framing.PARTS]
 
     def slow(caller, document):
-        assert 'start' in document or go_on.wait(30)
+        assert 'start' in document or release.wait(30)
         return answer(caller, document)
 
     monkeypatch.setitem(calls, framing.PARTS, slow)
-    return go_on
+    return release
 
 
-def test_p5_a_read_waits_in_its_middle_for_the_only_holder(sites, caplog):
+def test_p5_a_started_read_waits_for_its_only_source(sites, caplog):
     paris, rennes, _ = sites
     data = data_of(40_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     caplog.set_level(logging.INFO)
-    first, rest = begin(rennes, manifest)
+    first, rest = start_read(rennes, manifest)
     paris.serving.stop()
     assert not has_complete_replica(rennes, manifest)
     back = threading.Timer(2.0, paris.serve, [paris.port])
     back.start()
     assert first + b''.join(rest) == data
     back.join()
-    # Once, whatever it tried in the meantime.
-    told = [
+    # The warning is logged once, however many retries there were.
+    warnings = [
         record.getMessage()
         for record in caplog.records
         if 'is waiting for a source' in record.getMessage()
         and record.levelno == logging.WARNING
     ]
-    assert len(told) == 1
-    assert 'site paris' in told[0]
+    assert len(warnings) == 1
+    assert 'site paris' in warnings[0]
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    # On a busy machine one connection may be a second behind the others, which
-    # then bring some of the same; what was on its way at the cut is much more.
+    # On a busy machine one connection may lag by a second, so the others fetch
+    # some chunks again. Far more than that was in flight at the cut.
     assert rennes.agent.transfers.fetcher.chunks_received <= 1.1 * total
 
 
-def test_p2_a_read_breaks_when_its_patience_is_over(sites):
+def test_p2_a_read_fails_after_the_stall_timeout(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(40_000_000))
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     rennes.agent.storage.pass_through.stall_timeout = 1.0
-    _, rest = begin(rennes, manifest)
+    _, rest = start_read(rennes, manifest)
     paris.serving.stop()
-    began = time.monotonic()
+    start_time = time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         list(rest)
-    assert time.monotonic() - began >= 1.0
+    assert time.monotonic() - start_time >= 1.0
 
 
 def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
-    """It can still be said then."""
+    """At that point the error can still be returned to the client."""
     paris, rennes, _ = sites
     manifest = paris.create(data_of(1_000_000))
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     rennes.agent.storage.pass_through.stall_timeout = (
         3600.0  # the test would not end
     )
@@ -113,11 +115,11 @@ def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
 def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
     sites, monkeypatch
 ):
-    """What it read of the manifest then was not kept."""
+    """The part of the manifest that was read on the full disk was not stored."""
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     rennes.agent.storage.pass_through.stall_timeout = 1.0
 
     def is_full(copies=False):
@@ -125,16 +127,16 @@ def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
 
     with monkeypatch.context() as full:
         full.setattr(rennes.store, 'check_space', is_full)
-        first, rest = begin(rennes, manifest)
+        first, rest = start_read(rennes, manifest)
     assert first + b''.join(rest) == data
     assert rennes.store.view([IMAGE], manifest).manifest().size == len(data)
 
 
-def test_who_came_since_nobody_had_it_is_asked(sites, monkeypatch):
+def test_a_new_source_is_used_after_a_failed_read(sites, monkeypatch):
     paris, rennes, _ = sites
     data = data_of(1_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     find = rennes.agent.transfers.fetcher._find
     monkeypatch.setattr(
         rennes.agent.transfers.fetcher, '_find', lambda *image: []
@@ -154,20 +156,20 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
-    found = {}
+    wait_for_metadata(manifest, rennes)
+    results = {}
 
     def go(start):
-        found[start] = read(rennes, manifest, start=start)
+        results[start] = read(rennes, manifest, start=start)
 
     readers = [
         threading.Thread(target=go, args=(start,)) for start in (0, 5_000_000)
     ]
-    for each in readers:
-        each.start()
-    for each in readers:
-        each.join()
-    assert found == {0: data, 5_000_000: data[5_000_000:]}
+    for thread in readers:
+        thread.start()
+    for thread in readers:
+        thread.join()
+    assert results == {0: data, 5_000_000: data[5_000_000:]}
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
     assert paris.agent.peer_server.chunks_sent == total
     # A chunk can be read a moment before it is counted.
@@ -182,7 +184,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     paris, rennes, _ = sites
     data = data_of(1_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     segment_wanted = threading.Event()
     want, write = (
         Transfer.request_chunks,
@@ -207,18 +209,17 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     assert paris.agent.peer_server.chunks_sent == total
 
 
-def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
-    sites, monkeypatch
-):
-    """On a fast link that is 32,768 chunks, four times a second: the reader
-    waited for it, and a read of 20 GB fell to 3 MB a second."""
+def test_read_ahead_does_not_recheck_local_chunks(sites, monkeypatch):
+    """On a fast link that meant 32,768 lookups four times a second. The reader
+    waited for them, and a 20 GB read slowed to 3 MB/s.
+    """
     for name in ('_READ_AHEAD_MIN', '_READ_AHEAD_MAX'):
         monkeypatch.setattr(schedule, name, 16)
     paris, rennes, _ = sites
     manifest = paris.create(data_of(12_000_000))
-    known(manifest, rennes)
+    wait_for_metadata(manifest, rennes)
     read(rennes, manifest, length=4_000_000)
-    fetcher, looks, missing = (
+    fetcher, lookups, missing = (
         rennes.agent.transfers.fetcher,
         [],
         LocalChunkView.missing,
@@ -226,7 +227,7 @@ def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
 
     def counted(view, names):
         if names and threading.current_thread() is threading.main_thread():
-            looks.append(names)
+            lookups.append(names)
         return missing(view, names)
 
     def reader_is_at(start):
@@ -237,38 +238,37 @@ def test_what_is_here_ahead_of_a_slow_reader_is_not_looked_for_again(
     monkeypatch.setattr(LocalChunkView, 'missing', counted)
     for start in range(50):
         reader_is_at(start)
-    assert not looks
+    assert not lookups
     before = fetcher.chunks_received
     reader_is_at(3_900_000)
     wait(lambda: fetcher.chunks_received > before)
 
 
 def test_p5_the_first_bytes_come_with_the_first_answer(sites, monkeypatch):
-    """Manifest, segment and chunk would cost a round trip each; and nothing
-    that comes later is waited for, as the next segment."""
+    """Otherwise the manifest, segment and chunk would cost a round trip each.
+    The read also does not wait for later data, such as the next segment.
+    """
     paris, rennes, _ = sites
     data = data_of(6_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
-    go_on = hold_up_all_but_the_first(paris, monkeypatch)
-    first, rest = begin(rennes, manifest)
-    go_on.set()
+    wait_for_metadata(manifest, rennes)
+    release = block_all_but_first_request(paris, monkeypatch)
+    first, rest = start_read(rennes, manifest)
+    release.set()
     assert first + b''.join(rest) == data
 
 
-def test_p2_a_read_goes_on_when_its_chunks_are_kept_for_others(
-    sites, monkeypatch
-):
-    """As when its image becomes public, and its copy was evicted."""
+def test_p2_a_read_survives_a_change_of_dedup_scope(sites, monkeypatch):
+    """This happens when the image becomes public and its replica was evicted."""
     paris, rennes, _ = sites
     data = data_of(6_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
-    go_on = hold_up_all_but_the_first(paris, monkeypatch)
-    first, rest = begin(rennes, manifest)
-    found = []
+    wait_for_metadata(manifest, rennes)
+    release = block_all_but_first_request(paris, monkeypatch)
+    first, rest = start_read(rennes, manifest)
+    results = []
     reading = threading.Thread(
-        target=lambda: found.append(first + b''.join(rest)), daemon=True
+        target=lambda: results.append(first + b''.join(rest)), daemon=True
     )
     reading.start()
     fetcher = rennes.agent.transfers.fetcher
@@ -278,26 +278,24 @@ def test_p2_a_read_goes_on_when_its_chunks_are_kept_for_others(
     rennes.store.drop_replica(IMAGE, manifest)
     fetcher.ensure(IMAGE, manifest, [manifest])
     assert fetcher._streams.transfers != {(IMAGE, manifest): transfer}
-    go_on.set()
+    release.set()
     reading.join(20)
-    assert found == [data]
+    assert results == [data]
 
 
-def test_p6_a_read_does_not_wait_for_a_planned_copy_to_begin(
-    sites, monkeypatch
-):
-    """Where the link is full, that may take minutes."""
+def test_p6_a_read_does_not_wait_for_a_background_pull(sites, monkeypatch):
+    """On a saturated link, that may take minutes."""
     paris, rennes, _ = sites
     data = data_of(1_000_000)
     manifest = paris.create(data)
-    known(manifest, rennes)
-    go_on, asked = threading.Event(), threading.Event()
+    wait_for_metadata(manifest, rennes)
+    release, asked = threading.Event(), threading.Event()
     calls = paris.agent.peer_server._calls
     answer = calls[framing.CHUNKS]
 
     def slow(caller, document):
         asked.set()
-        assert go_on.wait(30)
+        assert release.wait(30)
         return answer(caller, document)
 
     monkeypatch.setitem(calls, framing.CHUNKS, slow)
@@ -307,44 +305,42 @@ def test_p6_a_read_does_not_wait_for_a_planned_copy_to_begin(
     pull.start()
     assert asked.wait(30)
     assert read(rennes, manifest) == data
-    # It still waits: it has not lost patience.
+    # The pull is still waiting and has not timed out.
     assert not rennes.agent.transfers.traffic.incoming.state()['failures']
-    go_on.set()
+    release.set()
     pull.join()
 
 
-def test_p5_a_crowd_takes_an_image_from_its_origin_about_once(
-    tmp_path, authority
-):
-    made = [Site(f'site{n}', tmp_path, authority) for n in range(5)]
-    for site in made:
+def test_p5_many_sites_fetch_from_the_origin_about_once(tmp_path, authority):
+    all_sites = [Site(f'site{n}', tmp_path, authority) for n in range(5)]
+    for site in all_sites:
         site.serve()
-    for site in made:
-        site.connect([peer for peer in made if peer is not site])
-    for site in made:
+    for site in all_sites:
+        site.connect([peer for peer in all_sites if peer is not site])
+    for site in all_sites:
         site.run()
     try:
-        origin, *readers = made
+        origin, *readers = all_sites
         data = data_of(20_000_000)
         manifest = origin.create(data)
-        known(manifest, *readers)
-        found = []
-        crowd = [
+        wait_for_metadata(manifest, *readers)
+        results = []
+        threads = [
             threading.Thread(
-                target=lambda site=site: found.append(
+                target=lambda site=site: results.append(
                     read(site, manifest) == data
                 )
             )
             for site in readers
         ]
-        for each in crowd:
-            each.start()
-        for each in crowd:
-            each.join()
-        assert found == [True] * 4
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        assert results == [True] * 4
         total = origin.store.view([IMAGE], manifest).chunk_counts()[1]
-        # Four times, if nobody gave anything to the others.
+        # Without sharing between readers, the origin would send it four times.
         assert origin.agent.peer_server.chunks_sent <= 2 * total
     finally:
-        for site in made:
+        for site in all_sites:
             site.stop()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: what can't be read at one site is never taken for what is not there,
-and nobody counts as seen what was not sent or not stored."""
+"""P4: an unreadable record is never treated as absent, and no version vector
+covers a write that was not sent or not stored.
+"""
 
 import itertools
 
@@ -39,52 +40,52 @@ pytestmark = pytest.mark.usefixtures('each_way')
 NAMES = ('paris', 'rennes', 'nantes')
 
 
-def sites(count, folder=None, name='memory'):
-    made = [
-        RecordStore(open_backend(metadata_backends.url(name, folder)), site)
+def sites(count, directory=None, name='memory'):
+    stores = [
+        RecordStore(open_backend(metadata_backends.url(name, directory)), site)
         for site in NAMES[:count]
     ]
-    made[0].create('image', 'i', lambda present: {'name': 'stays'})
-    made[0].create('image', 'k', lambda present: {'name': 'k'})
-    for to, source in itertools.permutations(made, 2):
+    stores[0].create('image', 'i', lambda present: {'name': 'stays'})
+    stores[0].create('image', 'k', lambda present: {'name': 'k'})
+    for to, source in itertools.permutations(stores, 2):
         pull(to, Peer(source))
-    return made
+    return stores
 
 
 @pytest.mark.parametrize('count', (2, 3))
 @pytest.mark.parametrize('how', DAMAGES)
 @pytest.mark.parametrize('name', ('memory', 'sqlite'))
-def test_p4_a_damaged_row_is_removed_nowhere_and_comes_back(
+def test_p4_a_damaged_row_is_repaired_and_removed_nowhere(
     name, how, count, tmp_path, rng
 ):
-    made = sites(count, str(tmp_path), name)
-    good = made[1].get('image', 'i')
-    damage(made[0], 'image/i', how)
+    stores = sites(count, str(tmp_path), name)
+    good = stores[1].get('image', 'i')
+    damage(stores[0], 'image/i', how)
     with pytest.raises((errors.RecordCorrupt, errors.RecordTooNew)):
-        made[0].get('image', 'i')
-    # The others meet the damaged site first, in every way that there is.
+        stores[0].get('image', 'i')
+    # The other sites first pull from and audit against the damaged site.
     for _ in range(2):
-        for to in made[1:]:
-            pull(to, Peer(made[0]))
-            anti_entropy.audit(to, Peer(made[0]))
+        for to in stores[1:]:
+            pull(to, Peer(stores[0]))
+            anti_entropy.audit(to, Peer(stores[0]))
             assert to.get('image', 'i') == good
-    made[0].digests()
-    assert list(made[0].unreadable) == ['image/i']
-    pairs = list(itertools.permutations(made, 2))
+    stores[0].digests()
+    assert list(stores[0].unreadable) == ['image/i']
+    pairs = list(itertools.permutations(stores, 2))
     rng.shuffle(pairs)
     for to, source in pairs:
         anti_entropy.audit(to, Peer(source))
-    assert all(store.get('image', 'i') == good for store in made)
-    assert not made[0].unreadable
-    assert len({store.digests() for store in made}) == 1
-    (kept,) = made[0].list_quarantine()
-    assert (kept.kind, kept.key) == ('damaged', 'image/i')
-    for store in made:
+    assert all(store.get('image', 'i') == good for store in stores)
+    assert not stores[0].unreadable
+    assert len({store.digests() for store in stores}) == 1
+    (entry,) = stores[0].list_quarantine()
+    assert (entry.kind, entry.key) == ('damaged', 'image/i')
+    for store in stores:
         store.backend.close()
 
 
 @pytest.mark.parametrize('how', DAMAGES)
-def test_p4_nobody_counts_as_seen_what_a_damaged_site_did_not_send(how):
+def test_p4_the_vector_does_not_cover_an_unsent_record(how):
     paris, rennes = sites(2)
     paris.update('image', 'i', lambda present: {'name': 'stays'})
     paris.create('image', 'last', lambda present: {'name': 'x'})
@@ -92,31 +93,31 @@ def test_p4_nobody_counts_as_seen_what_a_damaged_site_did_not_send(how):
     pull(rennes, Peer(paris))
     damage(paris, 'image/i', how)
     nantes = RecordStore(MemoryBackend(), 'nantes')
-    words = []
-    pull(nantes, Peer(paris), unsent=words.append)
-    assert [(word.key, word.dot) for word in words] == [
+    notices = []
+    pull(nantes, Peer(paris), unsent=notices.append)
+    assert [(notice.key, notice.dot) for notice in notices] == [
         ('image/i', (paris.incarnation, last - 1))
     ]
-    # What is behind it came; the vector does not say that it did too.
+    # Later records arrived, but the vector stops before the unreadable one.
     assert resolved_values(nantes.get('image', 'last'))['name'] == 'x'
     assert nantes.vector()[paris.incarnation] == last - 2
     assert list(rennes.newer(nantes.vector()))
     pull(nantes, Peer(rennes))
     assert nantes.get('image', 'i') == rennes.get('image', 'i')
     assert nantes.vector()[paris.incarnation] == last
-    pull(nantes, Peer(paris), unsent=words.append)
-    assert len(words) == 1  # it has it now
+    pull(nantes, Peer(paris), unsent=notices.append)
+    assert len(notices) == 1  # nantes now has the record
 
 
 @pytest.mark.parametrize('how', DAMAGES)
-def test_p4_a_bootstrap_from_a_damaged_site_names_what_it_lacks(how):
+def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     paris, rennes = sites(2)
     damage(paris, 'image/i', how)
     nantes = RecordStore(MemoryBackend(), 'nantes')
-    found = bootstrap.run(nantes, _Bootstrap(paris, nantes))
-    assert found.lacking == ['image/i']
+    result = bootstrap.run(nantes, _Bootstrap(paris, nantes))
+    assert result.lacking == ['image/i']
     assert nantes.get('image', 'k')
-    # The bootstrapped site can't bring others to remove theirs.
+    # The bootstrapped site cannot make other sites remove the record.
     anti_entropy.audit(rennes, Peer(nantes))
     assert rennes.get('image', 'i')
     pull(nantes, Peer(rennes))
@@ -128,32 +129,33 @@ class _Bootstrap(Peer):
         super().__init__(origin)
 
 
-def test_p4_a_forgotten_row_is_asked_back_and_never_removed_elsewhere():
+def test_p4_a_lost_row_is_refetched_and_removed_nowhere():
     for count in (2, 3):
-        made = sites(count)
-        good = made[1].get('image', 'i')
-        made[0].backend.delete('image/i')
-        for to, source in itertools.permutations(made, 2):
+        stores = sites(count)
+        good = stores[1].get('image', 'i')
+        stores[0].backend.delete('image/i')
+        for to, source in itertools.permutations(stores, 2):
             anti_entropy.audit(to, Peer(source))
-        assert [store.get('image', 'i') for store in made] == [good] * count
+        assert [store.get('image', 'i') for store in stores] == [good] * count
 
 
-def test_p4_two_against_two_is_settled_by_what_there_is():
-    """A vote of those who lack it never came to an end, two against two."""
-    made = [RecordStore(MemoryBackend(), name) for name in (*NAMES, 'lyon')]
-    made[0].create('image', 'i', lambda present: {'name': 'x'})
-    for to, source in itertools.permutations(made, 2):
+def test_p4_a_record_lost_by_half_of_the_sites_is_restored():
+    """A majority vote on the record would never end with two against two."""
+    stores = [RecordStore(MemoryBackend(), name) for name in (*NAMES, 'lyon')]
+    stores[0].create('image', 'i', lambda present: {'name': 'x'})
+    for to, source in itertools.permutations(stores, 2):
         pull(to, Peer(source))
-    for store in made[2:]:
+    for store in stores[2:]:
         store.backend.delete('image/i')
-    for to, source in itertools.permutations(made, 2):
+    for to, source in itertools.permutations(stores, 2):
         anti_entropy.audit(to, Peer(source))
-    assert all(store.get('image', 'i') for store in made)
+    assert all(store.get('image', 'i') for store in stores)
 
 
 def test_p4_tombstones_wait_while_a_sites_record_can_not_be_read():
-    """A member whose record is damaged was no member: what it lacked was
-    forgotten without it."""
+    """If a site with a damaged record did not count as a member, tombstones
+    would be collected before it had seen them.
+    """
     paris = RecordStore(MemoryBackend(), 'paris')
     for name in NAMES:
         paris.update('site', name, lambda present: {'site': {'name': 'x'}})
@@ -177,26 +179,30 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
     image = paris.get('image', 'i')
     assert not paris.is_stable(image)
     for positions in paris.backend._indexes.values():
-        positions[:] = [each for each in positions if each[1] != 'site/rennes']
+        positions[:] = [
+            position for position in positions if position[1] != 'site/rennes'
+        ]
     assert not paris.is_stable(image)
     pull(rennes, Peer(paris))
     stability_rounds.exchange(paris, Peer(rennes))
     assert paris.is_stable(image)
 
 
-def test_p8_locations_of_an_unreadable_image_are_not_given_up():
+def test_p8_locations_of_an_unreadable_image_are_not_released():
     paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
     paris.create('image', 'i', lambda present: {'name': 'x'})
     rennes.create('image', 'i', lambda present: {'name': 'y'})
     pull(paris, Peer(rennes))
-    (aside,) = [record for record in paris.list('image') if record.id != 'i']
-    damage(paris, aside.key, 'cut short')
+    (displaced,) = [
+        record for record in paris.list('image') if record.id != 'i'
+    ]
+    damage(paris, displaced.key, 'cut short')
     with pytest.raises(errors.RecordCorrupt):
         paris.images_of('i')
 
 
 @given(histories(), st.data())
-def test_no_flipped_bit_passes_for_another_record(states, data):
+def test_any_flipped_bit_is_detected(states, data):
     value = codec.encode(states[0])
     at = data.draw(st.integers(8, 8 * len(value) - 1))
     flipped = bytearray(value)
@@ -206,7 +212,7 @@ def test_no_flipped_bit_passes_for_another_record(states, data):
 
 
 @given(st.binary(max_size=300))
-def test_whatever_bytes_are_no_record_say_so(data):
+def test_decoding_arbitrary_bytes_raises_only_record_errors(data):
     for value in (data, b'\1' + data, b'\2' + data):
         try:
             codec.decode(value)
@@ -246,14 +252,14 @@ def test_p4_a_damaged_vector_claims_nothing(name, value):
     assert rennes.round('going').entered == {'paris', 'rennes'}
 
 
-def test_what_is_unreadable_at_both_sites_is_named_and_not_asked_for():
+def test_a_record_unreadable_at_both_sites_is_reported_not_fetched():
     paris, rennes = sites(2)
     for store in (paris, rennes):
         damage(store, 'image/i', 'zeros')
-    (found, _), _ = rennes.list_digests('kind/image', b'', None, 10)
-    assert (found.key, found.digest) == ('image/i', digests.UNREADABLE)
-    found = anti_entropy.audit(rennes, Peer(paris))
-    assert (found.merged, found.dropped, found.unreadable) == (0, 0, 1)
+    (result, _), _ = rennes.list_digests('kind/image', b'', None, 10)
+    assert (result.key, result.digest) == ('image/i', digests.UNREADABLE)
+    result = anti_entropy.audit(rennes, Peer(paris))
+    assert (result.merged, result.dropped, result.unreadable) == (0, 0, 1)
 
 
 def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
@@ -269,14 +275,14 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
             paris.newer(rennes.vector()), rennes.vector()
         )
     ]
-    assert [type(found) for found in sent] == [Unreadable, Record]
+    assert [type(result) for result in sent] == [Unreadable, Record]
     assert sent[0].dot == (
         paris.incarnation,
         paris.vector()[paris.incarnation] - 1,
     )
 
 
-def test_p4_a_copy_of_a_damaged_engine_claims_no_more_than_it_has():
+def test_p4_a_copy_of_a_damaged_backend_claims_no_more_than_it_has():
     paris, rennes = sites(2)
     damage(paris, 'image/i', 'cut short')
     target = RecordStore(MemoryBackend(), 'paris')
@@ -291,13 +297,15 @@ def test_p4_a_copy_of_a_damaged_engine_claims_no_more_than_it_has():
 
 
 @pytest.mark.parametrize('noted', [True, False])
-def test_p8_locations_of_an_image_that_the_index_lost_are_not_given_up(noted):
-    """One that moved aside from its id has its bits under that id still."""
+def test_p8_locations_of_an_unindexed_image_are_not_released(noted):
+    """A displaced image still has its data under its original id."""
     paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
     paris.create('image', 'i', lambda present: {'name': 'x'})
     rennes.create('image', 'i', lambda present: {'name': 'y'})
     pull(paris, Peer(rennes))
-    (aside,) = [record for record in paris.list('image') if record.id != 'i']
+    (displaced,) = [
+        record for record in paris.list('image') if record.id != 'i'
+    ]
     paris.update(
         'image',
         'i',
@@ -305,11 +313,13 @@ def test_p8_locations_of_an_image_that_the_index_lost_are_not_given_up(noted):
             'deletion': {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
         },
     )
-    if not noted:  # by an earlier version, or damaged since
+    if not noted:  # written by an earlier version, or damaged
         paris.backend.delete('local/paris/moved')
         paris.check_index()
     for positions in paris.backend._indexes.values():
-        positions[:] = [each for each in positions if each[1] != aside.key]
-    assert aside in paris.images_of('i')
-    assert paris.check_index().missing_entries == [aside.key]
+        positions[:] = [
+            position for position in positions if position[1] != displaced.key
+        ]
+    assert displaced in paris.images_of('i')
+    assert paris.check_index().missing_entries == [displaced.key]
     assert len(paris.images_of('i')) == 2

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: what moves is shown while it does, at every site, and nobody writes
-records for that."""
+"""P9: every site shows running transfers live, without writing records."""
 
 import io
 import itertools
@@ -29,15 +28,15 @@ authority = agents.authority  # fixtures
 sites = agents.sites
 
 
-# -- reckoning ------------------------------------------------------------
-def test_a_rate_is_that_of_the_last_seconds():
+# -- calculations ---------------------------------------------------------
+def test_the_rate_covers_the_last_seconds():
     meter = RateMeter()
     assert meter.rate(0) == 0
     for tenth in range(200):
         meter.add(100, tenth / 10)
     assert meter.rate(20) == pytest.approx(1000, rel=0.1)
     assert 0 < meter.rate(25) < 600 and meter.rate(31) == 0
-    # After a pause it is told at once, and not as an average with it.
+    # After a pause, the rate is not averaged over the pause.
     for tenth in range(1000, 1020):
         meter.add(100, tenth / 10)
     assert meter.rate(102) == pytest.approx(1000, rel=0.1)
@@ -56,32 +55,32 @@ def test_a_rate_is_that_of_the_last_seconds():
         {'moved': 1, 'speed': 9, 'sources': dict.fromkeys(range(9999), 1)},
     ],
 )
-def test_p7_a_movement_that_makes_no_sense_is_none(value):
+def test_p7_invalid_transfer_stats_are_ignored(value):
     assert TransferStats.from_wire(value) is None
 
 
-def test_time_left_is_told_of_what_comes_alone():
-    coming = TransferStats(50, 10, {'paris': 8})
-    its = Progress(State.PULLING, 100, 205, stats=coming)
-    assert its.is_transferring and its.seconds_left == 11
+def test_time_left_is_estimated_only_for_running_transfers():
+    stats = TransferStats(50, 10, {'paris': 8})
+    pulling = Progress(State.PULLING, 100, 205, stats=stats)
+    assert pulling.is_transferring and pulling.seconds_left == 11
     for other in (
         Progress(State.PULLING, 100, 205),
-        Progress(State.PULLING, 100, None, stats=coming),
+        Progress(State.PULLING, 100, None, stats=stats),
         Progress(State.PULLING, 100, 205, stats=TransferStats(50)),
-        Progress(State.FAILED, 100, 205, stats=coming),
+        Progress(State.FAILED, 100, 205, stats=stats),
     ):
         assert other.seconds_left is None
 
 
-def looks(*found):
-    """Return what watching yields of some looks: the names that changed."""
-    its = iter(found)
+def changed_sites(*polls):
+    """Watch the given polls, and return the sites that changed in each."""
+    remaining = iter(polls)
     pauses = []
 
     def look():
         places = [
             ReplicaStatus(site, 'geo', progress, 'required', '')
-            for site, progress in next(its).items()
+            for site, progress in next(remaining).items()
         ]
         return ImageReplicationStatus(IMAGE, places, set(), (), None)
 
@@ -93,12 +92,12 @@ def looks(*found):
     return changes
 
 
-def test_watching_tells_each_change_once_and_ends_when_all_is_whole():
+def test_watch_yields_each_change_once_until_complete():
     whole = Progress(State.COMPLETE, 100, 100)
     half, more = (Progress(State.PULLING, n, 1000) for n in (500, 504))
     failed, again = (
-        Progress(State.FAILED, held, 1000, error=error)
-        for held, error in (
+        Progress(State.FAILED, states, 1000, error=error)
+        for states, error in (
             (504, 'site paris is away; site nantes refuses'),
             (499, 'site nantes refuses; site paris is away'),
         )
@@ -106,8 +105,8 @@ def test_watching_tells_each_change_once_and_ends_when_all_is_whole():
     reading = Progress(
         State.PARTIAL, 5, 1000, stats=TransferStats(5, 5, {'paris': 5})
     )
-    assert looks({'paris': whole}, {}) == [['paris']]
-    assert looks(
+    assert changed_sites({'paris': whole}, {}) == [['paris']]
+    assert changed_sites(
         {'paris': whole, 'rennes': half},
         {'paris': whole, 'rennes': more},
         {'paris': whole, 'rennes': failed},
@@ -115,10 +114,14 @@ def test_watching_tells_each_change_once_and_ends_when_all_is_whole():
         {'paris': whole, 'rennes': whole},
         {},
     ) == [['paris', 'rennes'], [], ['rennes'], [], ['rennes']]
-    # Somebody reads there what nobody wants there.
-    assert len(looks({'a': whole, 'b': reading}, {'a': whole}, {})) == 2
-    # An image that is whole nowhere yet.
-    assert len(looks({'a': Progress(State.NONE)}, {'a': whole}, {})) == 2
+    # Site b is reading an image that placement does not require there.
+    assert (
+        len(changed_sites({'a': whole, 'b': reading}, {'a': whole}, {})) == 2
+    )
+    # No site has a complete replica yet.
+    assert (
+        len(changed_sites({'a': Progress(State.NONE)}, {'a': whole}, {})) == 2
+    )
 
 
 class Terminal(io.StringIO):
@@ -126,7 +129,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_a_picture_takes_the_place_of_the_one_before(monkeypatch):
+def test_each_frame_replaces_the_previous_one(monkeypatch):
     monkeypatch.setenv('TERM', 'xterm')
     monkeypatch.setenv('LINES', '6')
     monkeypatch.setenv('COLUMNS', '80')
@@ -146,7 +149,7 @@ def test_a_picture_takes_the_place_of_the_one_before(monkeypatch):
 # -- over real agents -----------------------------------------------------
 @pytest.fixture
 def slow(sites, monkeypatch):
-    """Rennes pulls an image from paris by a slow link."""
+    """Make rennes pull an image from paris over a slow link."""
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     paris, rennes, _ = sites
     rennes.agent.transfers.traffic.set_limits(rates.parse(['2M']), {})
@@ -157,32 +160,32 @@ def slow(sites, monkeypatch):
 
 
 def rows(site, monkeypatch):
-    said = answer(images.ImageShow, site, monkeypatch, IMAGE, '-f', 'json')
-    return {row['site']: row for row in json.loads(said)}
+    output = answer(images.ImageShow, site, monkeypatch, IMAGE, '-f', 'json')
+    return {row['site']: row for row in json.loads(output)}
 
 
-def coming(site, monkeypatch):
-    """Return what a site shows of rennes once it tells how long it takes."""
-    found = []
+def wait_for_estimate(site, monkeypatch):
+    """Wait until a site shows the time left for rennes, and return that row."""
+    polled = []
 
     def tells():
-        found.append(rows(site, monkeypatch)['rennes'])
-        return found[-1]['seconds_left'] is not None
+        polled.append(rows(site, monkeypatch)['rennes'])
+        return polled[-1]['seconds_left'] is not None
 
     wait(tells)
-    return found[-1]
+    return polled[-1]
 
 
-def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
+def test_p9_every_site_shows_a_running_transfer(slow, monkeypatch):
     monkeypatch.setattr(asking, '_ACTIVE_SECONDS', 0.1)
     monkeypatch.setattr(asking, '_IDLE_SECONDS', 0.1)
     for site in slow:
-        its = coming(site, monkeypatch)
-        assert its['state'] == 'pulling' and its['node'] == 'rennes/rennes'
-        assert its['sources'].keys() == {'paris'}
-        assert 0 < its['sources']['paris'] < 8_000_000
-        assert its['transferred_bytes'] > 0
-        assert its['missing_bytes'] == 12_000_000 - its['present_bytes']
+        row = wait_for_estimate(site, monkeypatch)
+        assert row['state'] == 'pulling' and row['node'] == 'rennes/rennes'
+        assert row['sources'].keys() == {'paris'}
+        assert 0 < row['sources']['paris'] < 8_000_000
+        assert row['transferred_bytes'] > 0
+        assert row['missing_bytes'] == 12_000_000 - row['present_bytes']
     paris, rennes, _ = slow
     table = answer(images.ImageShow, rennes, monkeypatch, IMAGE)
     assert 'iB/s' in table and 'complete in' in table
@@ -193,50 +196,48 @@ def test_p9_each_site_shows_what_comes_to_one_while_it_does(slow, monkeypatch):
                 rows(s, monkeypatch)['rennes']['state'] == 'complete'
             )
         )
-        its = rows(site, monkeypatch)['rennes']
-        # It is what the link's budget has counted, however much that was.
-        paid = rennes.agent.transfers.traffic.incoming.state()['bytes']
+        row = rows(site, monkeypatch)['rennes']
+        # The value is bounded by the bytes that the rate limiter has counted.
+        counted = rennes.agent.transfers.traffic.incoming.state()['bytes']
         assert (
             12_000_000
-            <= its['transferred_bytes']
-            <= sum(paid['paris'].values())
+            <= row['transferred_bytes']
+            <= sum(counted['paris'].values())
         )
-        assert not its['sources'] and its['missing_bytes'] == 0
+        assert not row['sources'] and row['missing_bytes'] == 0
 
 
-def test_p9_watching_ends_when_it_is_whole(slow, monkeypatch):
+def test_p9_watch_ends_when_replication_completes(slow, monkeypatch):
     monkeypatch.setattr(images, '_WATCH_SECONDS', 0.2)
     nantes = slow[2]
     lines = answer(
         images.ImageShow, nantes, monkeypatch, IMAGE, '--watch', '-f', 'json'
     ).splitlines()
-    told = [json.loads(line) for line in lines]
-    assert all(each['image'] == IMAGE and each['at'] for each in told)
-    held = [each['state'] for each in told if each['site'] == 'rennes']
-    assert held[-1] == 'complete' and 'pulling' in held
-    assert len(held) < 110
-    # It is whole: one look, and lines that a person reads.
+    events = [json.loads(line) for line in lines]
+    assert all(item['image'] == IMAGE and item['at'] for item in events)
+    states = [item['state'] for item in events if item['site'] == 'rennes']
+    assert states[-1] == 'complete' and 'pulling' in states
+    assert len(states) < 110
+    # A complete image needs one poll, which prints human-readable lines.
     text = answer(images.ImageShow, nantes, monkeypatch, IMAGE, '--watch')
     assert len(text.splitlines()) == 3
     assert re.search(r'Z rennes \(geo\): complete, 100%, 11.4 of', text)
 
 
-def test_a_terminal_keeps_the_last_picture_alone(slow, monkeypatch):
+def test_a_terminal_keeps_only_the_last_frame(slow, monkeypatch):
     monkeypatch.setattr(images, '_WATCH_SECONDS', 0.2)
     monkeypatch.setenv('TERM', 'xterm')
     command, app = at_site(images.ImageShow, slow[1], monkeypatch)
     app.stdout = Terminal()
     parsed = command.get_parser('x').parse_args([IMAGE, '--watch'])
     assert command.run(parsed) == 0
-    *pictures, last = re.split('\x1b\\[[0-9]+F\x1b\\[J', app.stdout.getvalue())
-    assert len(pictures) > 5 and any(
-        'complete in' in each for each in pictures
-    )
+    *frames, last = re.split('\x1b\\[[0-9]+F\x1b\\[J', app.stdout.getvalue())
+    assert len(frames) > 5 and any('complete in' in item for item in frames)
     assert '\x1b' not in last and last.count('complete') == 2
 
 
-def test_somebody_who_has_seen_enough_ends_it(monkeypatch, capsys):
-    """Without a traceback, and as programs end that are interrupted."""
+def test_keyboard_interrupt_ends_the_watch(monkeypatch, capsys):
+    """The command exits with the usual status 130 and without a traceback."""
 
     def interrupted(*_):
         raise KeyboardInterrupt
@@ -247,11 +248,11 @@ def test_somebody_who_has_seen_enough_ends_it(monkeypatch, capsys):
     assert main.main(['image', 'show', IMAGE, '--watch', '-f', 'csv']) == 1
 
 
-def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
+def test_p7_invalid_progress_from_a_peer_is_not_shown(slow, monkeypatch):
     _, rennes, nantes = slow
-    true = rennes.agent.storage.local_progress.current_reports
-    (good,) = true(IMAGE)
-    lies = itertools.cycle(
+    real_reports = rennes.agent.storage.local_progress.current_reports
+    (good,) = real_reports(IMAGE)
+    bad_reports = itertools.cycle(
         [
             None,
             [None],
@@ -262,24 +263,26 @@ def test_p7_what_another_site_makes_up_is_not_shown(slow, monkeypatch):
             [good] * 1000,
         ]
     )
-    asked = []
+    requests = []
     monkeypatch.setattr(
         rennes.agent.peer_server,
         '_calls',
         {
             **rennes.agent.peer_server._calls,
             asking.CALL: lambda peer, document: (
-                asked.append(peer),
-                rennes.agent.peer_server._pack({'holdings': next(lies)}),
+                requests.append(peer),
+                rennes.agent.peer_server._pack(
+                    {'holdings': next(bad_reports)}
+                ),
             )[1],
         },
     )
     monkeypatch.setattr(asking, '_UNREACHABLE_SECONDS', 0.0)
     for _ in range(7):
-        its = rows(nantes, monkeypatch)
-        assert its['rennes']['transferred_bytes'] is None
-        assert its['paris']['state'] == 'complete'
-    assert asked
+        by_site = rows(nantes, monkeypatch)
+        assert by_site['rennes']['transferred_bytes'] is None
+        assert by_site['paris']['state'] == 'complete'
+    assert requests
 
 
 def test_a_peer_that_refuses_the_call_is_not_asked_each_time(
@@ -290,12 +293,12 @@ def test_a_peer_that_refuses_the_call_is_not_asked_each_time(
     del calls[asking.CALL]
     monkeypatch.setattr(rennes.agent.peer_server, '_calls', calls)
     rows(nantes, monkeypatch)
-    asked, ask = [], nantes.agent.peers['rennes'].ask
+    requests, ask = [], nantes.agent.peers['rennes'].ask
     monkeypatch.setattr(
         nantes.agent.peers['rennes'],
         'ask',
-        lambda path, *rest: (asked.append(path), ask(path, *rest))[1],
+        lambda path, *rest: (requests.append(path), ask(path, *rest))[1],
     )
     for _ in range(10):
         assert rows(nantes, monkeypatch)['rennes']['transferred_bytes'] is None
-    assert asked.count(asking.CALL) <= 1
+    assert requests.count(asking.CALL) <= 1

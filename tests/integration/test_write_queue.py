@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every writer of a file gets its turn, whoever else dies, stops or crowds."""
+"""Every SQLite writer gets its turn, even if others die, freeze or compete."""
 
 import errno
 import fcntl
@@ -28,10 +28,10 @@ def path(tmp_path):
 
 
 def _write(url, number, begin, counts):
-    engine = open_backend(url)
+    backend = open_backend(url)
     begin.wait()
     while sum(counts) < WRITES:
-        engine.put(
+        backend.put(
             f'image/{number}/{counts[number]}',
             b'x' * 500,
             None,
@@ -55,7 +55,8 @@ def test_every_process_writes_its_share(tmp_path):
     for process in processes:
         process.join()
     assert [process.exitcode for process in processes] == [0] * PROCESSES
-    # Without turns, some write a tenth of it. A busy machine takes its part.
+    # Without the queue, some get a tenth of their share. Half allows for a
+    # busy machine.
     assert min(counts) >= 0.5 * sum(counts) / PROCESSES, list(counts)
 
 
@@ -70,7 +71,7 @@ def _is_blocked_on_lock(path):
         return bool(re.search(request, locks.read()))
 
 
-def test_threads_write_in_the_order_in_which_they_came(path):
+def test_threads_write_in_arrival_order(path):
     queue, order = WriteQueue(path, 60), []
 
     def write(number):
@@ -87,19 +88,19 @@ def test_threads_write_in_the_order_in_which_they_came(path):
     assert order == list(range(20))
 
 
-def _hold(path, has):
+def _hold(path, acquired):
     with WriteQueue(path, 60).turn():
-        has.set()
+        acquired.set()
         signal.pause()
 
 
 @pytest.fixture
 def holder(path):
-    """A process that has the turn and does not go on."""
-    has = FORK.Event()
-    process = FORK.Process(target=_hold, args=(path, has))
+    """Start a process that takes its turn and never releases it."""
+    acquired = FORK.Event()
+    process = FORK.Process(target=_hold, args=(path, acquired))
     process.start()
-    has.wait()
+    acquired.wait()
     yield process
     process.kill()
     process.join()
@@ -112,7 +113,7 @@ def _has_a_turn(queue):
     return file is not None
 
 
-def test_a_writer_that_is_killed_in_its_turn_holds_up_nobody(path, holder):
+def test_a_killed_writer_does_not_block_the_queue(path, holder):
     queue = WriteQueue(path, 60)
     waiter = threading.Thread(target=_has_a_turn, args=(queue,))
     waiter.start()
@@ -122,11 +123,11 @@ def test_a_writer_that_is_killed_in_its_turn_holds_up_nobody(path, holder):
     assert _has_a_turn(queue)
 
 
-def test_who_is_behind_a_stopped_writer_writes_without_a_turn(path, holder):
+def test_writers_bypass_a_frozen_writer(path, holder):
     os.kill(holder.pid, signal.SIGSTOP)
     queue = WriteQueue(path, 0.2)
     assert not _has_a_turn(queue)
-    # Who comes later does not wait once more for what is known to be stuck.
+    # Later writers do not wait for a queue that is known to be stuck.
     until(lambda: queue._queues.get()._is_stuck(0.2))
     queue._timeout = 3600
     queue._queues.get()._since -= 3601
@@ -135,25 +136,25 @@ def test_who_is_behind_a_stopped_writer_writes_without_a_turn(path, holder):
     until(lambda: _has_a_turn(queue))
 
 
-def test_of_a_thousand_that_wait_none_is_left_behind(path, holder):
-    queue, answers = WriteQueue(path, 1), []
-    crowd = [
-        threading.Thread(target=lambda: answers.append(_has_a_turn(queue)))
+def test_a_thousand_waiters_all_time_out(path, holder):
+    queue, results = WriteQueue(path, 1), []
+    threads = [
+        threading.Thread(target=lambda: results.append(_has_a_turn(queue)))
         for _ in range(1000)
     ]
-    for thread in crowd:
+    for thread in threads:
         thread.start()
-    for thread in crowd:
+    for thread in threads:
         thread.join()
-    assert answers == [False] * 1000 and not _waiting(queue)
+    assert results == [False] * 1000 and not _waiting(queue)
     holder.kill()
     until(lambda: _has_a_turn(queue))
 
 
-def test_a_folder_that_goes_away_ends_the_waiting(path, holder):
-    queue, answers = WriteQueue(path, 60), []
+def test_removing_the_directory_ends_the_wait(path, holder):
+    queue, results = WriteQueue(path, 60), []
     waiters = [
-        threading.Thread(target=lambda: answers.append(_has_a_turn(queue)))
+        threading.Thread(target=lambda: results.append(_has_a_turn(queue)))
         for _ in range(2)
     ]
     for number, waiter in enumerate(waiters):
@@ -161,10 +162,10 @@ def test_a_folder_that_goes_away_ends_the_waiting(path, holder):
         until(lambda: _waiting(queue) == number + 1)  # noqa: B023
     until(lambda: _is_blocked_on_lock(path))
     os.rename(os.path.dirname(path), f'{os.path.dirname(path)}.away')
-    holder.kill()  # whose lock the first has waited for
+    holder.kill()  # the first waiter is blocked on its lock
     for waiter in waiters:
         waiter.join()
-    assert sorted(answers) == [False, True]
+    assert sorted(results) == [False, True]
 
 
 def test_a_clock_that_jumps_changes_nothing(path, monkeypatch):
@@ -172,16 +173,16 @@ def test_a_clock_that_jumps_changes_nothing(path, monkeypatch):
     assert _has_a_turn(WriteQueue(path, 60))
 
 
-def test_without_locks_writers_are_told_once_and_write(
+def test_without_locks_writes_succeed_with_one_warning(
     tmp_path, monkeypatch, caplog
 ):
     def refuse(*_):
         raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
     monkeypatch.setattr(fcntl, 'flock', refuse)
-    engine = open_backend(f'sqlite:///{tmp_path}/m.db')
-    engine.put('image/1', b'x', None, ())
-    assert engine.get('image/1').values == (b'x',)
+    backend = open_backend(f'sqlite:///{tmp_path}/m.db')
+    backend.put('image/1', b'x', None, ())
+    assert backend.get('image/1').values == (b'x',)
     (line,) = [
         record
         for record in caplog.records

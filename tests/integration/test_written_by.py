@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a site wrote that was removed is found, and dropped at every site."""
+"""The writes of a retired site are listed, and reverted at every site."""
 
 import io
 import json
@@ -41,16 +41,18 @@ def active(id, **more):
     }
 
 
-def opened(url):
-    """Return Paris, whose metadata is at a URL, and Nantes, which is hostile;
-    where one cluster serves all sites, it is there too."""
-    made = [
+def open_sites(url):
+    """Return the data APIs of paris, with metadata at ``url``, and of the
+    hostile site nantes, which shares the backend if one cluster serves all
+    sites.
+    """
+    apis = [
         api.load(url, site='paris'),
         api.load(
             url if url.startswith('riak') else 'memory://', site='nantes'
         ),
     ]
-    for data_api in made:
+    for data_api in apis:
         site = data_api.records.site
         data_api.records.update(
             'site',
@@ -59,14 +61,14 @@ def opened(url):
                 'site': {'name': site, 'peers': ['paris', 'nantes']}
             },
         )
-    return made
+    return apis
 
 
 @pytest.fixture(params=('memory', 'sqlite', 'redis', 'riak'))
 def sites(request, tmp_path):
-    made = opened(metadata_backends.url(request.param, tmp_path))
-    yield made
-    for data_api in made:
+    apis = open_sites(metadata_backends.url(request.param, tmp_path))
+    yield apis
+    for data_api in apis:
         data_api.close()
 
 
@@ -78,7 +80,7 @@ def meet(*data_apis):
 
 
 def keys(data_api):
-    """Return the keys of what somebody might look at."""
+    """Return the keys of the records that users can see."""
     return [
         record.key
         for record in data_api.records.everything()
@@ -86,7 +88,7 @@ def keys(data_api):
     ]
 
 
-def drop_all(data_api, since_ms=0):
+def revert_all(data_api, since_ms=0):
     return {
         (row.key, row.field): row
         for key in keys(data_api)
@@ -96,8 +98,8 @@ def drop_all(data_api, since_ms=0):
     }
 
 
-def hostile_day(paris, nantes):
-    """Let Nantes do all that it can to what Paris has, and make its own."""
+def simulate_attack(paris, nantes):
+    """Let nantes tamper with the records of paris and create its own."""
     if paris.records.replicates:
         pytest.skip('does not apply: the backend replicates records itself')
     for id in (HONEST, DELETED):
@@ -137,28 +139,28 @@ def hostile_day(paris, nantes):
     retirement.retire(paris.records, 'nantes', 'paris', True)
 
 
-def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
+def test_p7_only_the_retired_sites_writes_are_reverted(sites):
     paris, nantes = sites
-    hostile_day(paris, nantes)
-    told = {
+    simulate_attack(paris, nantes)
+    planned = {
         (row.key, row.field): row
         for record in list(paris.records.everything())
         for row in site_writes.find_in_record(record, 'nantes')
     }
-    done = drop_all(paris)
-    assert {place: row.effect for place, row in done.items()} == {
-        place: row.effect for place, row in told.items()
+    reverted = revert_all(paris)
+    assert {place: row.effect for place, row in reverted.items()} == {
+        place: row.effect for place, row in planned.items()
     }
-    ours = f'image/{HONEST}'
-    assert (told[ours, 'name'].value, told[ours, 'name'].new_value) == (
-        'evil',
-        'good',
-    )
-    assert told[ours, 'visibility'].new_value == 'private'
-    assert told[ours, 'prop:os'].owner == 'one'
-    assert told[f'image/{DELETED}', 'deletion'].effect == 'stays'
-    assert told[f'image/{HOSTILE}', ALL].effect == 'deleted'
-    assert told['namespace/evil', ALL].effect == 'deleted'
+    honest_key = f'image/{HONEST}'
+    assert (
+        planned[honest_key, 'name'].value,
+        planned[honest_key, 'name'].new_value,
+    ) == ('evil', 'good')
+    assert planned[honest_key, 'visibility'].new_value == 'private'
+    assert planned[honest_key, 'prop:os'].owner == 'one'
+    assert planned[f'image/{DELETED}', 'deletion'].effect == 'stays'
+    assert planned[f'image/{HOSTILE}', ALL].effect == 'deleted'
+    assert planned['namespace/evil', ALL].effect == 'deleted'
 
     image = paris.image_get(ADMIN, HONEST)
     assert (
@@ -170,17 +172,17 @@ def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
         image['checksum'],
     ) == ('good', 'private', 0, False, 'active', 'c')
     assert [
-        each.name for each in image['properties'] if not each.deleted
+        item.name for item in image['properties'] if not item.deleted
     ] == []
-    assert [each['url'] for each in image['locations']] == [URL]
+    assert [item['url'] for item in image['locations']] == [URL]
     assert paris.image_tag_get_all(ADMIN, HONEST) == ['good']
     assert not paris.image_member_find(ADMIN, HONEST)
-    # Another site wrote in it: nobody sees it but its owner.
+    # Another site also wrote to this image, so it stays but becomes private.
     assert paris.image_get(ADMIN, BOTH)['visibility'] == 'private'
     assert paris.image_tag_get_all(ADMIN, BOTH) == ['good']
-    assert told[f'image/{BOTH}', 'owner'].effect == 'stays'
+    assert planned[f'image/{BOTH}', 'owner'].effect == 'stays'
     assert {
-        each['id'] for each in paris.image_get_all(ADMIN, {'deleted': False})
+        item['id'] for item in paris.image_get_all(ADMIN, {'deleted': False})
     } == {HONEST, BOTH}
     assert not paris.metadef_namespace_get_all(ADMIN)
     assert not [
@@ -188,12 +190,12 @@ def test_p7_what_a_removed_site_wrote_is_dropped_and_nothing_else(sites):
     ]
 
 
-def test_p4_what_was_dropped_does_not_come_back_with_who_was_away(sites):
+def test_p4_a_returning_site_does_not_undo_a_revert(sites):
     paris, nantes = sites
     rennes = api.load('memory://', site='rennes')
-    hostile_day(paris, nantes)
+    simulate_attack(paris, nantes)
     meet(rennes, nantes)
-    drop_all(paris)
+    revert_all(paris)
     before = {
         key: paris.records.get(*key.split('/', 1)) for key in keys(paris)
     }
@@ -203,11 +205,11 @@ def test_p4_what_was_dropped_does_not_come_back_with_who_was_away(sites):
     }
     pull(rennes.records, paris.records)
     assert rennes.image_get(ADMIN, HONEST)['name'] == 'good'
-    assert {row.effect for row in drop_all(rennes).values()} == {'stays'}
+    assert {row.effect for row in revert_all(rennes).values()} == {'stays'}
     rennes.close()
 
 
-def test_only_what_was_written_since_the_theft_is_dropped(sites):
+def test_only_writes_since_the_compromise_are_reverted(sites):
     paris, nantes = sites
     nantes.image_create(ADMIN, active(HONEST))
     clock = nantes.records.clock
@@ -216,14 +218,14 @@ def test_only_what_was_written_since_the_theft_is_dropped(sites):
     nantes.image_update(ADMIN, HONEST, {'properties': {'os': 'evil'}})
     nantes.image_create(ADMIN, active(HOSTILE))
     meet(paris, nantes)
-    drop_all(paris, theft)
+    revert_all(paris, theft)
     (image,) = paris.image_get_all(ADMIN, {'deleted': False})
     assert (image['id'], image['name']) == (HONEST, 'x')
-    assert not [each for each in image['properties'] if not each.deleted]
+    assert not [item for item in image['properties'] if not item.deleted]
 
 
-def test_p7_what_it_said_in_the_name_of_others_ends(sites):
-    """Of which sites are let in, and of who holds an image."""
+def test_p7_writes_on_behalf_of_other_sites_are_reverted(sites):
+    """This covers the peer lists and replica reports of other sites."""
     paris, nantes = sites
     meet(*sites)
     nantes.records.update(
@@ -246,7 +248,7 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
             }
         },
     )
-    # A release that did not look at who may say so took it in.
+    # Merge the records as a release that did not check their author would.
     for record in list(nantes.records.everything()):
         paris.records.merge(record)
     retirement.retire(paris.records, 'nantes', 'paris', True)
@@ -268,7 +270,9 @@ def test_p7_what_it_said_in_the_name_of_others_ends(sites):
 
 
 def test_p2_no_image_keeps_a_location_that_a_removed_site_gave_it(sites):
-    """Unless it would be left without its bits: that is told."""
+    """If the image would be left without data, the location stays and is
+    reported.
+    """
     paris, nantes = sites
     paris.image_create(ADMIN, active(HONEST))
     paris.image_create(ADMIN, {'id': BOTH, 'status': 'queued', 'owner': 'one'})
@@ -280,9 +284,9 @@ def test_p2_no_image_keeps_a_location_that_a_removed_site_gave_it(sites):
             {'url': f'{URL}.evil', 'metadata': {}, 'status': 'active'},
         )
     meet(*sites)
-    drop_all(paris)
+    revert_all(paris)
     assert [
-        [each['url'] for each in paris.image_get(ADMIN, id)['locations']]
+        [item['url'] for item in paris.image_get(ADMIN, id)['locations']]
         for id in (HONEST, BOTH)
     ] == [[URL], []]
     pull(nantes.records, paris.records)
@@ -291,20 +295,20 @@ def test_p2_no_image_keeps_a_location_that_a_removed_site_gave_it(sites):
         ADMIN, HONEST, {**location, 'url': f'{URL}.evil'}
     )
     meet(*sites)
-    assert [row.effect for row in drop_all(paris).values()] == ['stays']
+    assert [row.effect for row in revert_all(paris).values()] == ['stays']
 
 
-def test_a_resource_type_stays_that_others_may_name(sites):
+def test_a_resource_type_stays_because_others_may_use_it(sites):
     paris, nantes = sites
     nantes.metadef_resource_type_create(ADMIN, {'name': 't'})
     meet(*sites)
     paris.metadef_namespace_create(ADMIN, {'namespace': 'n', 'owner': 'one'})
     paris.metadef_resource_type_association_create(ADMIN, 'n', {'name': 't'})
-    assert [row.effect for row in drop_all(paris).values()] == ['stays']
+    assert [row.effect for row in revert_all(paris).values()] == ['stays']
     assert paris.metadef_resource_type_association_get(ADMIN, 'n', 't')
 
 
-MADE = {
+CREATORS = {
     'image': lambda api: (
         api.image_create(ADMIN, active(HONEST)),
         api.image_tag_create(ADMIN, HONEST, 'a'),
@@ -328,7 +332,7 @@ MADE = {
 
 
 def reads(data_api):
-    """Ask for everything that may show a record."""
+    """Call every read API that can return a record."""
     for key in index_terms.IMAGE_SORT_KEYS:
         data_api.image_get_all(
             ADMIN, {'deleted': False}, sort_key=[key], sort_dir=['asc']
@@ -341,10 +345,10 @@ def reads(data_api):
     return data_api.image_get(ADMIN, HONEST)
 
 
-def test_p3_all_is_readable_without_whatever_a_site_wrote(sites):
-    """Each field that there is, written anew by the site alone."""
+def test_p3_records_stay_readable_after_reverting_any_field(sites):
+    """Nantes overwrites each field in turn."""
     paris, nantes = sites
-    for make in MADE.values():
+    for make in CREATORS.values():
         make(paris)
     meet(paris, nantes)
     count = 0
@@ -361,7 +365,7 @@ def test_p3_all_is_readable_without_whatever_a_site_wrote(sites):
                 },
             )
             pull(paris.records, nantes.records)
-            drop_all(paris)
+            revert_all(paris)
             image = reads(paris)
             assert image['created_at'] and image['updated_at']
             assert (image['owner'], image['status']) == ('one', 'active')
@@ -375,10 +379,10 @@ JUNK = (5, 'x', {}, [], 1 << 60, {'removed': False}, None)
 
 @pytest.mark.parametrize('beside', (False, True), ids=('alone', 'beside'))
 @pytest.mark.parametrize('kind', ('image', 'namespace', 'task'))
-def test_p3_what_can_not_be_meant_goes_too(kind, beside):
-    """If it is stored all the same, it must not break any user's list."""
-    paris, _ = opened('memory://')
-    for make in MADE.values():
+def test_p3_invalid_values_are_reverted_too(kind, beside):
+    """An invalid value that was stored anyway must not break any listing."""
+    paris, _ = open_sites('memory://')
+    for make in CREATORS.values():
         make(paris)
     (key,) = (key for key in keys(paris) if key.startswith(f'{kind}/'))
     good = paris.records.get(*key.split('/', 1))
@@ -408,9 +412,9 @@ def test_p3_what_can_not_be_meant_goes_too(kind, beside):
 
 @pytest.fixture
 def operator(monkeypatch):
-    """Return paris, after the hostile day, and how its commands run."""
-    paris, nantes = opened('memory://')
-    hostile_day(paris, nantes)
+    """Return paris after the attack, and a function that runs its commands."""
+    paris, nantes = open_sites('memory://')
+    simulate_attack(paris, nantes)
     monkeypatch.setattr(metadata, 'installed_data_api', lambda conf: paris)
 
     def run(name, *arguments, says=''):
@@ -423,12 +427,12 @@ def operator(monkeypatch):
     return paris, run
 
 
-def test_the_commands_find_and_drop_what_a_site_wrote(operator):
+def test_the_commands_list_and_revert_a_sites_writes(operator):
     paris, run = operator
-    found = run('writes')
+    writes = run('writes')
     (name,) = [
         row
-        for row in found
+        for row in writes
         if (row['field'], row['value']) == ('name', 'evil')
     ]
     assert (
@@ -438,11 +442,11 @@ def test_the_commands_find_and_drop_what_a_site_wrote(operator):
         name['revert_action'],
         name['value_after_revert'],
     ) == (f'image/{HONEST}', 'one', 'evil', 'replaced', 'good')
-    assert run('revert', '--all', '--dry-run') == found
+    assert run('revert', '--all', '--dry-run') == writes
     with pytest.raises(errors.ConfigurationInvalid, match='or give --yes'):
         run('revert', '--all', says='n\n')
-    assert run('writes') == found
-    done = run(
+    assert run('writes') == writes
+    reverted = run(
         'revert',
         '--image',
         HOSTILE,
@@ -452,18 +456,18 @@ def test_the_commands_find_and_drop_what_a_site_wrote(operator):
         '2020-01-01',
         says='y\n',
     )
-    assert {row['record'] for row in done} == {
+    assert {row['record'] for row in reverted} == {
         f'image/{HOSTILE}',
         f'image/{HONEST}',
     }
     assert {row['record'] for row in run('writes')} == {
-        row['record'] for row in found
-    } - {row['record'] for row in done}
+        row['record'] for row in writes
+    } - {row['record'] for row in reverted}
     run('revert', '--all', '--yes')
     assert {row['revert_action'] for row in run('writes')} == {'stays'}
 
 
-def test_the_commands_say_what_is_wrong(operator, capsys):
+def test_the_commands_explain_errors(operator, capsys):
     paris, run = operator
     with pytest.raises(SystemExit):
         run('writes', '--since', 'noon')
@@ -478,7 +482,7 @@ def test_the_commands_say_what_is_wrong(operator, capsys):
     assert run('revert', '--all', '--yes', '--force')
 
 
-def test_a_site_is_known_by_what_it_wrote(sites):
+def test_a_site_is_recognized_by_its_writes(sites):
     paris, _ = sites
     with pytest.raises(errors.ConfigurationInvalid, match='nantes, paris'):
         meet(*sites)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``geo_zones`` is kept by all: by who would read, and by who would send."""
+"""Both the reading and the sending site enforce ``geo_zones``."""
 
 import pytest
 
@@ -22,7 +22,7 @@ ZONES = {'paris': 'eu-west', 'rennes': 'eu-north', 'nantes': 'us'}
 
 @pytest.fixture
 def zoned(sites):
-    """The sites, which know of each other in which zone they are."""
+    """Return the sites once they know each other's zones."""
     for site in sites:
         site.agent.contacts.publisher.zone = ZONES[site.name]
         site.agent.exchange.leader_tasks.announce()
@@ -31,14 +31,17 @@ def zoned(sites):
         wait(
             lambda s=site: (
                 ZONES
-                == {each.id: zone_of(each) for each in s.records.list('site')}
+                == {
+                    record.id: zone_of(record)
+                    for record in s.records.list('site')
+                }
             )
         )
     return sites
 
 
-def ask(site, other, manifest):
-    """Ask a site for bits, whatever the rules say here."""
+def request_chunks(site, other, manifest):
+    """Request chunks from another site, bypassing the local placement check."""
     with site.agent.peers[other.name].chunks(
         IMAGE, manifest, [manifest]
     ) as frames:
@@ -46,7 +49,7 @@ def ask(site, other, manifest):
 
 
 @pytest.mark.parametrize('zones', ['eu-*', 'eu-west,rennes'])
-def test_p7_bits_come_to_sites_in_their_zones_alone(zoned, zones):
+def test_p7_image_data_reaches_only_sites_in_its_zones(zoned, zones):
     paris, rennes, nantes = zoned
     data = data_of(300_000)
     manifest = paris.create(data, geo_zones=zones)
@@ -55,13 +58,13 @@ def test_p7_bits_come_to_sites_in_their_zones_alone(zoned, zones):
     assert read(rennes, manifest) == data
     with pytest.raises(errors.PlacementForbidden, match='geo_zones='):
         read(nantes, manifest)
-    # A site that does not keep to the rules gets them from nobody.
+    # No site sends chunks to a site that ignores the rule.
     for other in (paris, rennes):
         with pytest.raises(errors.PeerRefused, match='geo_zones='):
-            ask(nantes, other, manifest)
+            request_chunks(nantes, other, manifest)
 
 
-def test_no_other_policy_brings_them_elsewhere(zoned):
+def test_zones_override_the_policy(zoned):
     paris, rennes, nantes = zoned
     manifest = paris.create(
         data_of(300_000), geo_policy='everywhere', geo_zones='eu-*'
@@ -75,22 +78,24 @@ def test_p7_nothing_is_sent_once_zones_are_narrower(zoned):
     paris, _, nantes = zoned
     manifest = paris.create(data_of(300_000))
     wait(lambda: nantes.records.get('image', IMAGE))
-    assert ask(nantes, paris, manifest) != [b'']
+    assert request_chunks(nantes, paris, manifest) != [b'']
     paris.place(geo_zones='eu-*')
-    # Nantes need not have heard of it.
+    # Nantes need not know of the change yet.
     with pytest.raises(errors.PeerRefused, match='geo_zones=eu-'):
-        ask(nantes, paris, manifest)
+        request_chunks(nantes, paris, manifest)
 
 
-def test_p7_an_answer_that_is_under_way_ends_when_zones_are_narrower(
-    zoned, monkeypatch
-):
+def test_p7_narrower_zones_stop_a_running_response(zoned, monkeypatch):
     monkeypatch.setattr(chunk_handlers, '_CHECK_SECONDS', 0.0)
     paris = zoned[0]
     manifest = paris.create(data_of(300_000))
-    giving = paris.agent.peer_server._chunk_handlers
-    asked = giving._authorize('nantes', {'image': IMAGE, 'manifest': manifest})
-    chunks = giving._load(asked, [manifest] * 3 * chunk_handlers._LOAD_BATCH)
+    handlers = paris.agent.peer_server._chunk_handlers
+    request = handlers._authorize(
+        'nantes', {'image': IMAGE, 'manifest': manifest}
+    )
+    chunks = handlers._load(
+        request, [manifest] * 3 * chunk_handlers._LOAD_BATCH
+    )
     assert next(chunks)
     paris.place(geo_zones='eu-*')
     rest = list(chunks)
