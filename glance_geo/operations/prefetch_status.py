@@ -174,7 +174,7 @@ def _get_image_status(
             by_site[replica.site].append(replica)
     for site, entries in by_site.items():
         best = max(entries, key=_rank_replica)
-        excluded_reason = best.why if best.placement == 'excluded' else None
+        excluded_reason = best.reason if best.placement == 'excluded' else None
         progress = best.progress
         if excluded_reason is None and progress.state in (
             State.NONE,

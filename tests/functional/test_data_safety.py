@@ -323,7 +323,8 @@ def test_p9_a_site_reports_and_can_delete_an_invalid_image(lab, sites):
     try:
         wait(
             lambda: (
-                'reject its record' in str(ask_agent(lab, 'paris', '/drained'))
+                'reject the image record'
+                in str(ask_agent(lab, 'paris', '/drained'))
             )
         )
     finally:

@@ -63,7 +63,9 @@ class Tour:
         self.until('complete')
         wait(lambda: not listed(admin, '/images?at_risk=true', 'images'))
         sample(admin, f'GET {path}/replicas')
-        assert 'wanted here' in ask(admin, f'POST {path}/evict', status=409)
+        assert 'requires it at this site' in ask(
+            admin, f'POST {path}/evict', status=409
+        )
         sample(admin, f'DELETE {path}/pull')
         assert sample(admin, f'POST {path}/evict')['stored_bytes'] > 0
         self.until('none')
@@ -91,7 +93,9 @@ class Tour:
         assert not arrived(admin, self.image, version=version)
         assert not arrived(user, self.gone, deleted=True)
         assert self.link()['writes_to_send'] >= 2
-        assert 'promises' in ask(admin, f'POST {self.path}/evict', status=409)
+        assert 'granted a lease' in ask(
+            admin, f'POST {self.path}/evict', status=409
+        )
         assert admin.read(self.image).content == DATA
         self.lab.heal()
         wait(lambda: arrived(admin, self.image, version=version), 90)

@@ -56,10 +56,10 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     mallory = Client(lab, 'paris', 'mallory:evil:member')
     refused = forge(mallory, *stolen, manifest)
     # The key would do; this store has not got them for that image.
-    assert (refused.status_code, 'lists no such data' in refused.text) == (
-        503,
-        True,
-    ), refused.text
+    assert (
+        refused.status_code,
+        'does not list the requested data' in refused.text,
+    ) == (503, True), refused.text
     shared = [(image, data)]
     traffic = [Traffic(client, shared) for client in sites]
 

@@ -120,7 +120,7 @@ def test_p9_a_pull_logs_two_lines_and_a_deletion_one(sites, said):
             and has_complete_replica(nantes, manifest)
         )
     )
-    wait(lambda: len(said(IMAGE, 'is whole', 'bytes received from')) == 2)
+    wait(lambda: len(said(IMAGE, 'is complete', 'bytes received from')) == 2)
     paris.records.update(
         'image',
         IMAGE,

@@ -57,7 +57,10 @@ def test_p8_a_pulled_replica_is_evicted_only_when_not_required(sites, run):
             and not run(PullList, rennes)
         )
     )
-    for site, reason in ((paris, 'its home'), (rennes, 'prefetch cancel')):
+    for site, reason in (
+        (paris, 'the home site'),
+        (rennes, 'prefetch cancel'),
+    ):
         with pytest.raises(errors.ReplicaRequired, match=reason):
             run(ImageEvict, site, IMAGE)
     run(PrefetchCancel, rennes, '--image', IMAGE)

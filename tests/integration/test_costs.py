@@ -152,7 +152,7 @@ def everything_often(node, manifest):
     yield 'is read', lambda: store.refs.mark_used(id, manifest)
     yield 'room', store.check_space
     yield 'tight', store.has_disk_pressure
-    yield 'room soon', kept.upkeep.check_disk_pressure
+    yield 'room soon', kept.maintenance.check_disk_pressure
     yield 'copy', lambda: store.add_replica(image_id(2), manifest, 'red')
     yield 'no copy', lambda: store.drop_replica(image_id(2), manifest)
     yield 'share', lambda: store.share(id, 'red')
@@ -181,8 +181,8 @@ def everything_often(node, manifest):
     yield (
         'report',
         lambda: (
-            kept.held.mark_changed(id, manifest),
-            kept.held.report_touched(),
+            kept.inventory.mark_changed(id, manifest),
+            kept.inventory.report_touched(),
         ),
     )
     yield 'delete', lambda: node.delete(4)
@@ -284,12 +284,12 @@ def periods(node):
     """Return what is done each 600 s, 60 s and 2 s."""
     kept = node.agent.chunks
     yield lambda: kept.collector.collect(always=False)
-    yield kept.upkeep.compact
+    yield kept.maintenance.compact
     yield node.agent.storage.site_local_stores.check_trash
     yield lambda: (
         node.agent.storage.watcher.run_once(),
-        kept.held.report_touched(),
-        kept.upkeep.check_disk_pressure(),
+        kept.inventory.report_touched(),
+        kept.maintenance.check_disk_pressure(),
     )
     yield lambda: tombstone_gc.collect(
         node.records, ['paris'], 7, node.agent.exchange.tombstones
@@ -360,7 +360,7 @@ def test_starting_costs_each_image_as_much_however_many_there_are(
             node.create(number, manifest=manifest)
         node.agent.storage.watcher.run_once()
         again = ImageWatcher(node.records, [chunk_holder(node)])
-        cost[count] = steps.of(again.once) / count
+        cost[count] = steps.of(again.run_once) / count
         node.close()
     assert cost[100] < cost[20] * 1.5, cost
 
@@ -608,7 +608,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     monkeypatch.setattr(LocalChunkView, 'chunk_counts', count)
 
     def given():
-        kept.held.report_touched()
+        kept.inventory.report_touched()
         record = node.records.get('holding', f'{image_id(1)}.rennes/rennes')
         if record is not None:
             held = resolved_values(record)['holding']
@@ -627,7 +627,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         ],
     )
     assert kept.puller._pull(image_id(1), manifest)
-    kept.held.report_touched()
+    kept.inventory.report_touched()
     given()
     total = told[-1][1]
     assert told[-1] == (total, total)

@@ -111,7 +111,7 @@ def test_p8_a_site_that_leaves_is_relied_on_by_nobody(sites):
     assert has_complete_replica(rennes, manifest) or has_complete_replica(
         nantes, manifest
     )
-    with pytest.raises(errors.PeerRefused, match='about to leave'):
+    with pytest.raises(errors.PeerRefused, match='is draining'):
         rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
 
@@ -206,7 +206,7 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
     manifest = paris.create(DATA)
     done = drain.drain(Commands(paris), ignore_progress, False)
     assert not done.safe
-    wait(lambda: progress(paris).looked)
+    wait(lambda: progress(paris).scanned)
     assert progress(paris).pending[IMAGE] == 'no other site can be reached'
     with pytest.raises(errors.PeerRefused, match='none can be reached'):
         paris.agent.storage.drain.leave()
@@ -226,7 +226,9 @@ def test_a_site_that_is_full_takes_nothing(sites):
     paris.agent.storage.drain.begin()
     wait(lambda: progress(paris) is not None and progress(paris).stuck)
     done = drain.drain(Commands(paris), ignore_progress, True)
-    assert done.stuck == {IMAGE: 'it does not fit at site nantes, rennes'}
+    assert done.stuck == {
+        IMAGE: 'not enough free space for the image at site nantes, rennes'
+    }
     for site in (rennes, nantes):
         site.store.limit = 0
     wait(lambda: is_safe(paris), 60)
@@ -285,7 +287,7 @@ def test_p8_what_is_being_read_is_promised_later(sites, monkeypatch):
         lambda *arguments: read_on.wait(20) and reads_well(*arguments),
     )
     paris.agent.storage.drain.begin()
-    wait(lambda: 'reads all of it first' in str(progress(paris)))
+    wait(lambda: 'is still verifying its replica' in str(progress(paris)))
     assert not is_safe(paris)
     read_on.set()
     wait(lambda: is_safe(paris), 60)
@@ -328,7 +330,7 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
     done = drain.drain(
         Commands(paris), ignore_progress, True, abandon_the_upload
     )
-    assert 'its upload here is not over' in reasons[0]
+    assert 'the upload at this site has not finished' in reasons[0]
     assert 'saving for over an hour' in done.stuck[IMAGE]
 
 

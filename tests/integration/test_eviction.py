@@ -79,7 +79,7 @@ def test_p8_cut_off_nothing_is_evicted(sites):
     for site in (paris, nantes):
         site.serving.stop()
         site.serving = None
-    with pytest.raises(errors.ImageDataUnavailable, match='promises'):
+    with pytest.raises(errors.ImageDataUnavailable, match='granted a lease'):
         evict(rennes)
     assert has_complete_replica(rennes, manifest)
 
@@ -172,7 +172,7 @@ def test_p8_a_part_promises_nothing(sites):
     read(rennes, manifest)
     read(nantes, manifest, start=0, length=4096)
     assert not has_complete_replica(nantes, manifest)
-    with pytest.raises(errors.PeerRefused, match='whole'):
+    with pytest.raises(errors.PeerRefused, match='no complete replica'):
         nantes.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
 
 

@@ -147,7 +147,7 @@ def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
     wait(lambda: place(rennes).progress.state is State.PULLING)
     found = place(rennes)
     assert found.placement == 'allowed'
-    assert found.why == (
+    assert found.reason == (
         'geo_fill=always: the rest of the image is downloaded because part '
         'of it was read at this site'
     )
@@ -203,7 +203,7 @@ def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
     manifest = known(sites, geo_fill='always')
     read_part(rennes, manifest)
     wait(lambda: place(rennes).progress.state is State.DOES_NOT_FIT)
-    assert 'other copies' in place(rennes).progress.error
+    assert 'without evicting other replicas' in place(rennes).progress.error
     # Nobody is woken for it.
     assert rennes.agent.status()['pulls']['does not fit'] == 0
     rennes.agent.chunks.collector.collect()

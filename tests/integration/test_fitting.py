@@ -195,7 +195,7 @@ def test_a_collection_says_what_is_in_its_way(sites, rng, monkeypatch):
         site.serving.stop()
         site.serving = None
     code, _, text = collect(rennes, monkeypatch)
-    assert code == 1 and SMALL in text and 'promises' in text
+    assert code == 1 and SMALL in text and 'granted a lease' in text
     # A manifest that can't be read.
     view = paris.store.view([SMALL], copy)
     name = view.manifest().segments[0].name

@@ -150,7 +150,7 @@ def test_p8_no_promise_is_given_on_rows(sites, part):
         assert view.chunk_counts()[0] == view.chunk_counts()[1], (
             'the rows say nothing'
         )
-    with pytest.raises(errors.PeerRefused, match='whole'):
+    with pytest.raises(errors.PeerRefused, match='no complete replica'):
         paris.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
     assert not paris.store.refs.leases()
 
@@ -167,7 +167,7 @@ def test_p8_a_promise_that_takes_long_is_given_later(sites, monkeypatch):
         '_verify',
         lambda *arguments: read_on.wait(20) and reads_well(*arguments),
     )
-    with pytest.raises(errors.PeerRefused, match='ask again'):
+    with pytest.raises(errors.PeerRefused, match='still verifying'):
         evictor.grant_lease('rennes', IMAGE, manifest)
     read_on.set()
     wait(

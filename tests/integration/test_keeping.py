@@ -151,7 +151,7 @@ def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
             site.records, agent, IMAGE, site.name, ()
         )
         first = next(images._format_notes(found))
-        assert '1 of 2 copies are good' in first
+        assert '1 of 2 replicas are healthy' in first
         assert first.endswith(': rennes: waiting')
     # One site alone reports it, and not what is on its way.
     assert [missing(site)['images'] for site in sites] == [1, 0, 0, 0]

@@ -210,7 +210,7 @@ def test_p8_no_node_of_a_drained_site_grants_a_lease(make, redis):
         60,
     )
     command(first.configure(), 'site', 'drain')
-    with pytest.raises(errors.ReplicaRequired, match='about to leave'):
+    with pytest.raises(errors.ReplicaRequired, match='is draining'):
         rennes.agent.call('/evict', {'of': IMAGE})
     # A drain that one node started is cancelled at the other.
     second.agent.call('/stay', {})

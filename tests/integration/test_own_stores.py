@@ -65,7 +65,7 @@ def freed_by(data_api, free=None, trash_days=0.0):
     )
     follower = ImageWatcher(data_api.records, [own])
     follower.run_once()
-    own.tidy()
+    own.check_trash()
     follower.start()
     wait(lambda: not own._queue._waiting)
     follower.stop()
@@ -348,7 +348,7 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
     # It began, and had to begin again: then something is wrong.
     wait(lambda: len(failed) > 2)
     assert failed[:2] == ['', 'store ceph: 403']
-    assert 'glance-api says why' in failed[2]
+    assert 'see the log of glance-api' in failed[2]
     field = families.LOCATIONS.field(2)
     rennes.records.update(
         'image',

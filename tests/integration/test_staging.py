@@ -260,7 +260,7 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
     completed = [
         record.getMessage().split()[1]
         for record in caplog.records
-        if 'is whole at this node' in record.getMessage()
+        if 'is complete on this node' in record.getMessage()
     ]
     assert completed == [images[by] for by in (1, 5, 7, 9)]
 

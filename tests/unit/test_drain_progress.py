@@ -13,29 +13,29 @@ def make_progress(*sizes):
         read_image_info(Record('image', str(n))) for n in range(len(sizes))
     )
     progress.size = sum(sizes)
-    progress.left = {str(n): size for n, size in enumerate(sizes)}
+    progress.remaining = {str(n): size for n, size in enumerate(sizes)}
     return progress
 
 
 def test_p9_obstacles_are_summarized_in_one_line():
     progress = make_progress(5, 5, 5, 5, 5)
-    assert progress.obstacle() == 'not every image was looked at yet'
-    progress.looked = True
+    assert progress.blocked_reason() == 'not all images have been checked yet'
+    progress.scanned = True
     for image in '012':
-        progress.wait(image, 'it is on its way to site nantes', 5)
-    progress.wait('3', 'its upload here is not over: it is saving', 0)
-    progress.stick('4', 'it does not fit at site rennes')
-    assert progress.obstacle() == (
+        progress.mark_pending(image, 'it is on its way to site nantes', 5)
+    progress.mark_pending('3', 'its upload here is not over: it is saving', 0)
+    progress.mark_stuck('4', 'it does not fit at site rennes')
+    assert progress.blocked_reason() == (
         '1 image: it does not fit at site rennes; 3 images: it is on its way '
         'to site nantes; and 1 other reason'
     )
     for image in '01234':
-        progress.end(image)
-    assert progress.obstacle() == (
-        'no other site has all that was written here yet'
+        progress.mark_done(image)
+    assert progress.blocked_reason() == (
+        'no other site has received all metadata written at this site yet'
     )
     progress.safe = True
-    assert progress.obstacle() is None
+    assert progress.blocked_reason() is None
     assert (
         DrainProgress(error='the disk is gone').blocked_reason()
         == 'the disk is gone'
@@ -45,11 +45,11 @@ def test_p9_obstacles_are_summarized_in_one_line():
 def test_p9_remaining_time_uses_the_recent_rate():
     now = 0.0
     progress, meter = make_progress(1000, 1000), RateMeter(60.0)
-    meter.update_total(progress.moved, now)
+    meter.update_total(progress.transferred_bytes, now)
     assert progress.status(meter.rate(now))['seconds_left'] is None
     now = 10.0
-    progress.wait('0', 'it is on its way', 500)
-    meter.update_total(progress.moved, now)
+    progress.mark_pending('0', 'it is on its way', 500)
+    meter.update_total(progress.transferred_bytes, now)
     status = progress.status(meter.rate(now))
     assert (status['done'], status['bytes'], status['bytes_done']) == (
         0,
@@ -59,12 +59,12 @@ def test_p9_remaining_time_uses_the_recent_rate():
     assert (status['bytes_per_second'], status['seconds_left']) == (50, 30)
     # No data moved for more than a minute.
     now = 100.0
-    meter.update_total(progress.moved, now)
+    meter.update_total(progress.transferred_bytes, now)
     assert progress.status(meter.rate(now))['seconds_left'] is None
-    progress.end('0')
-    progress.end('1')
+    progress.mark_done('0')
+    progress.mark_done('1')
     now = 110.0
-    meter.update_total(progress.moved, now)
+    meter.update_total(progress.transferred_bytes, now)
     status = progress.status(meter.rate(now))
     assert (status['done'], status['bytes_done'], status['seconds_left']) == (
         2,

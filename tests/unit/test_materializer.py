@@ -154,6 +154,6 @@ def test_failure_is_cleared_when_the_image_is_deleted(fill):
     glance.lock(image, removed=True)
     wait(lambda: 'timeout' in service.failed.get(image, ''))
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-    service._wants = lambda image_info: image_info.ready
+    service._is_required = lambda image_info: image_info.ready
     glance.log.update('image', image, lambda _: deletion)
     wait(lambda: not service.failed and not len(service._queue))

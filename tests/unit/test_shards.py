@@ -50,7 +50,9 @@ def test_p8_shard_that_no_longer_fits_is_not_evicted():
     lost.
     """
     cluster = world(TWO)
-    with pytest.raises(errors.ImageDataUnavailable, match='keeps its share'):
+    with pytest.raises(
+        errors.ImageDataUnavailable, match='must keep its shard'
+    ):
         cluster.nodes['rennes'].evictor.evict(Reference(IMAGE, MANIFEST, COPY))
     cluster.check()
 

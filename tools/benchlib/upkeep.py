@@ -205,8 +205,8 @@ def _holder(node, results):
     collect = functools.partial(holder.collector.collect, always=False)
     collect()
     results['collection'], _ = _timed(collect)
-    holder.upkeep.compact()  # merge the small packs first
-    results['compaction'], _ = _timed(holder.upkeep.compact)
+    holder.maintenance.compact()  # merge the small packs first
+    results['compaction'], _ = _timed(holder.maintenance.compact)
 
 
 def _packs(node, count, results):

@@ -393,7 +393,7 @@ class DrainController:
                 )
 
         # Concurrent writes share one flush to disk.
-        with ThreadPoolExecutor(_CONCURRENCY, 'departure') as pool:
+        with ThreadPoolExecutor(_CONCURRENCY, 'drain') as pool:
             for done in [
                 pool.submit(hand_off, image_info) for image_info in images
             ]:

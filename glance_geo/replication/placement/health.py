@@ -57,7 +57,7 @@ class ReplicaHealthMonitor(ImageController):
 
     Thread-safe.
 
-    :param absent: detects dead sites, which have been unreachable for longer
+    :param detector: detects dead sites, which have been unreachable for longer
         than the configured timeout
     :param on_dead_sites_changed: called with the new set of dead sites
     :param exclude_site: called with (image ID, site) if the site has made no
@@ -67,13 +67,13 @@ class ReplicaHealthMonitor(ImageController):
     def __init__(
         self,
         coordinator: Coordinator,
-        absent: DeadSiteDetector,
+        detector: DeadSiteDetector,
         on_dead_sites_changed: Callable[[Collection[str]], None],
         exclude_site: Callable[[str, str], None],
     ):
         self._coordinator = coordinator
         self._records = coordinator.records
-        self._absent = absent
+        self._detector = detector
         self._on_dead_sites_changed = on_dead_sites_changed
         self._exclude_site = exclude_site
         # Image ID -> home site, for images that need replicas at several
@@ -131,7 +131,7 @@ class ReplicaHealthMonitor(ImageController):
         placement. Safe to call repeatedly.
         """
         nodes = self._nodes()
-        dead_sites = self._absent.look(nodes.keys())
+        dead_sites = self._detector.look(nodes.keys())
         # Compare nodes too: a node can leave while its site remains.
         sites = (
             frozenset(itertools.chain.from_iterable(nodes.values())),
@@ -230,7 +230,7 @@ class ReplicaHealthMonitor(ImageController):
         self._idle = {
             site: self._idle.get(site, (now, now)) for site in missing_by_site
         }
-        timeout = self._absent.dead_after
+        timeout = self._detector.dead_after
         for site, images in missing_by_site.items():
             idle, unfinished = (now - since for since in self._idle[site])
             if not timeout or (
@@ -264,7 +264,7 @@ class ReplicaHealthMonitor(ImageController):
             self._records,
             image_info,
             self._nodes(),
-            self._absent.known(),
+            self._detector.known(),
             _now(),
         )
         return None if shortfall is None else shortfall.text()

@@ -182,7 +182,7 @@ class CapacityChecker:
 def _describe_shortage(need: int, capacity: Capacity) -> str:
     return (
         f'the image needs {units.size(need)} more, but only '
-        f'{units.size(max(0, capacity.copies))} is free for replicas: '
+        f'{units.size(max(0, capacity.free_for_replicas))} is free for replicas: '
         f'{_describe_usage(capacity)}'
     )
 
@@ -190,6 +190,6 @@ def _describe_shortage(need: int, capacity: Capacity) -> str:
 def _describe_usage(capacity: Capacity) -> str:
     return (
         f'the chunk store uses {units.size(capacity.used)} of '
-        f'{units.size(capacity.most)}, of which {units.size(capacity.reserve)} is '
+        f'{units.size(capacity.limit)}, of which {units.size(capacity.reserve)} is '
         'reserved for uploads'
     )

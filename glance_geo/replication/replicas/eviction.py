@@ -270,7 +270,7 @@ class Evictor:
             if decision.required:
                 raise errors.ReplicaRequired(
                     f'{prefix}: the placement policy requires it at this site '
-                    f'({decision.why}). Change its placement first, or run '
+                    f'({decision.reason}). Change its placement first, or run '
                     '"glance-geo prefetch cancel" if it was prefetched'
                 )
             try:

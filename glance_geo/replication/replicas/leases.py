@@ -168,7 +168,7 @@ class LeaseRequester:
             replica: [node for node in peers if node in replica.nodes]
             for replica in causes
         }
-        with ThreadPoolExecutor(_CONCURRENCY, 'promises') as pool:
+        with ThreadPoolExecutor(_CONCURRENCY, 'leases') as pool:
             while batches := _next_batches(untried):
                 answers = pool.map(
                     _request_all,

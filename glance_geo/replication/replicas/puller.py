@@ -249,7 +249,7 @@ class Puller:
                 'Image %s is %s on this node, as the placement policy '
                 'requires: %s',
                 image,
-                'stored as a shard' if shard else 'whole',
+                'stored as a shard' if shard else 'complete',
                 summary or 'no download was needed',
             )
         self.dismiss(image)

@@ -83,7 +83,7 @@ class ClusterProgress:
         self._cache: dict[tuple[str, str], _CachedResponse] = {}
         self._in_flight: set[tuple[str, str]] = set()
         self._pool = futures.ThreadPoolExecutor(
-            _CONCURRENCY, thread_name_prefix='watching'
+            _CONCURRENCY, thread_name_prefix='progress'
         )
 
     def stop(self) -> None:

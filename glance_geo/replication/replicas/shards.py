@@ -78,7 +78,7 @@ def check_replica_count(image_info: ImageInfo, shard_set: ReplicaSet) -> None:
     if shard_set.chunk_replicas < minimum:
         raise errors.ImageDataUnavailable(
             f'each chunk of image {image_info.image} needs replicas at {minimum} '
-            f'sites, but is assigned to only {shard_set.each}: {shard_set.why}'
+            f'sites, but is assigned to only {shard_set.chunk_replicas}: {shard_set.reason}'
         )
 
 
