@@ -234,7 +234,9 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     agent.contacts.publisher.zone = group.zone
     agent.chunks.filler.default_mode = group.geo_fill
     agent.storage.quota.quotas = placement_options.replica_quotas(conf)
-    agent.exchange.dead_sites.dead_after = group.site_dead_after_hours * 3600
+    agent.sync_service.dead_sites.dead_after = (
+        group.site_dead_after_hours * 3600
+    )
     agent.storage.pass_through.stall_timeout = group.read_stall_timeout
     materializer = agent.storage.materializer
     materializer.stores = site_local_stores.names(conf)

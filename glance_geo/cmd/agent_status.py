@@ -36,7 +36,10 @@ class Status(output.ShowOne):
         warnings = references.unmatched(self._conf, agents.site_zones(status))
         problems = [
             *health.find_problems(status),
-            *(health.Finding(health.Level.WARNING, text) for text in warnings),
+            *(
+                health.HealthFinding(health.Level.WARNING, text)
+                for text in warnings
+            ),
         ]
         self.app.stdout.write(status_summary.format_summary(status, problems))
         return 0

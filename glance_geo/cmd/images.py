@@ -11,7 +11,7 @@ from glance_geo.cmd.screen import Screen
 from glance_geo.conf import options
 from glance_geo.core import errors, units
 from glance_geo.core.images import progress as replica_progress
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.operations import images as operations
 
@@ -105,7 +105,7 @@ def _make_table_row(replica, now):
 
 
 def _format_present(progress):
-    if progress.total_bytes is None or progress.state is State.NONE:
+    if progress.total_bytes is None or progress.state is ReplicaState.NONE:
         return ''
     return cells.size(progress.present_bytes, progress.total_bytes)
 
@@ -142,7 +142,7 @@ def _format_log_line(replica, now):
     """Return the progress of one replica as a line with a timestamp."""
     progress = replica.progress
     sources = _format_sources(progress)
-    is_absent = progress.state is State.NONE or progress.percent is None
+    is_absent = progress.state is ReplicaState.NONE or progress.percent is None
     parts = [
         str(progress.state),
         '' if is_absent else cells.percent(progress.percent),
@@ -150,7 +150,9 @@ def _format_log_line(replica, now):
         f'from {", ".join(sources)}' if sources else '',
         _format_next_event(progress, now),
         # The last error is obsolete once the pull is running again.
-        (progress.error or '') if progress.state is not State.PULLING else '',
+        (progress.error or '')
+        if progress.state is not ReplicaState.PULLING
+        else '',
     ]
     return (
         f'{units.moment(now)} {replica.name} ({replica.store}): '

@@ -27,7 +27,9 @@ _FOOTER = 'Run "glance-geo status -f json" for all details.'
 Status = Mapping[str, Any]
 
 
-def format_summary(status: Status, problems: Sequence[health.Finding]) -> str:
+def format_summary(
+    status: Status, problems: Sequence[health.HealthFinding]
+) -> str:
     """Return the summary of an agent's status, in at most 23 lines.
 
     :param status: the agent's response to ``/status``
@@ -43,7 +45,7 @@ def format_summary(status: Status, problems: Sequence[health.Finding]) -> str:
     return ''.join(f'{printable(line)}\n' for line in (*lines, _FOOTER))
 
 
-def _format_health(problems: Sequence[health.Finding]) -> list[str]:
+def _format_health(problems: Sequence[health.HealthFinding]) -> list[str]:
     if not problems:
         return ['Health: OK']
     lines: list[str] = []

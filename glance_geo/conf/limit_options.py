@@ -6,9 +6,9 @@ from typing import Any
 from oslo_config import cfg
 
 from glance_geo.core.records import codec
-from glance_geo.core.records.limits import KIB, MIB, Limits
+from glance_geo.core.records.limits import KIB, MIB, MetadataLimits
 
-_DEFAULT = Limits()
+_DEFAULT = MetadataLimits()
 _MAX_KIB = codec.MAX_RECORD_BYTES // KIB
 
 limit_opts = [
@@ -45,11 +45,11 @@ limit_opts = [
 ]
 
 
-def limits(group: Any) -> Limits:
+def limits(group: Any) -> MetadataLimits:
     """Return the metadata size limits, in bytes, from the option group
     ``[glance_geo]``.
     """
-    return Limits(
+    return MetadataLimits(
         group.metadata_value_limit * KIB,
         group.metadata_record_limit * KIB,
         group.metadata_project_limit * MIB,

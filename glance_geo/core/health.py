@@ -10,7 +10,7 @@ from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
 from glance_geo.core import units
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 
 _MIN_FREE_BYTES = 64 * 1024 * 1024
 
@@ -45,7 +45,7 @@ class Readiness(StrEnum):
     FAILING = 'failing'
 
 
-class Finding(NamedTuple):
+class HealthFinding(NamedTuple):
     """One problem that a health check has found.
 
     :ivar text: a short description for operators
@@ -58,7 +58,7 @@ class Finding(NamedTuple):
     disables: bool = False
 
 
-def find_problems(status: Mapping[str, Any]) -> list[Finding]:
+def find_problems(status: Mapping[str, Any]) -> list[HealthFinding]:
     """Return the problems that an agent's status shows, the most severe first.
 
     :param status: the response of the agent's ``/status`` call
@@ -76,7 +76,7 @@ def find_problems(status: Mapping[str, Any]) -> list[Finding]:
     )
 
 
-def readiness(problems: Sequence[Finding]) -> Readiness:
+def readiness(problems: Sequence[HealthFinding]) -> Readiness:
     """Return a node's readiness for a load balancer, given the problems that
     the health checks found.
     """
@@ -94,7 +94,7 @@ def summary(
     :param warnings: additional warnings from other sources
     """
     problems = find_problems(status)
-    problems += (Finding(Level.WARNING, text) for text in warnings)
+    problems += (HealthFinding(Level.WARNING, text) for text in warnings)
     if problems:
         return problems[0].level, '; '.join(
             problem.text for problem in problems
@@ -111,9 +111,9 @@ def summary(
     )
 
 
-def _check_metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_metadata(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     if status['stale_reason']:
-        yield Finding(
+        yield HealthFinding(
             Level.CRITICAL,
             'this site is rejecting metadata writes: '
             f'{status["stale_reason"]}',
@@ -121,52 +121,54 @@ def _check_metadata(status: Mapping[str, Any]) -> Iterator[Finding]:
         )
     free_bytes = status.get('metadata_free_bytes')
     if free_bytes is not None and free_bytes < _MIN_FREE_BYTES:
-        yield Finding(
+        yield HealthFinding(
             Level.CRITICAL,
             f'the metadata disk has only {units.size(free_bytes)} of free space',
             disables=True,
         )
     if status['site'] in status['retired']:
-        yield Finding(Level.CRITICAL, 'this site is retired', disables=True)
+        yield HealthFinding(
+            Level.CRITICAL, 'this site is retired', disables=True
+        )
     if status['unreadable']:
-        yield Finding(
+        yield HealthFinding(
             Level.CRITICAL,
             f'{len(status["unreadable"])} metadata records cannot be read '
             '(see "glance-geo quarantine list")',
         )
     if invalid := status.get('invalid_records'):
         key, reason = next(iter(invalid.items()))
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'other sites reject {len(invalid)} records of this site as '
             f'invalid, such as {key} ({reason}): correct or delete them',
         )
     if status['quarantined']:
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'{len(status["quarantined"])} metadata records are quarantined '
             '(see "glance-geo quarantine list")',
         )
 
 
-def _check_nodes(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_nodes(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     for node, node_status in status.get('nodes', {}).items():
         if node_status['state'] == 'down':
-            yield Finding(Level.WARNING, f'node {node} is down')
+            yield HealthFinding(Level.WARNING, f'node {node} is down')
     for worker in status.get('workers', ()):
         if worker['name'] == 'nodes' and worker['error']:
             # Another agent is running under this node's or this site's name.
-            yield Finding(Level.CRITICAL, worker['error'], disables=True)
+            yield HealthFinding(Level.CRITICAL, worker['error'], disables=True)
 
 
-def _check_links(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_links(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     peers = [peer for peer in status['peers'] if not peer['retired']]
     unreachable = [peer for peer in peers if peer['reachable'] is False]
     for peer in unreachable:
         # A site is designed to tolerate some failed links, but not the failure
         # of all.
         relay_site = peer.get('reached_by')
-        yield Finding(
+        yield HealthFinding(
             Level.CRITICAL
             if len(unreachable) == len(peers) > 1
             else Level.WARNING,
@@ -180,14 +182,14 @@ def _check_links(status: Mapping[str, Any]) -> Iterator[Finding]:
         )
     paused = status.get('transfers', {}).get('paused')
     if paused:
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             'image transfers are paused (see "glance-geo transfer list")',
         )
     for peer in peers:
         ahead = peer.get('clock_ahead_seconds') or 0
         if abs(ahead) > CLOCK_SECONDS:
-            yield Finding(
+            yield HealthFinding(
                 Level.WARNING,
                 f'the clock of site {peer["site"]} is {abs(ahead)} s '
                 f'{"ahead of" if ahead > 0 else "behind"} the local clock',
@@ -200,12 +202,12 @@ def _check_links(status: Mapping[str, Any]) -> Iterator[Finding]:
         if peer['reachable'] is None and peer.get('gossip_peer', True)
     ]
     if uncontacted:
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING, f'sites not contacted yet: {", ".join(uncontacted)}'
         )
 
 
-def _check_certificates(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_certificates(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     certificate = status['certificate']
     days = {
         status['site']: None
@@ -219,7 +221,7 @@ def _check_certificates(status: Mapping[str, Any]) -> Iterator[Finding]:
     }
     for site, days_left in sorted(days.items()):
         if days_left is not None and days_left <= EXPIRY_DAYS:
-            yield Finding(
+            yield HealthFinding(
                 Level.CRITICAL if days_left < 0 else Level.WARNING,
                 f'the certificate of site {site} '
                 + (
@@ -231,7 +233,7 @@ def _check_certificates(status: Mapping[str, Any]) -> Iterator[Finding]:
             )
 
 
-def _check_replicas(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_replicas(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     """Report images that have been under-replicated for longer than a normal
     repair takes.
     """
@@ -239,13 +241,13 @@ def _check_replicas(status: Mapping[str, Any]) -> Iterator[Finding]:
     if not under_replicated.get('overdue'):
         return
     if under_replicated['unavailable']:
-        yield Finding(
+        yield HealthFinding(
             Level.CRITICAL,
             f'{under_replicated["unavailable"]} images have no healthy '
             'replica at any reachable site (see "glance-geo status -f json")',
         )
     image, oldest = next(iter(under_replicated['oldest'].items()))
-    yield Finding(
+    yield HealthFinding(
         Level.WARNING,
         f'{under_replicated["overdue"]} images are under-replicated, for example '
         f'{image}: {oldest["healthy_replicas"]} of {oldest["required_replicas"]} '
@@ -253,48 +255,50 @@ def _check_replicas(status: Mapping[str, Any]) -> Iterator[Finding]:
     )
 
 
-def _check_image_data(status: Mapping[str, Any]) -> Iterator[Finding]:
+def _check_image_data(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     if status['location_keys']['error']:
-        yield Finding(Level.WARNING, status['location_keys']['error'])
+        yield HealthFinding(Level.WARNING, status['location_keys']['error'])
     store = status['store']
     if store['error']:
-        yield Finding(Level.CRITICAL, f'chunk store: {store["error"]}')
+        yield HealthFinding(Level.CRITICAL, f'chunk store: {store["error"]}')
     if store['damaged']:
-        yield Finding(
+        yield HealthFinding(
             Level.CRITICAL,
             f'{len(store["damaged"])} images have damaged data (run '
             '"glance-geo store check --repair")',
         )
     for node, node_status in (status['ipfs'].get('nodes') or {}).items():
         if not node_status['reachable']:
-            yield Finding(Level.CRITICAL, f'IPFS node {node} is unreachable')
-    too_large = status.get('pulls', {}).get(State.DOES_NOT_FIT, 0)
+            yield HealthFinding(
+                Level.CRITICAL, f'IPFS node {node} is unreachable'
+            )
+    too_large = status.get('pulls', {}).get(ReplicaState.DOES_NOT_FIT, 0)
     if too_large:
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'{too_large} images that are required at this site do not fit '
             'in the free space (see "glance-geo status -f json")',
         )
     if status.get('pulls_failing'):
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'{status["pulls_failing"]} images that are required at this '
             'site cannot be downloaded (see "glance-geo status -f json")',
         )
     if status.get('prefetches_late'):
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'{status["prefetches_late"]} images will miss their prefetch '
             'deadline (see "glance-geo prefetch list")',
         )
     if status['not_freed']:
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'the data of {len(status["not_freed"])} deleted images could '
             'not be removed from their stores',
         )
     if status.get('not_materialized'):
-        yield Finding(
+        yield HealthFinding(
             Level.WARNING,
             f'{len(status["not_materialized"])} images could not be copied '
             "into this site's site-local stores",

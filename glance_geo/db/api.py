@@ -15,7 +15,7 @@ import webob.exc
 from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
-from glance_geo.core.records.limits import Limits
+from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.db.calls import error_mapping
 from glance_geo.db.calls.image_cache import ImageCacheCalls
 from glance_geo.db.calls.image_lists import ImageListCalls, TagCalls
@@ -178,7 +178,7 @@ def load(
     fence_dir: str | None = None,
     has_peers: bool = False,
     scheme: Callable[[], str | None] = lambda: None,
-    limits: Limits | None = None,
+    limits: MetadataLimits | None = None,
     verify: LocationVerifier = skip_verification,
     placement_settings: PlacementSettings = NO_PLACEMENT_SETTINGS,
     **options: Any,

@@ -4,7 +4,7 @@
 from typing import Any
 
 from glance_geo.core.interfaces.agent import NodeAgent
-from glance_geo.core.records.limits import Limits
+from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 
@@ -16,7 +16,7 @@ def open_records(
     node_agent: NodeAgent,
     fence_dir: str | None,
     has_peers: bool,
-    limits: Limits | None,
+    limits: MetadataLimits | None,
     **options: Any,
 ) -> RecordStore:
     """Open the metadata backend at a URL and return the site's record store.

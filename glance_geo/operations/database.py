@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from glance_geo.db.cockroachdb import locality, schema
 from glance_geo.db.cockroachdb.locality import Step
-from glance_geo.db.cockroachdb.schema import Finding, Revisions
+from glance_geo.db.cockroachdb.schema import Revisions, SchemaFinding
 
 
 def upgrade(engine: Any, report: Callable[[str], None]) -> Sequence[str]:
@@ -30,7 +30,7 @@ def revisions() -> Revisions:
     return schema.revisions()
 
 
-def check(engine: Any) -> list[Finding]:
+def check(engine: Any) -> list[SchemaFinding]:
     """Check the CockroachDB server, its settings and Glance's schema.
 
     :param engine: SQLAlchemy engine

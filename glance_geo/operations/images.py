@@ -17,7 +17,7 @@ from collections.abc import (
 
 from glance_geo.core import decisions, errors, replicas
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import PULL_STATES, Progress, State
+from glance_geo.core.images.progress import PULL_STATES, Progress, ReplicaState
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
     is_complete_replica,
@@ -216,8 +216,8 @@ def _make_change_key(progress: Progress) -> tuple[object, ...]:
     """Return the parts of a replica's progress whose change should be
     displayed.
     """
-    if progress.state is State.PULLING or (
-        progress.state is State.PARTIAL and progress.is_transferring
+    if progress.state is ReplicaState.PULLING or (
+        progress.state is ReplicaState.PARTIAL and progress.is_transferring
     ):
         return progress.state, int(progress.percent)
     # Sites are contacted in any order, so the order of errors is irrelevant.
@@ -229,7 +229,7 @@ def is_converged(statuses: Sequence[ReplicaStatus]) -> bool:
     active.
     """
     return any(
-        replica.progress.state in (State.COMPLETE, State.SHARD)
+        replica.progress.state in (ReplicaState.COMPLETE, ReplicaState.SHARD)
         for replica in statuses
     ) and not any(
         replica.progress.state in PULL_STATES

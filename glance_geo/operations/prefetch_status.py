@@ -18,7 +18,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.images import progress as image_progress
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
@@ -64,7 +64,7 @@ class PrefetchStatus:
     @property
     def is_complete(self) -> bool:
         """Whether the site has a complete replica of the image."""
-        return self.progress.state is State.COMPLETE
+        return self.progress.state is ReplicaState.COMPLETE
 
     @property
     def is_late(self) -> bool | None:
@@ -113,7 +113,7 @@ def get_status(
     order = sorted(
         filter(statuses.get, statuses),
         key=lambda image: (
-            State.PULLING
+            ReplicaState.PULLING
             not in {entries.progress.state for entries in statuses[image]},
             images is not None and image not in images,
         ),
@@ -177,11 +177,13 @@ def _get_image_status(
         excluded_reason = best.reason if best.placement == 'excluded' else None
         progress = best.progress
         if excluded_reason is None and progress.state in (
-            State.NONE,
-            State.PARTIAL,
+            ReplicaState.NONE,
+            ReplicaState.PARTIAL,
         ):
             # The image has not been uploaded yet.
-            progress = dataclasses.replace(progress, state=State.WAITING)
+            progress = dataclasses.replace(
+                progress, state=ReplicaState.WAITING
+            )
         yield PrefetchStatus(
             image_info.image,
             image_info.name,
@@ -195,8 +197,8 @@ def _get_image_status(
 def _rank_replica(replica: ReplicaStatus) -> tuple[bool, bool, int]:
     progress = replica.progress
     return (
-        progress.state is State.COMPLETE,
-        progress.state is State.PULLING,
+        progress.state is ReplicaState.COMPLETE,
+        progress.state is ReplicaState.PULLING,
         progress.present_bytes,
     )
 

@@ -106,7 +106,7 @@ class Agent:
             nodes,
             self._nodes_changed,
         )
-        self.exchange = MetadataSyncService(
+        self.sync_service = MetadataSyncService(
             self.contacts,
             records,
             peers,
@@ -116,13 +116,13 @@ class Agent:
             self._changed,
             self._on_site_reachable,
         )
-        self.syncs = self.exchange.syncs
+        self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
             self.contacts, self.syncs, records, store, swarm, rules.site_wide
         )
         self.storage = ReplicaService(
             self.contacts,
-            self.exchange,
+            self.sync_service,
             self.transfers,
             records,
             store,
@@ -153,7 +153,7 @@ class Agent:
 
     def _peer_server(self) -> PeerServer:
         """Create the WSGI application that handles requests from other agents."""
-        exchange, storage = self.exchange, self.storage
+        exchange, storage = self.sync_service, self.storage
         return PeerServer(
             self.site,
             self._records,
@@ -165,7 +165,7 @@ class Agent:
             exchange.joins,
             {
                 liveness.CALL: lambda caller, request: (
-                    exchange.liveness.answer(request)
+                    exchange.liveness.handle_probe(request)
                 ),
                 drain.CALL: exchange.leaves,
                 leases.CALL: functools.partial(
@@ -182,7 +182,7 @@ class Agent:
 
     def _actions(self) -> LocalActions:
         """Create the handler of maintenance requests from glance-geo commands."""
-        exchange, storage = self.exchange, self.storage
+        exchange, storage = self.sync_service, self.storage
         return LocalActions(
             self.site,
             self._records,
@@ -205,14 +205,14 @@ class Agent:
             self.status,
             self.actions.act,
             {
-                '/invite': self.exchange.invitations.offer,
+                '/invite': self.sync_service.invitations.offer,
                 '/holdings': storage.cluster_progress.collect_progress,
                 ARRIVED: self.chunks.handle_imported,
                 claim_verification.CALL: functools.partial(
                     claim_verification.answer, self.syncs.ask
                 ),
                 '/transfers': traffic.state,
-                '/links': self.exchange.links,
+                '/links': self.sync_service.links,
                 '/events': storage.events.answer,
                 '/pulls': storage.local_progress.pulls,
                 '/retry': storage.local_progress.retry,
@@ -261,8 +261,8 @@ class Agent:
             self.local_server, agent_socket, limits
         )
         self.contacts.join(credentials.certificate)
-        self.exchange.attested.signer = lambda: credentials.signer
-        self.exchange.leader_tasks.announce()
+        self.sync_service.attested.signer = lambda: credentials.signer
+        self.sync_service.leader_tasks.announce()
         self.transfers.traffic.reload_pauses()
         self.storage.drain.start()
         self._servers['peers'] = serve_peers(
@@ -283,7 +283,7 @@ class Agent:
             )
         self._notifications = LocalNotificationListener(
             notification_path(agent_socket),
-            self.exchange.written,
+            self.sync_service.written,
             lambda datagram: (
                 self.storage.reads.record_report(datagram)
                 or self.monitor.count_sql_event(datagram)
@@ -299,7 +299,7 @@ class Agent:
         self.contacts.start()
         self.storage.start()
         self._estimate()  # gossip peers are chosen by distance
-        self.exchange.start()
+        self.sync_service.start()
         self._tombstone_worker.start()
         LOG.info(
             'Agent of node %s is listening on %s:%d; peers: %s',
@@ -327,7 +327,7 @@ class Agent:
         if self._notifications is not None:
             self._notifications.stop()
         self.monitor.stop()
-        self.exchange.stop()
+        self.sync_service.stop()
         self.storage.stop()
         self.transfers.close()
         for peer in self.peers.values():
@@ -338,7 +338,7 @@ class Agent:
     def _estimate(self) -> None:
         self._tombstone_worker.attempt(
             'Estimating distances between sites',
-            self.exchange.distances.estimate,
+            self.sync_service.distances.estimate,
         )
 
     def _run_maintenance(self) -> float:
@@ -354,7 +354,7 @@ class Agent:
         self.peer_server.rejections.log_ended()
         self.monitor.catalogue.recheck_conflicts()
         self.storage.site_local_stores.check_trash()
-        self.exchange.leader_tasks.once()
+        self.sync_service.leader_tasks.run_once()
         if self.storage.drain.progress is None:
             # Another node of this site may have started a drain.
             self.storage.drain.worker.wake()
@@ -371,7 +371,7 @@ class Agent:
 
     def _nodes_changed(self) -> None:
         """Handle a new leader, or a node that joined or left this site."""
-        self.exchange.nodes_changed()
+        self.sync_service.nodes_changed()
         # Take over the downloads that were assigned to a stopped node.
         self.chunks.retry_now()
 
@@ -384,7 +384,7 @@ class Agent:
         """
         if site == self.site:
             self.transfers.traffic.reload_pauses()
-            self.exchange.written()
+            self.sync_service.written()
         else:
             self.syncs.on_notification(site, news)
 
@@ -393,7 +393,7 @@ class Agent:
     def workers(self) -> list[Worker]:
         """All background workers of this agent."""
         return [
-            *self.exchange.workers,
+            *self.sync_service.workers,
             *self.storage.workers,
             *self.contacts.workers,
             self._tombstone_worker,
@@ -412,7 +412,7 @@ class Agent:
             else credentials.status(),
             **status.metadata_status(self._records),
             **self.contacts.status(),
-            **self.exchange.status(),
+            **self.sync_service.status(),
             **self.transfers.status(),
             **self.storage.status(),
             **self.monitor.status(),

@@ -2,7 +2,7 @@
 """API handlers that list recent changes to images, replicas and links."""
 
 from glance_geo.core import units
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.operations import events
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
@@ -28,7 +28,7 @@ _EVENTS = page(
         type=word(
             'Type of the event.',
             *('image.changed', 'image.conflict', 'image.deleted'),
-            *(f'replica.{state.name.lower()}' for state in State),
+            *(f'replica.{state.name.lower()}' for state in ReplicaState),
             *('site.reachable', 'site.unreachable'),
         ),
         image=or_null(IMAGE),

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from glance_geo.core import units
 from glance_geo.core.images import progress
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.operations import images
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
@@ -37,9 +37,9 @@ ROUTES = Routes()
 _PAGE_SECONDS = 5.0
 # The errors that sites report can reveal addresses, paths and other images.
 _USER_MESSAGES = {
-    State.FAILED: 'The site could not download the image and will retry '
+    ReplicaState.FAILED: 'The site could not download the image and will retry '
     'automatically. If the problem persists, contact the operator.',
-    State.DOES_NOT_FIT: 'The site has too little free space for the image. '
+    ReplicaState.DOES_NOT_FIT: 'The site has too little free space for the image. '
     'The download starts when space is available; alternatively, choose '
     'another site.',
 }
@@ -62,7 +62,7 @@ _IMAGE = all_of(
     ),
 )
 PROGRESS = {
-    'state': word('State of the replica.', *State),
+    'state': word('State of the replica.', *ReplicaState),
     'percent': or_null(
         number('Percentage of the image data that is present.')
     ),

@@ -419,7 +419,7 @@ def forget(made):
 
 def peer_sync(made, at, to):
     peer = Wire(made[at], made[to])
-    peer.vector, peer.hint = None, lambda news: None
+    peer.vector, peer.notify = None, lambda news: None
     return PeerSync(
         made[at],
         peer,
@@ -460,7 +460,7 @@ def test_p4_an_older_copy_answers_503_until_it_has_synced_in(tmp_path):
     # A wrong request is told so, not to try again.
     with pytest.raises(Exception, match='No image found'):
         here.image_update(ADMIN, image(9)['id'], {'name': 'patched'})
-    peer_sync(made, 'paris', 'rennes').once()
+    peer_sync(made, 'paris', 'rennes').run_once()
     assert made['paris'].get('image', gone) is None
     here.image_update(ADMIN, stays, {'name': 'patched'})
     assert made['paris'].get('image', 'later')

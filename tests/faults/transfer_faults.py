@@ -188,11 +188,11 @@ def petabyte(stage):
             geo_policy='sites',
             geo_sites=stage.rng.choice(READERS),
         )
-        helper.agent.exchange.written()
+        helper.agent.sync_service.written()
         until(lambda: rogue.asked > 2, 60, 'a site that takes it')
         yield stage.some_seconds(_LONGEST)
         delete(helper, image)
-        helper.agent.exchange.written()
+        helper.agent.sync_service.written()
     puller.is_required = wants
 
 

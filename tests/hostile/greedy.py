@@ -14,7 +14,7 @@ from tests.histories.world import World, user
 GREEDY, MODEST = 'greedy', 'modest'
 NAMESPACE = 'N'
 SITES = ('paris', 'rennes', 'nantes')
-UNBOUNDED = limits.Limits(1 << 40, 1 << 40, 0)
+UNBOUNDED = limits.MetadataLimits(1 << 40, 1 << 40, 0)
 REFUSED = (
     exc.HTTPClientError,
     exception.Invalid,

@@ -213,7 +213,7 @@ def upkeep(agent):
     log = agent._records
     agent.storage.watcher.run_once()
     tombstone_gc.collect(
-        log, agent.syncs.members(), 0, agent.exchange.tombstones
+        log, agent.syncs.members(), 0, agent.sync_service.tombstones
     )
     record_compaction.collect_field_tombstones(
         log, agent.site, agent.syncs.members()

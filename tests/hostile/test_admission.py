@@ -151,8 +151,8 @@ def test_p7_who_shows_a_revoked_certificate_is_not_heard(sites, thief):
     retirement.retire(paris.records, 'nantes', 'paris', True)
     peer = paris.client('nantes', thief.port)
     for ask in (
-        peer.hint,
-        peer.standing,
+        peer.notify,
+        peer.get_site_status,
         lambda: peer.keep(IMAGE, MANIFEST),
         lambda: peer.claim_home(IMAGE),
         lambda: peer.digest({}),
@@ -195,7 +195,7 @@ def test_p6_a_stolen_key_uses_up_nothing_that_its_site_may_have(
     )
     assert any(map(speakers.still_there, held))
     peer = nantes.client('paris', victim.port)
-    peer.hint()
+    peer.notify()
     peer.close()
 
 

@@ -32,14 +32,14 @@ def each(context):
 
 
 CALLS = {
-    'hint': lambda peer: peer.hint(),
+    'hint': lambda peer: peer.notify(),
     'records': lambda peer: each(peer.records({'x': 1})),
     'states': lambda peer: each(peer.states([f'image/{IMAGE}'])),
     'digest': lambda peer: peer.digest({}),
     'round': lambda peer: peer.round(Round(1, 'rennes')),
     'chunks': lambda peer: each(peer.chunks(IMAGE, NAME, [NAME])),
     'keep': lambda peer: peer.keep(IMAGE, NAME),
-    'standing': lambda peer: peer.standing(),
+    'standing': lambda peer: peer.get_site_status(),
     'claim_home': lambda peer: peer.claim_home(IMAGE),
 }
 
@@ -148,6 +148,6 @@ def test_p4_sync_with_others_goes_on_beside(make, answer):
         honest.records.create(
             'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
         )
-        honest.agent.exchange.written()
+        honest.agent.sync_service.written()
         wait(lambda n=number: victim.records.get('image', f'{n}{IMAGE[1:]}'))
     node.stop()

@@ -126,7 +126,7 @@ def test_p4_circles_are_bounded_while_a_site_is_cut_off():
     with greedy.running() as world:
         it = Greedy(world.sites['paris'])
         for site in world.sites.values():
-            bound(site, limits.Limits(1000, 8000, 0))
+            bound(site, limits.MetadataLimits(1000, 8000, 0))
         world.meet(2)
         world.cuts = {
             (a, b)

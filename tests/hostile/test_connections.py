@@ -68,7 +68,7 @@ def go_on(victim, honest, data, manifest, number):
     victim.records.update(
         'image', IMAGE, lambda present: {'name': f'by paris {number}'}
     )
-    victim.agent.exchange.written()
+    victim.agent.sync_service.written()
     wait(
         lambda: (
             resolved_values(honest.records.get('image', IMAGE))['name']
@@ -78,7 +78,7 @@ def go_on(victim, honest, data, manifest, number):
     honest.records.update(
         'image', IMAGE, lambda present: {'name': f'by rennes {number}'}
     )
-    honest.agent.exchange.written()
+    honest.agent.sync_service.written()
     wait(
         lambda: (
             resolved_values(victim.records.get('image', IMAGE))['name']
@@ -268,7 +268,7 @@ def test_one_site_has_no_more_than_its_exchanges(make, opened):
     with pytest.raises(errors.Unreachable, match='503'):
         with peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames:
             list(frames)
-    peer.hint()
+    peer.notify()
 
 
 def test_a_call_that_takes_long_leaves_threads_to_other_sites(sites, opened):
@@ -288,6 +288,6 @@ def test_a_call_that_takes_long_leaves_threads_to_other_sites(sites, opened):
     for _ in range(victim.limits.metadata_threads // 2):
         assert running.acquire(timeout=60)
     victim.records.create('image', IMAGE, lambda present: {'name': 'x'})
-    victim.agent.exchange.written()
+    victim.agent.sync_service.written()
     wait(lambda: honest.records.get('image', IMAGE))
     gate.set()

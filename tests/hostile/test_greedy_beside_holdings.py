@@ -72,7 +72,7 @@ def hold(site):
                 report_id(image, node),
                 lambda present, its=holding: {'holding': its},
             )
-    site.agent.exchange.written()
+    site.agent.sync_service.written()
 
 
 def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
@@ -98,7 +98,7 @@ def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
             except greedy.REFUSED:
                 ends.wait(0.01)  # it has all that it may have
             count += 1
-            paris.agent.exchange.written()
+            paris.agent.sync_service.written()
         return count
 
     context = caller('modest')
@@ -111,7 +111,7 @@ def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
                 here.data_api.image_create(
                     context, {'id': id, 'status': 'queued', 'owner': 'modest'}
                 )
-                here.agent.exchange.written()
+                here.agent.sync_service.written()
                 wait(lambda there=there, id=id: there.records.get('image', id))
                 assert id in {
                     image['id']

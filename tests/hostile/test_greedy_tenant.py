@@ -104,7 +104,7 @@ def test_p4_too_much_is_refused_with_413_and_the_sync_goes_on(bulk):
         assert 'at most' in refused.value.explanation
         assert len(refused.value.explanation) < 400
         assert all(
-            len(codec.encode(record)) <= limits.Limits().record
+            len(codec.encode(record)) <= limits.MetadataLimits().record
             for record in paris.records.everything()
         )
         theirs = create(paris, MODEST)
@@ -117,7 +117,7 @@ def test_p4_too_much_is_refused_with_413_and_the_sync_goes_on(bulk):
 def test_a_value_is_bounded_with_its_name_whatever_the_record_has(room):
     with greedy.running() as world:
         site = world.sites['paris']
-        bound(site, limits.Limits(200, 100_000, 0))
+        bound(site, limits.MetadataLimits(200, 100_000, 0))
         id = create(site)
         patch(site, id, {'p': 'x' * 100})
         with pytest.raises(
@@ -130,7 +130,7 @@ def test_a_project_is_bounded_and_no_other_notices():
     """Deleted images count: or creating and deleting would fill the disk."""
     with greedy.running() as world:
         site = world.sites['paris']
-        bound(site, limits.Limits(10_000, 20_000, 100_000))
+        bound(site, limits.MetadataLimits(10_000, 20_000, 100_000))
         made = 0
         with pytest.raises(
             webob.exc.HTTPRequestEntityTooLarge,
@@ -165,19 +165,19 @@ def test_a_project_is_bounded_and_no_other_notices():
         patch(site, theirs, {'p': 'y' * 5000}, MODEST)
         # Once they are forgotten, there is room again.
         settle(world)
-        bound(site, limits.Limits(10_000, 20_000, 100_000))
+        bound(site, limits.MetadataLimits(10_000, 20_000, 100_000))
         create(site, properties={'p': 'x' * 5000})
 
 
 def test_what_other_sites_took_counts_too():
     with greedy.running() as world:
         for site in world.sites.values():
-            bound(site, limits.Limits(10_000, 20_000, 30_000))
+            bound(site, limits.MetadataLimits(10_000, 20_000, 30_000))
         for name in SITES:
             create(world.sites[name], properties={'p': 'x' * 9000})
         world.meet()
         for site in world.sites.values():
-            bound(site, limits.Limits(10_000, 20_000, 30_000))
+            bound(site, limits.MetadataLimits(10_000, 20_000, 30_000))
             with pytest.raises(webob.exc.HTTPRequestEntityTooLarge):
                 create(site, properties={'p': 'x' * 9000})
 
@@ -191,7 +191,7 @@ def test_at_every_bound_what_is_there_can_be_used_and_given_up():
         site.api.image_location_add(
             me, id, {'url': 'http://x/', 'metadata': {}, 'status': 'active'}
         )
-        bound(site, limits.Limits(10, 1, 1))
+        bound(site, limits.MetadataLimits(10, 1, 1))
         with pytest.raises(webob.exc.HTTPRequestEntityTooLarge):
             create(site)
         site.api.image_update(me, id, {'status': 'active'})
@@ -476,7 +476,7 @@ def _anything(it, rng, n):
 
 def _one_greedy_day(seed, steps):
     rng = random.Random(seed)
-    given = limits.Limits(project=3 * MIB)
+    given = limits.MetadataLimits(project=3 * MIB)
     with greedy.running(seed) as world:
         first = Greedy(world.sites['paris'])
         first.images = [first.id]

@@ -49,7 +49,7 @@ def test_p6_a_flood_of_joins_is_named_and_nobody_waits_for_it(sites, stranger):
             for number in range(3):
                 id = f'{number}{IMAGE[1:]}'
                 rennes.records.create('image', id, lambda present: {})
-                rennes.agent.exchange.written()
+                rennes.agent.sync_service.written()
                 wait(lambda id=id: paris.records.get('image', id))
         finally:
             ends = True

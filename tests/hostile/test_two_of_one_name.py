@@ -89,7 +89,7 @@ def test_p9_two_sites_of_one_name_are_named_and_hold_nobody_up(
     ):
         id = f'{number}{IMAGE[1:]}'
         here.records.create('image', id, lambda present: {'name': 'x'})
-        here.agent.exchange.written()
+        here.agent.sync_service.written()
         wait(lambda there=there, id=id: there.records.get('image', id))
 
 

@@ -90,7 +90,7 @@ def bring(source, to, **how):
         to.records,
         to.agent.syncs[source.name].peer,
         ask=ask,
-        attested=to.agent.exchange.attested,
+        attested=to.agent.sync_service.attested,
     )
     return asked
 
@@ -155,7 +155,7 @@ def test_p7_nobody_signs_for_another_site(met, case):
     )
     assert bring(nantes, paris) == ['rennes']
     assert (
-        paris.agent.exchange.attested.of('rennes').number
+        paris.agent.sync_service.attested.of('rennes').number
         == (rennes.records.vector()[rennes.records.incarnation])
     ), 'it has signed that when it was asked'
     is_well(paris, rennes, 1)
@@ -171,7 +171,7 @@ def test_p7_a_revoked_key_signs_nothing(met):
         'site', 'rennes', lambda present: {}, extra={REVOKED: old.issued}
     )
     bring(nantes, paris)
-    known = paris.agent.exchange.attested.of('rennes')
+    known = paris.agent.sync_service.attested.of('rennes')
     assert known.number < rennes.records.vector()[known.incarnation]
 
 

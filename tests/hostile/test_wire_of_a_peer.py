@@ -74,7 +74,7 @@ def questions(heard):
 def test_p7_no_question_of_a_member_does_harm(met, share, rng):
     paris, rennes, nantes = met
     manifest = paris.create(data_of(100_000))
-    paris.agent.exchange.digests.prepare()
+    paris.agent.sync_service.digests.prepare()
     exchange(nantes.agent.syncs['paris'])
     read(nantes, manifest)
     peer = nantes.agent.syncs['paris'].peer
@@ -135,8 +135,10 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
                 manifest,
                 ReplicaSet(('nantes',), 'so it is', 1, 0, 1),
             ),
-            lambda: membership.learn(paris.records, sync.peer.standing()),
-            lambda: paris.agent.exchange.liveness._confirm(['metz']),
+            lambda: membership.learn(
+                paris.records, sync.peer.get_site_status()
+            ),
+            lambda: paris.agent.sync_service.liveness._confirm(['metz']),
             lambda: watch(paris, sync.peer),
         ):
             with contextlib.suppress(errors.GeoError):
@@ -149,7 +151,7 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
             'image', IMAGE, lambda present, name=name: {'name': name}
         )
         sync.maintenance.audit()
-        nantes.agent.exchange.digests.prepare()
+        nantes.agent.sync_service.digests.prepare()
     ask()
     cases = [
         (path, what, make)

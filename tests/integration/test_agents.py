@@ -181,7 +181,7 @@ def test_p7_a_node_without_our_certificate_gets_nothing(sites, tmp_path):
         *(str(stranger / f) for f in ('ca.crt', 'site.crt', 'site.key')),
     )
     with pytest.raises(errors.Unreachable):
-        PeerClient('paris', '127.0.0.1', paris.port, tls, 5).hint()
+        PeerClient('paris', '127.0.0.1', paris.port, tls, 5).notify()
     plain = ssl.create_default_context(cafile=str(paris.keys / 'ca.crt'))
     with pytest.raises(httpx.TransportError):
         httpx.post(
@@ -195,7 +195,7 @@ def test_p7_a_peer_with_an_unexpected_site_name_is_rejected(sites):
     paris, rennes, _ = sites
     tls = rennes.context(ssl.Purpose.SERVER_AUTH)
     with pytest.raises(errors.PeerRefused, match='is site paris'):
-        PeerClient('nantes', '127.0.0.1', paris.port, tls, 5).hint()
+        PeerClient('nantes', '127.0.0.1', paris.port, tls, 5).notify()
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_deleting_an_image_frees_its_data_at_every_site(sites):
         IMAGE,
         lambda present: {'deletion': {'status': 'deleted', 'deleted': True}},
     )
-    rennes.agent.exchange.written()
+    rennes.agent.sync_service.written()
     for site in (paris, rennes):
         wait(lambda s=site: not s.store.refs.all())
         site.agent.chunks.collector.collect()
@@ -290,7 +290,7 @@ def test_home_moves_only_while_queued(sites):
             'data': {'status': 'queued', 'bound': False},
         },
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(
         lambda: (
             rennes.records.get('image', IMAGE)
@@ -323,7 +323,7 @@ def test_home_moves_only_while_queued(sites):
 def test_restored_data_takes_a_new_incarnation(sites):
     paris, rennes, _ = sites
     paris.records.create('image', IMAGE, lambda present: {'name': 'x'})
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: rennes.records.get('image', IMAGE))
     before = paris.records.incarnation
     paris.records.backend.reset()

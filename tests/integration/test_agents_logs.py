@@ -58,7 +58,7 @@ def test_p9_an_unavailable_image_logs_few_lines(sites, said):
         1000,
         geo_policy='everywhere',
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: len(failures) > 100)
     lines = said(IMAGE)
     assert 0 < len(lines) <= 2 * 6 + 1, lines
@@ -73,8 +73,8 @@ def test_p9_a_link_failure_and_its_recovery_are_logged_once(sites, said):
     for sync in syncs:
         sync._interval = 0.01
     attempts = []
-    once = syncs[0].once
-    syncs[0].once = lambda: (attempts.append(1), once())
+    once = syncs[0].run_once
+    syncs[0].run_once = lambda: (attempts.append(1), once())
     paris.serving.stop()
     wait(lambda: all(sync.reachable is False for sync in syncs))
     attempts.clear()
@@ -126,7 +126,7 @@ def test_p9_a_pull_logs_two_lines_and_a_deletion_one(sites, said):
         IMAGE,
         lambda present: {'deletion': {'status': 'deleted', 'deleted': True}},
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: len(said(IMAGE, 'was deleted')) == 3)
     assert len(said(IMAGE, 'is being fetched for placement, from')) == 2
     assert len(said(IMAGE)) == 7

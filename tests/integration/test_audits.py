@@ -55,7 +55,7 @@ def lose_and_repair(site, maintenance):
 
 def test_p4_agents_compare_ranges(pair, monkeypatch):
     paris, rennes = pair
-    paris.agent.exchange.digests.prepare()
+    paris.agent.sync_service.digests.prepare()
     paths = record_requests(paris, monkeypatch)
     maintenance = rennes.agent.syncs['paris'].maintenance
     assert not maintenance.audit() and paths == ['/v1/ranges']
@@ -76,7 +76,7 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
 
 def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):
     paris, rennes = pair
-    paris.agent.exchange.digests.prepare()
+    paris.agent.sync_service.digests.prepare()
     paths = record_requests(paris, monkeypatch)
     peer = rennes.agent.syncs['paris'].peer
     lose_and_repair(rennes, PeerMaintenance(rennes.records, peer, 60, 3600))

@@ -271,7 +271,7 @@ def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
             geo_policy='sites',
             geo_sites='rennes',
         )
-        site.agent.exchange.written()
+        site.agent.sync_service.written()
         return manifest
 
     slow = [IMAGE[:-1] + str(digit) for digit in range(6)]

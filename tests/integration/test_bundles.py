@@ -175,7 +175,7 @@ def test_any_site_can_bundle_images_that_it_can_fetch(
         geo_policy='sites',
         geo_sites='nantes,rennes',
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: rennes.records.get('image', OTHER))
     builder = builder_for(rennes, 'nantes')
     plan = builder.plan('nantes')

@@ -250,7 +250,7 @@ def test_the_verb_of_a_statement(text, word):
     assert connection.verb(text) == word
 
 
-class Idle(connection.Connection):
+class Idle(connection.CockroachDBConnection):
     """A connection without a server, to inspect the SQL sent before a
     statement.
     """

@@ -137,7 +137,7 @@ def test_p9_a_replica_at_a_retired_site_is_replaced(start):
     paris.records.update(
         'site', lost, lambda present: {'retired': {'by': 'paris', 'at': 1}}
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     remaining = [site for site in sites if site.name != lost]
     wait(lambda: len(holders(remaining, manifest)) == 2)
     assert lost not in chosen(paris).sites
@@ -156,7 +156,7 @@ def test_p9_another_site_coordinates_while_the_home_is_down(start):
     paris.serving.stop()
     paris.serving = None
     for site in others:
-        site.agent.exchange.written()
+        site.agent.sync_service.written()
     wait(lambda: all(map(chosen, others)), 60)
     assert len(chosen(others[0]).sites) == 3
     assert not membership.retired(others[0].records.get('site', 'paris'))

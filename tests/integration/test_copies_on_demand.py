@@ -50,7 +50,7 @@ def test_p8_a_pulled_replica_is_evicted_only_when_not_required(sites, run):
     paris, rennes, _ = sites
     manifest = created(sites)
     run(ImagePull, rennes, IMAGE)
-    rennes.agent.exchange.written()
+    rennes.agent.sync_service.written()
     wait(
         lambda: (
             has_complete_replica(rennes, manifest)

@@ -193,7 +193,10 @@ def everything_often(node, manifest):
     yield (
         'tombstones',
         lambda: tombstone_gc.collect(
-            node.records, agent.syncs.members(), 0, agent.exchange.tombstones
+            node.records,
+            agent.syncs.members(),
+            0,
+            agent.sync_service.tombstones,
         ),
     )
     records = node.records
@@ -292,7 +295,7 @@ def periods(node):
         kept.maintenance.check_disk_pressure(),
     )
     yield lambda: tombstone_gc.collect(
-        node.records, ['paris'], 7, node.agent.exchange.tombstones
+        node.records, ['paris'], 7, node.agent.sync_service.tombstones
     )
 
 

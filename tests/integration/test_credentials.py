@@ -56,15 +56,15 @@ def made_anew(site, tmp_path, authority, days=730):
 # -- files that change --------------------------------------------------------
 def test_p7_renewed_files_count_without_a_restart(pair, tmp_path, authority):
     paris, rennes = pair
-    peer(rennes).hint()
+    peer(rennes).notify()
     before = peer(rennes).certificate
     copy(made_anew(paris, tmp_path, authority), paris, *FILES)
     # Seen once, they may still be being copied.
     assert not paris.credentials.reload() and paris.credentials.reload()
     assert not paris.credentials.reload()
-    peer(rennes).hint()
+    peer(rennes).notify()
     assert peer(rennes).certificate.issued > before.issued
-    peer(paris).hint()
+    peer(paris).notify()
 
 
 def cut_short(site, folder):
@@ -125,11 +125,11 @@ def test_p3_files_that_do_not_fit_leave_the_old_ones_in_use(
     assert caplog.text.count('stay in use') == 1
     for site in pair:
         site.connect([other for other in pair if other is not site])
-        peer(site).hint()
+        peer(site).notify()
     copy(folder, paris, *FILES)
     assert paris.credentials.reload(immediately=True)
-    peer(rennes).hint()
-    peer(paris).hint()
+    peer(rennes).notify()
+    peer(paris).notify()
 
 
 def test_a_missing_file_is_waited_for(pair):
@@ -140,7 +140,7 @@ def test_a_missing_file_is_waited_for(pair):
     assert not paris.credentials.reload(immediately=True)
     path.write_bytes(key)
     assert not paris.credentials.reload(immediately=True)
-    peer(paris).hint()
+    peer(paris).notify()
 
 
 # -- another authority --------------------------------------------------------
@@ -153,7 +153,7 @@ def test_p7_another_authority_and_no_moment_without_each_other(
 
     def talk():
         for site in pair:
-            peer(site).hint()
+            peer(site).notify()
 
     def each_in_turn(change):
         for site in pair:
@@ -191,8 +191,8 @@ def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
     paris, rennes = pair
     new = tmp_path / 'new-ca'
     identity.create_authority(new, replaces=authority)
-    peer(rennes).hint()
-    peer(paris).hint()
+    peer(rennes).notify()
+    peer(paris).notify()
     identity.create_node(
         new, paris.keys, 'paris', 'paris', ['127.0.0.1'], overwrite=True
     )
@@ -200,11 +200,11 @@ def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
     copy(new, paris, 'ca.crt')
     assert paris.credentials.reload(immediately=True)
     with pytest.raises(errors.Unreachable):
-        peer(rennes).hint()
+        peer(rennes).notify()
     with pytest.raises(
         errors.Unreachable, match="any CA in this node's ca_file"
     ):
-        peer(paris).hint()
+        peer(paris).notify()
 
 
 # -- certificates that end ----------------------------------------------------
@@ -238,7 +238,7 @@ def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
         match="site rennes .*the peer's certificate has expired: to renew, "
         'run "gla',
     ):
-        asks.hint()
+        asks.notify()
     assert asks.certificate_days_left < 0
     assert asks.certificate_expiry_timestamp < time.time()
     wait(
@@ -254,7 +254,7 @@ def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
         match='site paris .*the peer reports that the certificate of this '
         'node has expired',
     ):
-        asks.hint()
+        asks.notify()
     wait(
         lambda: any(
             "the peer's certificate has expired" in why
@@ -270,14 +270,14 @@ def refused(site):
 def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
     """It was fine when the connection was made."""
     paris, rennes = pair
-    peer(paris).hint()
+    peer(paris).notify()
     ends = rennes.credentials.certificate.expires_at
     monkeypatch.setattr(time, 'time_ns', lambda: ends * 1000)
     with pytest.raises(
         errors.PeerRefused,
         match='certificate of (paris/paris|rennes/rennes) expired.*keys renew',
     ):
-        peer(paris).hint()
+        peer(paris).notify()
 
 
 def test_p9_what_ends_soon_is_said_once_a_day(pair, tmp_path, caplog):
@@ -292,7 +292,7 @@ def test_p9_what_ends_soon_is_said_once_a_day(pair, tmp_path, caplog):
         days=12,
     )
     assert rennes.credentials.reload(immediately=True)
-    peer(paris).hint()
+    peer(paris).notify()
     watch = expiry.CertificateMonitor(paris.credentials, lambda: [peer(paris)])
     watch.start()
     try:
@@ -343,7 +343,7 @@ def test_records_go_on_while_certificates_change(pair, tmp_path, authority):
         paris.records.create(
             'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
         )
-        paris.agent.exchange.written()
+        paris.agent.sync_service.written()
         wait(
             lambda number=number: rennes.records.get(
                 'image', f'{number}{IMAGE[1:]}'

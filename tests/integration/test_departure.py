@@ -149,7 +149,7 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
     assert not has_complete_replica(rennes, manifest)
     # Paris is about to leave too, and has not begun to hand it on.
     membership.set_leaving(paris.records, 'paris', True)
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
     wait(lambda: reported_chunk_counts(rennes, 'paris'))
     rennes.agent.storage.drain.begin()
@@ -189,7 +189,7 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
             'prop:geo_sites': {'value': 'nantes', 'removed': False},
         },
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: is_safe(paris), 60)
     assert has_complete_replica(nantes, manifest) and not has_complete_replica(
         rennes, manifest
@@ -263,7 +263,7 @@ def test_p8_many_images_are_promised_together(sites, monkeypatch):
         )
         for number in range(30)
     }
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     paris.agent.storage.drain.begin()
     wait(lambda: is_safe(paris), 60)
     promised = {
@@ -305,7 +305,7 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
             'data': {'status': 'queued', 'bound': False, 'size': None},
         },
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     paris.agent.storage.drain.begin()
     wait(lambda: is_safe(paris), 60)
     assert (

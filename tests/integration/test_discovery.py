@@ -57,7 +57,7 @@ def lets_in(member, *names):
         member.agent.contacts.admission.named - {member.name}
     )
     member.agent.contacts.publisher.announce()
-    member.agent.exchange.written()
+    member.agent.sync_service.written()
 
 
 def test_p3_a_site_that_one_names_is_found_by_all_without_a_restart(make):
@@ -84,7 +84,7 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     lyon.serving.stop()
     lyon.serve()
     lyon.agent.contacts.publisher.announce()
-    lyon.agent.exchange.written()
+    lyon.agent.sync_service.written()
     wait(
         lambda: (
             'lyon' in rennes.agent.peers
@@ -94,9 +94,9 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     wait(knows(rennes, 'paris', 'lyon'))
     # Whoever still has the old client is told, as of any other that is away.
     with pytest.raises(errors.Unreachable, match='no longer a peer'):
-        before.hint()
+        before.notify()
     retirement.retire(paris.records, 'lyon', 'paris', True)
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: 'lyon' not in rennes.agent.peers)
     wait(lambda: 'lyon' not in paris.agent.peers)
 
@@ -108,10 +108,11 @@ def test_a_site_that_advertises_no_address_is_not_contacted(make):
     rennes = make('rennes', paris)
     lets_in(paris, 'rennes', 'old')
     wait(lambda: rennes.records.get('site', 'old'))
-    looks = rennes.agent.exchange.discovery.worker.status()['runs']
+    looks = rennes.agent.sync_service.discovery.worker.status()['runs']
     wait(
         lambda: (
-            rennes.agent.exchange.discovery.worker.status()['runs'] > looks + 1
+            rennes.agent.sync_service.discovery.worker.status()['runs']
+            > looks + 1
         )
     )
     assert (
@@ -135,7 +136,7 @@ def test_a_peer_that_is_dropped_while_it_answers_is_out_of_reach(make):
 
     peer._check = check
     with pytest.raises(errors.Unreachable, match='no longer a peer'):
-        peer.hint()
+        peer.notify()
 
 
 def test_p7_a_wrong_address_reaches_nobody_in_the_name_of_a_site(make):
@@ -205,7 +206,7 @@ def test_p3_a_site_finds_more_others_than_it_tries_at_a_time(monkeypatch):
         10.0,
     )
     syncs.start()
-    wait(found.once)
+    wait(found.run_once)
     assert syncs.keys() == {*others}
     syncs.stop()
 

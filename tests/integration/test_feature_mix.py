@@ -118,7 +118,7 @@ class Cloud:
     def sync(self, image):
         """Wait until all sites have the same record of an image."""
         for node in self.nodes:
-            node.agent.exchange.written()
+            node.agent.sync_service.written()
 
         def is_same():
             first, *others = (

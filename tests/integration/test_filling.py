@@ -5,7 +5,7 @@ says so, and nobody pays for it who reads or keeps something (P5, P6, P8)."""
 import pytest
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.transfer import schedule
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas import fill, replica_status, watcher
@@ -144,7 +144,7 @@ def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
     manifest = known(sites, geo_fill='always')
     slow(rennes)
     read_part(rennes, manifest)
-    wait(lambda: place(rennes).progress.state is State.PULLING)
+    wait(lambda: place(rennes).progress.state is ReplicaState.PULLING)
     found = place(rennes)
     assert found.placement == 'allowed'
     assert found.reason == (
@@ -153,7 +153,7 @@ def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
     )
     assert IMAGE in rennes.agent.status()['pulling']
     slow(rennes, 50_000_000)
-    wait(lambda: place(rennes).progress.state is State.COMPLETE)
+    wait(lambda: place(rennes).progress.state is ReplicaState.COMPLETE)
     assert place(rennes).reason.startswith('geo_policy=on-demand')
     wait(lambda: any('geo_fill=always wants it' in m for m in caplog.messages))
 
@@ -169,7 +169,7 @@ def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
     attempts = rennes.agent.chunks.filler.attempts
     if how == 'pause':
         traffic.pause({'kind': 'image', 'name': IMAGE, 'names': [IMAGE]})
-        wait(lambda: place(rennes).progress.state is State.FAILED)
+        wait(lambda: place(rennes).progress.state is ReplicaState.FAILED)
         assert 'paused' in attempts.states()[IMAGE].error
         slow(rennes, 50_000_000)
         traffic.resume({})
@@ -180,7 +180,7 @@ def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
         'deletion': {'deletion': {'status': 'deleted', 'deleted': True}},
     }[how]
     paris.records.update('image', IMAGE, lambda present: change)
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: not attempts.states())
     # What was asked for before may still come.
     slow(rennes, 50_000_000)
@@ -202,7 +202,7 @@ def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
     rennes.store.limit = 10_000_000
     manifest = known(sites, geo_fill='always')
     read_part(rennes, manifest)
-    wait(lambda: place(rennes).progress.state is State.DOES_NOT_FIT)
+    wait(lambda: place(rennes).progress.state is ReplicaState.DOES_NOT_FIT)
     assert 'without evicting other replicas' in place(rennes).progress.error
     # Nobody is woken for it.
     assert rennes.agent.status()['pulls']['does not fit'] == 0

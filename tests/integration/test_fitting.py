@@ -10,7 +10,7 @@ import pytest
 from glance_geo.cmd import store as commands
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.replication.replicas import capacity, maintenance, watcher
 from glance_geo.replication.transfer import writer
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -49,7 +49,7 @@ def test_p8_what_can_not_fit_is_not_begun_and_drives_nothing_out(sites, rng):
     fetch(rennes, SMALL, copy)
     rennes.store.limit = 10 * MB
     big = create(paris, BIG, rng.randbytes(20 * MB), geo_policy='everywhere')
-    wait(lambda: state(rennes, BIG) is State.DOES_NOT_FIT)
+    wait(lambda: state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
     rennes.agent.chunks.collector.collect()
     assert rennes.store.used_bytes() < 4 * MB, 'it was not begun'
     assert is_whole(rennes, SMALL, copy)
@@ -145,7 +145,7 @@ def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):
 
     monkeypatch.setattr(rennes.agent.chunks.puller.capacity, 'check', late)
     create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
-    wait(lambda: state(rennes, BIG) is State.DOES_NOT_FIT)
+    wait(lambda: state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
     assert rennes.store.capacity().free_for_uploads > 2 * MB
     # What came of it is of no use here, and goes since uploads need the room.
     wait(lambda: rennes.store.capacity().free_for_uploads > 7 * MB)

@@ -51,7 +51,7 @@ class Member(Site):
         """Ask the agent as commands do."""
         if path == '/status':
             return {'certificate': self.credentials.status()}
-        return self.agent.exchange.invitations.offer(document)
+        return self.agent.sync_service.invitations.offer(document)
 
     def invite(self, name, hours=1, ca_dir=None):
         return join.invite(
@@ -138,7 +138,7 @@ def test_a_site_joins_by_a_token_and_all_know_it(tmp_path, paris, rennes):
             rennes.records, 'paris', 'rennes', None, ['paris']
         )
         assert taken_over == ['lyon']
-        rennes.agent.exchange.written()
+        rennes.agent.sync_service.written()
         wait(reaches(rennes, 'lyon'))
         wait(reaches(lyon, 'rennes'))
     finally:
@@ -169,7 +169,7 @@ def test_who_invited_all_others_may_leave(tmp_path, paris):
                 )
             )
             others = [each for each in made if each is not site]
-            assert site.agent.contacts.admission.look().keys() >= {
+            assert site.agent.contacts.admission.refresh().keys() >= {
                 each.name for each in others
             }
             for other in others:
@@ -382,7 +382,7 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
         False,
     )
     with contextlib.closing(thief.client('paris', paris.port)) as peer:
-        for call in (lambda: peer.digest({}), peer.standing):
+        for call in (lambda: peer.digest({}), peer.get_site_status):
             with pytest.raises(errors.PeerRefused, match='an invitation'):
                 call()
     # Nor can the key pose as a server.

@@ -40,7 +40,7 @@ def start(tmp_path, authority, monkeypatch):
         standing.zone = zones.get(site.name, 'eu')
         free = 1 << 60 if site.name in zones else 1 << 40
         standing.free = lambda: free
-        site.agent.exchange.dead_sites.dead_after = 0
+        site.agent.sync_service.dead_sites.dead_after = 0
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
@@ -59,7 +59,7 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
     sites = start()
     paris = sites[0]
     for site in sites:
-        site.agent.exchange.dead_sites.dead_after = PATIENCE
+        site.agent.sync_service.dead_sites.dead_after = PATIENCE
         # On a busy machine a copy takes longer than that.
         site.agent.storage.health._release_entry = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
@@ -99,7 +99,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
     wait(lambda: 'lyon: waiting' in why(paris))
     found = missing(paris)['oldest'][IMAGE]
     assert (found['healthy_replicas'], found['required_replicas']) == (1, 2)
-    paris.agent.exchange.dead_sites.dead_after = PATIENCE
+    paris.agent.sync_service.dead_sites.dead_after = PATIENCE
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
     wait(lambda: not missing(paris)['images'])
@@ -112,7 +112,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
         data_of(200_000),
         geo_policy='replicas',
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: chosen(paris, OTHER))
     assert 'lyon' not in chosen(paris, OTHER).sites
 

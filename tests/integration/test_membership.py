@@ -64,7 +64,7 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     delete(sites['paris'], 'i')
     sync_sites(sites, 'paris', 'rennes')
     collect_tombstones(sites, 'paris')
-    found = sites['paris'].agent.exchange.tombstones
+    found = sites['paris'].agent.sync_service.tombstones
     assert (found.waiting, found.collected) == (1, 0)
     assert found.blocked_by == {'nantes': 1}
     registry = CollectorRegistry()
@@ -80,7 +80,7 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     collect_tombstones(sites)
     for site in sites.values():
         assert site.records.get('image', 'i') is None
-        assert site.agent.exchange.tombstones.collected == 1
+        assert site.agent.sync_service.tombstones.collected == 1
     # Nothing comes back, however often they meet and compare.
     sync_sites(sites)
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
@@ -170,7 +170,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
     with pytest.raises(errors.SiteRetired, match='admit nantes.*bootstrap'):
         sync(sites, 'nantes', 'paris')
     with pytest.raises(errors.SiteRetired):
-        sites['paris'].agent.syncs['nantes'].once()
+        sites['paris'].agent.syncs['nantes'].run_once()
     # It is admitted, and begins anew; what it alone had is put aside first.
     membership.admit(paris, 'nantes', 'paris')
     sites['nantes'].renew_keys()
@@ -258,7 +258,7 @@ def test_hints_and_pulls_use_one_connection(sites, monkeypatch):
         ),
     )
     for _ in range(3):
-        peer.hint()
+        peer.notify()
         sync(sites, 'rennes', 'paris')
     assert len(ports) == 1
 
@@ -341,7 +341,7 @@ def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
     paris = sites['paris']
     damage(paris.records, 'site/rennes', 'cut short')
     sync = paris.agent.syncs['rennes']
-    sync.once()
+    sync.run_once()
     assert sync.maintenance.audit()
     assert resolved_values(paris.records.get('site', 'rennes'))['site'][
         'name'

@@ -365,6 +365,6 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
             }
         },
     )
-    rennes.agent.exchange.written()
+    rennes.agent.sync_service.written()
     wait(lambda: not fills.failed and not len(fills._queue))
     assert set(asked) == {(agents.IMAGE, 'ceph')}

@@ -147,7 +147,7 @@ def test_p7_pass_through_obeys_placement(pair, monkeypatch):
             'prop:geo_policy': {'value': 'local', 'removed': False}
         },
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(
         lambda: 'prop:geo_policy' in rennes.records.get('image', IMAGE).fields
     )

@@ -16,7 +16,7 @@ from glance_geo.core import errors, units
 from glance_geo.core.images import progress, replica_reports
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import Coverage
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records import codec, fields, replica_index, validation
@@ -61,7 +61,7 @@ counts = st.integers(0, 1 << 40)
 pulls = st.none() | st.fixed_dictionaries(
     {},
     optional={
-        'state': st.sampled_from([*State, 'a word of a later release']),
+        'state': st.sampled_from([*ReplicaState, 'a word of a later release']),
         'since': counts,
         'error': st.text(),
         'next': counts,
@@ -90,13 +90,13 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
     size, decision, ready, holding
 ):
     found = progress.compute_progress(size, decision, ready, holding, 5)
-    assert isinstance(found.state, State)
-    assert (found.percent == 100) == (found.state is State.COMPLETE)
+    assert isinstance(found.state, ReplicaState)
+    assert (found.percent == 100) == (found.state is ReplicaState.COMPLETE)
     assert 0 <= found.percent <= 100
     assert size is None or 0 <= found.present_bytes <= size
     if ready and decision.required:
         assert (
-            found.state is State.COMPLETE
+            found.state is ReplicaState.COMPLETE
             or found.state in progress.PULL_STATES
         )
     else:
@@ -107,17 +107,17 @@ def test_p9_whatever_is_told_one_word_and_true_numbers(
 def test_p9_a_report_without_optional_entries_is_read():
     found = progress.compute_progress(4000, ALLOWED, True, MINIMAL)
     assert (found.state, found.present_bytes, found.percent) == (
-        State.PARTIAL,
+        ReplicaState.PARTIAL,
         3000,
         75.0,
     )
     whole = progress.compute_progress(
         4000, WANTED, True, {**MINIMAL, 'here': 40}
     )
-    assert (whole.state, whole.present_bytes) == (State.COMPLETE, 4000)
+    assert (whole.state, whole.present_bytes) == (ReplicaState.COMPLETE, 4000)
     assert (
         progress.compute_progress(4000, WANTED, True, None).state
-        is State.WAITING
+        is ReplicaState.WAITING
     )
 
 
@@ -443,7 +443,11 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
     paris.create(data_of(900_000), geo_policy='sites', geo_sites='rennes')
     wait(lambda: at(nantes, 'rennes'))
     for name in ('paris', 'rennes'):
-        wait(lambda n=name: at(nantes, n).progress.state is State.COMPLETE)
+        wait(
+            lambda n=name: (
+                at(nantes, n).progress.state is ReplicaState.COMPLETE
+            )
+        )
 
     def rows(site):
         """Less what a page rounds, or does not tell."""
@@ -485,7 +489,7 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
             lambda s=site: (
                 at(s, 'rennes')
                 and (
-                    at(s, 'rennes').progress.state is State.FAILED
+                    at(s, 'rennes').progress.state is ReplicaState.FAILED
                     and at(s, 'rennes').progress.next_attempt
                 )
             )
@@ -501,8 +505,12 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
         )
         assert found.since and found.retry_seconds
         # Its agent counts what it holds by its own clock.
-        wait(lambda s=site: at(s, 'paris').progress.state is State.COMPLETE)
-        assert at(site, 'nantes').progress.state is State.NONE
+        wait(
+            lambda s=site: (
+                at(s, 'paris').progress.state is ReplicaState.COMPLETE
+            )
+        )
+        assert at(site, 'nantes').progress.state is ReplicaState.NONE
     status = rennes.agent.status()
     assert status['pulls']['failed'] == 1
     assert [
@@ -536,7 +544,11 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
     left[0] = 1 << 30
     rennes.agent._on_site_reachable()
     for site in half[0]:
-        wait(lambda s=site: at(s, 'rennes').progress.state is State.COMPLETE)
+        wait(
+            lambda s=site: (
+                at(s, 'rennes').progress.state is ReplicaState.COMPLETE
+            )
+        )
     assert at(paris, 'rennes').progress.source == 'paris'
     assert not rennes.agent.status()['pulling']
 
@@ -547,7 +559,7 @@ def test_p9_a_part_that_was_read_is_told_in_bytes(sites):
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest, start=4_000_000, length=1_000_000)
     wait(lambda: at(nantes, 'rennes').progress.present_bytes >= 1_000_000)
-    assert at(nantes, 'rennes').progress.state is State.PARTIAL
+    assert at(nantes, 'rennes').progress.state is ReplicaState.PARTIAL
     assert at(nantes, 'rennes').progress.present_bytes < 1_500_000
 
 
@@ -585,12 +597,12 @@ def test_p9_what_nobody_has_is_asked_for_again_once_there_is_news(
                 }
             },
         )
-        nantes.agent.exchange.written()
+        nantes.agent.sync_service.written()
     elif news == 'a site':
         rennes.agent.syncs['nantes'].reachable = False
     else:
         paris.records.update('image', IMAGE, lambda present: {'name': 'y'})
-        paris.agent.exchange.written()
+        paris.agent.sync_service.written()
     wait(lambda: tries)
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from glance_geo.core import errors, health
 from glance_geo.replication.cluster import liveness
-from glance_geo.replication.cluster.liveness import State
+from glance_geo.replication.cluster.liveness import LivenessState
 from glance_geo.replication.rpc import clock_skew
 from glance_geo.replication.sync.peer_sync import PeerSync
 from tests.support import agents
@@ -50,7 +50,7 @@ def cut(tmp_path, authority):
 def states(site):
     return {
         name: (status.state, status.reached_by)
-        for name, status in site.agent.exchange.liveness.look().items()
+        for name, status in site.agent.sync_service.liveness.refresh().items()
     }
 
 
@@ -59,8 +59,8 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
 ):
     paris, rennes, nantes = cut
     assert states(rennes) == {
-        'paris': (State.ALIVE, None),
-        'nantes': (State.ALIVE, None),
+        'paris': (LivenessState.ALIVE, None),
+        'nantes': (LivenessState.ALIVE, None),
     }
     monkeypatch.setattr(liveness, '_WAIT_SECONDS', 1.0)
     # The port accepts connections but never responds. Other work continues.
@@ -68,8 +68,8 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
         lambda: (
             states(paris)
             == {
-                'rennes': (State.ALIVE, None),
-                'nantes': (State.SUSPECT, 'rennes'),
+                'rennes': (LivenessState.ALIVE, None),
+                'nantes': (LivenessState.SUSPECT, 'rennes'),
             }
         )
     )
@@ -77,16 +77,16 @@ def test_p3_a_site_that_others_reach_is_suspected_and_not_down(
     wait(lambda: nantes.records.get('image', IMAGE), 5)
 
     nantes.serving.stop()
-    wait(lambda: states(paris)['nantes'] == (State.DOWN, None))
-    assert states(paris)['rennes'] == (State.ALIVE, None)
+    wait(lambda: states(paris)['nantes'] == (LivenessState.DOWN, None))
+    assert states(paris)['rennes'] == (LivenessState.ALIVE, None)
     # With no peer to ask, paris cannot tell which side is cut off.
     rennes.serving.stop()
     wait(
         lambda: (
             states(paris)
             == {
-                'rennes': (State.SUSPECT, None),
-                'nantes': (State.SUSPECT, None),
+                'rennes': (LivenessState.SUSPECT, None),
+                'nantes': (LivenessState.SUSPECT, None),
             }
         )
     )
@@ -131,10 +131,10 @@ def test_p9_a_site_that_calls_in_is_not_down(make):
         rennes=['paris', unreachable_site('nantes')],
         nantes=['paris'],
     )
-    wait(lambda: paris.agent.syncs.has_asked('nantes'))
+    wait(lambda: paris.agent.syncs.has_sent_request('nantes'))
     for _ in range(3):
-        wait(lambda: states(paris)['nantes'] == (State.SUSPECT, None))
-        assert states(paris)['rennes'] == (State.ALIVE, None)
+        wait(lambda: states(paris)['nantes'] == (LivenessState.SUSPECT, None))
+        assert states(paris)['rennes'] == (LivenessState.ALIVE, None)
 
 
 def test_p9_status_and_health_agree_on_liveness(make, monkeypatch):
@@ -146,7 +146,7 @@ def test_p9_status_and_health_agree_on_liveness(make, monkeypatch):
     )
 
     def told():
-        paris.agent.exchange.liveness._run()
+        paris.agent.sync_service.liveness._run()
         return {
             peer['site']: (peer['reachable'], peer['state'])
             for peer in paris.agent.status()['peers']
@@ -191,7 +191,7 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
         with monkeypatch.context() as counted:
             tried = []
             counted.setattr(
-                PeerSync, 'ask_soon', lambda sync: tried.append(sync)
+                PeerSync, 'schedule_probe', lambda sync: tried.append(sync)
             )
             request = {'sites': [f's{number}' for number in range(64)]}
             for _ in range(10):
@@ -202,7 +202,7 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
         for number in range(5):
             id = f'{number}{IMAGE[1:]}'
             rennes.records.create('image', id, lambda present: {'name': 'x'})
-            rennes.agent.exchange.written()
+            rennes.agent.sync_service.written()
             wait(lambda id=id: paris.records.get('image', id))
             max_threads = max(max_threads, threading.active_count() - before)
         # The pools of two agents start threads on demand, up to about 80
@@ -236,9 +236,9 @@ def test_p9_a_clock_that_jumps_changes_nothing(make, monkeypatch):
     for jump in (-365 * 24 * 3600, 365 * 24 * 3600):
         monkeypatch.setattr(time, 'time', lambda jump=jump: now() + jump)
         rennes.records.update('task', str(jump), lambda present: {})
-        rennes.agent.exchange.written()
+        rennes.agent.sync_service.written()
         wait(lambda jump=jump: paris.records.get('task', str(jump)))
-        assert states(paris) == {'rennes': (State.ALIVE, None)}
+        assert states(paris) == {'rennes': (LivenessState.ALIVE, None)}
         status = paris.agent.status()
         (peer,) = status['peers']
         assert 0 <= peer['last_sync_seconds_ago'] < 60

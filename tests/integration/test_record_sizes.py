@@ -104,7 +104,7 @@ def test_what_is_at_the_bound_or_merged_beyond_it_can_be_got_rid_of(
         RecordStore(
             data_api.records.backend,
             'local',
-            limits=limits.Limits(2 * size, 2 * size, 0),
+            limits=limits.MetadataLimits(2 * size, 2 * size, 0),
         ),
         api.NoAgent(),
     ).image_update(ADMIN, ID, {'properties': {'p': 'x' * size}})

@@ -228,7 +228,7 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
     sync_sites(sites, 'paris', 'rennes')
     with pytest.raises(errors.SiteRetired):
-        sites['nantes'].agent.syncs['rennes'].once()
+        sites['nantes'].agent.syncs['rennes'].run_once()
     for name, write in WRITES.items():
         with pytest.raises(webob.exc.HTTPConflict) as refused:
             write(data_api)
@@ -261,7 +261,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     nantes.renew_incarnation()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
     with pytest.raises(errors.SiteRetired):  # rennes has not heard of it
-        sites['nantes'].agent.syncs['rennes'].once()
+        sites['nantes'].agent.syncs['rennes'].run_once()
     assert not membership.retired(nantes.get('site', 'nantes'))
     data_api.image_create(ADMIN, {'status': 'queued'})
     sync_sites(sites, 'paris', 'rennes')
@@ -320,9 +320,9 @@ def test_a_replicating_backend_needs_no_bootstrap_after_admission(
     assert not membership.admit(paris, 'nantes', 'paris')
     assert not membership.retired(paris.get('site', 'nantes'))
     with pytest.raises(errors.PeerRefused, match='revoked'):
-        client(sites, 'nantes', 'paris').hint()
+        client(sites, 'nantes', 'paris').notify()
     sites['nantes'].renew_keys()
-    client(sites, 'nantes', 'paris').hint()
+    client(sites, 'nantes', 'paris').notify()
 
 
 def test_p7_a_site_retired_without_revocation_needs_new_keys_too(sites):

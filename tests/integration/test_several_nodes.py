@@ -83,7 +83,7 @@ def wait_for_nodes(site, of, number):
 
     def does():
         record = site.records.get('site', of)
-        site.agent.contacts.admission.look()
+        site.agent.contacts.admission.refresh()
         return len(membership.nodes_of(record, of)) == number
 
     wait(does, 60)
@@ -230,7 +230,7 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
     stop(a)
     assert read(rennes, manifest) == DATA
     b.records.update('task', 'x', lambda present: {'message': 'new'})
-    b.agent.exchange.written()
+    b.agent.sync_service.written()
     reachability = set()
 
     def came():
@@ -241,7 +241,7 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
     assert reachability == {True}, 'one node is not the site'
     wait(lambda: b.agent.contacts.heartbeat.is_leader(), 60)
     rennes.records.update('task', 'y', lambda present: {'message': 'new'})
-    rennes.agent.exchange.written()
+    rennes.agent.sync_service.written()
     wait(lambda: b.records.get('task', 'y'), 60)
 
 
@@ -266,10 +266,10 @@ def test_p7_a_node_cannot_impersonate_another(make):
     a, b = make('paris/a', 'paris/b')
     wait_for_neighbours(a)
     (to_b,) = a.agent.contacts.nodes.same_site().values()
-    to_b.hint()
+    to_b.notify()
     to_b.node = 'paris/c'
     with pytest.raises(errors.PeerRefused, match='is node paris/b, not'):
-        to_b.hint()
+        to_b.notify()
 
 
 def test_a_second_node_is_refused_where_the_metadata_is_a_file(make):

@@ -97,10 +97,10 @@ def test_a_prefetch_completes_a_shard_until_it_is_cancelled(spread):
     prefetch.request_images(
         paris.records, images, ['nantes'], PrefetchRequest(1 << 52)
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: has_complete_replica(nantes, manifest), 60)
     prefetch.cancel(paris.records, [IMAGE])
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: IMAGE in nantes.agent.storage.evictor.sharded, 60)
     assert trim_to_shard(nantes) > 1_000_000
 
@@ -181,6 +181,6 @@ def test_p8_replicas_are_completed_when_the_policy_changes(spread):
             'prop:geo_policy': {'value': 'everywhere', 'removed': False}
         },
     )
-    sites[0].agent.exchange.written()
+    sites[0].agent.sync_service.written()
     for site in sites:
         wait(lambda s=site: has_complete_replica(s, manifest))

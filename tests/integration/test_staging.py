@@ -38,7 +38,7 @@ def request(hours=24, by=None):
 def request_prefetch(site, *names, **when):
     image = site.records.get('image', IMAGE)
     prefetch.request_images(site.records, [image], names, request(**when))
-    site.agent.exchange.written()
+    site.agent.sync_service.written()
 
 
 def prefetch_statuses(site, **which):
@@ -66,7 +66,7 @@ def test_a_prefetched_image_stays_until_the_request_ends(sites):
     evictor = rennes.agent.storage.evictor
     assert not evictor.evictable()
     prefetch.cancel(paris.records)
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: len(evictor.evictable()) == 1)
     assert has_complete_replica(rennes, manifest)
     wait(lambda: not prefetch_statuses(rennes))
@@ -105,7 +105,7 @@ def test_lateness_is_reported_and_cancel_stops_at_once(sites):
         ['rennes'],
         PrefetchRequest(now + HOUR, now + 8_000_000),
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     # Lateness is predicted before the deadline.
     seen = []
     wait(
@@ -117,7 +117,7 @@ def test_lateness_is_reported_and_cancel_stops_at_once(sites):
     assert seen[-1].is_late and seen[-1].expected > seen[-1].request.by
     wait(lambda: rennes.agent.status()['prefetches_late'] == 1)
     prefetch.cancel(paris.records, [IMAGE], ['rennes'])
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working and not queue._waiting, 8)
     assert (
@@ -238,7 +238,7 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
         prefetch.request_images(
             paris.records, result, ['rennes'], request(by=by)
         )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: all(map(puller.attempts.has_failed, images.values())))
     wait(lambda: list(puller.queue.priority_keys()) == sorted(images.values()))
     wait(lambda: not puller.pulled)
@@ -255,7 +255,7 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
     traffic.resume({})
     # An update to the last image does not move it ahead of the paused ones.
     paris.records.update('image', images[9], lambda _: {'name': 'renamed'})
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: not any(map(puller.queue.has, images.values())), 40)
     completed = [
         record.getMessage().split()[1]
@@ -271,11 +271,11 @@ def test_many_images_at_once(sites):
     for number, image in enumerate(images):
         data = data_of(20_000 + number)
         uploads.create(paris.records, paris.store, 'paris', image, data)
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: len(list(paris.records.list('site'))) == len(sites))
     result = prefetch.find_images(paris.records, 'paris', images)
     assert not prefetch.request_images(
         paris.records, result, ['rennes'], request(by=1)
     )
-    paris.agent.exchange.written()
+    paris.agent.sync_service.written()
     wait(lambda: len(rennes.store.replicas()) == 5)

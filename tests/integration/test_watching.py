@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.cmd import images, main
 from glance_geo.cmd import screen as cmd_screen
-from glance_geo.core.images.progress import Progress, State
+from glance_geo.core.images.progress import Progress, ReplicaState
 from glance_geo.core.transfer import rates
 from glance_geo.core.transfer.stats import RateMeter, TransferStats
 from glance_geo.operations import images as operations
@@ -61,13 +61,13 @@ def test_p7_invalid_transfer_stats_are_ignored(value):
 
 def test_time_left_is_estimated_only_for_running_transfers():
     stats = TransferStats(50, 10, {'paris': 8})
-    pulling = Progress(State.PULLING, 100, 205, stats=stats)
+    pulling = Progress(ReplicaState.PULLING, 100, 205, stats=stats)
     assert pulling.is_transferring and pulling.seconds_left == 11
     for other in (
-        Progress(State.PULLING, 100, 205),
-        Progress(State.PULLING, 100, None, stats=stats),
-        Progress(State.PULLING, 100, 205, stats=TransferStats(50)),
-        Progress(State.FAILED, 100, 205, stats=stats),
+        Progress(ReplicaState.PULLING, 100, 205),
+        Progress(ReplicaState.PULLING, 100, None, stats=stats),
+        Progress(ReplicaState.PULLING, 100, 205, stats=TransferStats(50)),
+        Progress(ReplicaState.FAILED, 100, 205, stats=stats),
     ):
         assert other.seconds_left is None
 
@@ -93,17 +93,17 @@ def changed_sites(*polls):
 
 
 def test_watch_yields_each_change_once_until_complete():
-    whole = Progress(State.COMPLETE, 100, 100)
-    half, more = (Progress(State.PULLING, n, 1000) for n in (500, 504))
+    whole = Progress(ReplicaState.COMPLETE, 100, 100)
+    half, more = (Progress(ReplicaState.PULLING, n, 1000) for n in (500, 504))
     failed, again = (
-        Progress(State.FAILED, states, 1000, error=error)
+        Progress(ReplicaState.FAILED, states, 1000, error=error)
         for states, error in (
             (504, 'site paris is away; site nantes refuses'),
             (499, 'site nantes refuses; site paris is away'),
         )
     )
     reading = Progress(
-        State.PARTIAL, 5, 1000, stats=TransferStats(5, 5, {'paris': 5})
+        ReplicaState.PARTIAL, 5, 1000, stats=TransferStats(5, 5, {'paris': 5})
     )
     assert changed_sites({'paris': whole}, {}) == [['paris']]
     assert changed_sites(
@@ -120,7 +120,10 @@ def test_watch_yields_each_change_once_until_complete():
     )
     # No site has a complete replica yet.
     assert (
-        len(changed_sites({'a': Progress(State.NONE)}, {'a': whole}, {})) == 2
+        len(
+            changed_sites({'a': Progress(ReplicaState.NONE)}, {'a': whole}, {})
+        )
+        == 2
     )
 
 

@@ -25,8 +25,8 @@ def zoned(sites):
     """Return the sites once they know each other's zones."""
     for site in sites:
         site.agent.contacts.publisher.zone = ZONES[site.name]
-        site.agent.exchange.leader_tasks.announce()
-        site.agent.exchange.written()
+        site.agent.sync_service.leader_tasks.announce()
+        site.agent.sync_service.written()
     for site in sites:
         wait(
             lambda s=site: (

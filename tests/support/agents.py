@@ -118,7 +118,9 @@ class Site:
                 else None
             ),
         )
-        self.agent.exchange.attested.signer = lambda: self.credentials.signer
+        self.agent.sync_service.attested.signer = lambda: (
+            self.credentials.signer
+        )
 
     def address(self):
         return Address('127.0.0.1', self.port) if self.finds else None
@@ -156,23 +158,23 @@ class Site:
 
     def run(self):
         self.agent.contacts.heartbeat.join()
-        self.agent.exchange.leader_tasks.announce()
+        self.agent.sync_service.leader_tasks.announce()
         self.agent.contacts.heartbeat.start()
         self.agent.contacts.nodes.worker.start()
         self.agent.storage.watcher.start()
-        if self.agent.exchange.discovery is None:
+        if self.agent.sync_service.discovery is None:
             for sync in self.agent.syncs.values():
                 sync.start()
         else:
             self.agent.syncs.start()
-            self.agent.exchange.discovery.start()
+            self.agent.sync_service.discovery.start()
             self.agent.storage.drain.start()
 
     def create(self, data, **properties):
         manifest = uploads.create(
             self.records, self.store, self.name, IMAGE, data, **properties
         )
-        self.agent.exchange.written()
+        self.agent.sync_service.written()
         return manifest
 
     def place(self, **properties):
@@ -186,7 +188,7 @@ class Site:
                 for name, value in properties.items()
             },
         )
-        self.agent.exchange.written()
+        self.agent.sync_service.written()
 
     def stop(self):
         if self.agent:

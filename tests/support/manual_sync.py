@@ -76,5 +76,5 @@ def collect_tombstones(sites, *names):
             sites[name].records,
             agent.syncs.members(),
             0,
-            agent.exchange.tombstones,
+            agent.sync_service.tombstones,
         )

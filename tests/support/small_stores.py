@@ -15,7 +15,7 @@ def create(site, image, data, **properties):
     manifest = uploads.create(
         site.records, site.store, site.name, image, data, **properties
     )
-    site.agent.exchange.written()
+    site.agent.sync_service.written()
     return manifest
 
 

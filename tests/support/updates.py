@@ -51,7 +51,7 @@ class Update:
         self.manifest = uploads.create(
             giver.records, giver.store, giver.name, UPDATED, self.newer
         )
-        giver.agent.exchange.written()
+        giver.agent.sync_service.written()
         for site in takers:
             wait(lambda site=site: site.records.get('image', UPDATED))
             assert read(site, self.base) == self.data

@@ -99,15 +99,17 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
     maintenance._audit_due = 0.0
     steps = 0
     while not maintenance.audits:
-        maintenance.once()
+        maintenance.run_once()
         steps += 1
         assert maintenance.unfinished or maintenance.audits
-    assert steps > 2 and not maintenance.once() and not maintenance.unfinished
+    assert (
+        steps > 2 and not maintenance.run_once() and not maintenance.unfinished
+    )
     maintenance._audit_due = 0.0
     with monkeypatch.context() as patch:
         patch.setattr(anti_entropy, 'answer', lambda *_: {'indexes': 7})
         with pytest.raises(errors.PeerMisbehaved):
-            maintenance.once()
+            maintenance.run_once()
     assert not maintenance.unfinished
     maintenance.audit()
     assert maintenance.audits == 2

@@ -27,14 +27,14 @@ class Syncs(dict):
                     is_gossip_peer=True,
                     retired=False,
                     reached_by=None,
-                    ask_soon=lambda site=site: self.asked.append(site),
+                    schedule_probe=lambda site=site: self.asked.append(site),
                 )
                 for site in SITES[1:]
             }
         )
         self.asked, self.callers = [], set()
 
-    def has_asked(self, site):
+    def has_sent_request(self, site):
         return site in self.callers
 
 
@@ -58,7 +58,7 @@ class Watch:
         """Poll every ten minutes and return the dead sites at the end."""
         for _ in range(round(6 * hours)):
             self.now += HOUR / 6
-            dead = self.absent.look(SITES)
+            dead = self.absent.refresh(SITES)
         return {*dead}
 
 

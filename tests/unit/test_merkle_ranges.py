@@ -129,11 +129,11 @@ def test_p4_pulls_run_between_audit_steps(rng, monkeypatch):
     maintenance = PeerMaintenance(
         rennes, Ranged(paris), 60, 3600, digests=DigestCache(rennes)
     )
-    assert not maintenance.once()
+    assert not maintenance.run_once()
     maintenance.audit_soon()
     steps = 0
     while not maintenance.audits:
-        maintenance.once()
+        maintenance.run_once()
         steps += 1
         assert maintenance.unfinished or maintenance.audits
     assert steps > 1 and rennes.get('image', 'new')

@@ -7,7 +7,7 @@ from geolab.uploads import KEY
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
 from glance_geo.db.backends.memory import MemoryBackend
@@ -109,7 +109,9 @@ def notify(records, pinner):
 def test_p9_progress_is_reported_in_bytes_until_complete(site):
     records, node, pinner = site
     notify(records, pinner)
-    wait(lambda: reported_progress(records, pinner).state is State.FAILED)
+    wait(
+        lambda: reported_progress(records, pinner).state is ReplicaState.FAILED
+    )
     progress = reported_progress(records, pinner)
     assert (progress.present_bytes, progress.percent) == (33 << 20, 82.5)
     assert 'nothing came' in progress.error
@@ -117,7 +119,11 @@ def test_p9_progress_is_reported_in_bytes_until_complete(site):
     assert 'next' in pinner.current_reports(IMAGE)[0]['pull']
     node.gives = SIZE
     pinner.retry_now()
-    wait(lambda: reported_progress(records, pinner).state is State.COMPLETE)
+    wait(
+        lambda: (
+            reported_progress(records, pinner).state is ReplicaState.COMPLETE
+        )
+    )
     assert not pinner.attempts.states()
 
 
@@ -126,7 +132,10 @@ def test_p8_file_that_does_not_fit_is_not_fetched(site):
     node.room = 0
     notify(records, pinner)
     wait(
-        lambda: reported_progress(records, pinner).state is State.DOES_NOT_FIT
+        lambda: (
+            reported_progress(records, pinner).state
+            is ReplicaState.DOES_NOT_FIT
+        )
     )
     assert reported_progress(records, pinner).present_bytes == 0
     # Once the image is no longer required, it is not reported as pending.
@@ -139,7 +148,7 @@ def test_p8_file_that_does_not_fit_is_not_fetched(site):
     )
     notify(records, pinner)
     wait(lambda: not pinner.attempts.states())
-    assert reported_progress(records, pinner).state is State.NONE
+    assert reported_progress(records, pinner).state is ReplicaState.NONE
 
 
 def test_p8_file_of_a_purged_image_is_unpinned(site):

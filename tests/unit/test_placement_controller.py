@@ -8,7 +8,7 @@ from geolab import uploads
 
 from glance_geo.core import decisions
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import validation
@@ -134,14 +134,14 @@ def test_p9_next_coordinator_probes_the_home():
         # In a large cloud, a site gossips with only a few peers.
         home = placer._syncs['paris']
         home.is_gossip_peer, home.reachable = False, None
-        home.ask_soon = lambda site=site: probed.append(site)
+        home.schedule_probe = lambda site=site: probed.append(site)
         assert not world.follow(placer)
     assert probed == [successor]
     assert world.follow(world.decider(successor, {'paris'})) == 1
     # Once a decision exists, no probe is needed.
     placer = world.decider(successor)
     placer._syncs['paris'].is_gossip_peer = False
-    placer._syncs['paris'].ask_soon = lambda: probed.append('again')
+    placer._syncs['paris'].schedule_probe = lambda: probed.append('again')
     assert not world.follow(placer)
     assert probed == [successor]
 
@@ -201,7 +201,7 @@ def test_p8_briefly_full_site_is_selected_again_after_backoff(monkeypatch):
     world = World(paris=100 * GIB, rennes=100 * GIB)
     placer, image = world.decider('paris'), world.create(1, GIB)
     world.follow(placer)
-    pull = {'state': State.DOES_NOT_FIT}
+    pull = {'state': ReplicaState.DOES_NOT_FIT}
     for seconds in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
         for _ in range(2):  # A repeated report does not extend the backoff.
             placer.report_changed(

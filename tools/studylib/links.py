@@ -92,12 +92,12 @@ def _run(folder: Path) -> dict[str, Any]:
             list(frames)
 
     calls: dict[str, Callable[[], Any]] = {
-        'hint': client.hint,
+        'hint': client.notify,
         'records': records,
         'digest': lambda: client.digest({}),
     }
     try:
-        first = added(client.hint)
+        first = added(client.notify)
         overheads = {}
         for name, call in calls.items():
             samples = [added(call) for _ in range(_ROUNDS)]

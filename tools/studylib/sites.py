@@ -257,7 +257,7 @@ class Node:
     def _forget(self) -> float:
         """Run the periodic leader tasks, except on the first call."""
         if self._has_begun:
-            self._work.once()
+            self._work.run_once()
         self._has_begun = True
         return self._intervals.tombstones
 

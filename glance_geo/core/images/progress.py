@@ -17,7 +17,7 @@ from glance_geo.core.placement.policy import Decision
 from glance_geo.core.transfer.stats import TransferStats
 
 
-class State(StrEnum):
+class ReplicaState(StrEnum):
     """The replication state of an image at a site."""
 
     COMPLETE = 'complete'
@@ -48,7 +48,12 @@ class State(StrEnum):
     NONE = 'none'
 
 
-PULL_STATES = (State.PULLING, State.WAITING, State.FAILED, State.DOES_NOT_FIT)
+PULL_STATES = (
+    ReplicaState.PULLING,
+    ReplicaState.WAITING,
+    ReplicaState.FAILED,
+    ReplicaState.DOES_NOT_FIT,
+)
 'The states of an image that a site requires but does not have yet.'
 
 
@@ -68,7 +73,7 @@ class Progress:
     :ivar stats: live transfer statistics, or None if the agent reported none
     """
 
-    state: State
+    state: ReplicaState
     present_bytes: int = 0
     total_bytes: int | None = None
     since: int | None = None
@@ -89,7 +94,7 @@ class Progress:
         rate, or None if there is no estimate.
         """
         if (
-            self.state is not State.PULLING
+            self.state is not ReplicaState.PULLING
             or self.total_bytes is None
             or self.stats is None
             or not self.stats.speed
@@ -102,7 +107,7 @@ class Progress:
         """The percentage of the image that is present, rounded down to 0.1. It
         is 100 only for a complete replica.
         """
-        if self.state is State.COMPLETE:
+        if self.state is ReplicaState.COMPLETE:
             return 100.0
         return min(
             99.9,
@@ -165,11 +170,13 @@ def compute_progress(
     """
     required = ready and decision.required
     if report is None:
-        return Progress(State.WAITING if required else State.NONE, 0, size)
+        return Progress(
+            ReplicaState.WAITING if required else ReplicaState.NONE, 0, size
+        )
     stats = TransferStats.from_wire(report.get('movement'))
     if replica_reports.is_complete_replica(report):
         return Progress(
-            State.COMPLETE,
+            ReplicaState.COMPLETE,
             size or 0,
             size,
             reported_at,
@@ -180,7 +187,7 @@ def compute_progress(
     present = _present_bytes(size, report)
     if required and decision.shard and report.get('kept'):
         return Progress(
-            State.SHARD,
+            ReplicaState.SHARD,
             present,
             size,
             reported_at,
@@ -190,7 +197,9 @@ def compute_progress(
     pull: Mapping[str, Any] = report.get('pull') or {}
     if not required and not (ready and replica_reports.fill_mode(report)):
         return Progress(
-            State.PARTIAL if present or report['here'] else State.NONE,
+            ReplicaState.PARTIAL
+            if present or report['here']
+            else ReplicaState.NONE,
             present,
             size,
             reported_at if present else None,
@@ -203,7 +212,7 @@ def compute_progress(
             for candidate in PULL_STATES
             if candidate == pull.get('state')
         ),
-        State.WAITING,
+        ReplicaState.WAITING,
     )
     return Progress(
         state,

@@ -39,7 +39,7 @@ class Link:
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Node:
+class FileNode:
     """A parsed UnixFS node, which represents a file or a part of a file in
     IPFS.
 
@@ -141,7 +141,7 @@ def _link(data: bytes) -> CID:
     )
 
 
-def parse_file(block: bytes) -> Node:
+def parse_file(block: bytes) -> FileNode:
     """Parse a dag-pb block as a UnixFS file node. The caller must have
     verified the block against its CID.
 
@@ -182,7 +182,7 @@ def parse_file(block: bytes) -> Node:
             'the IPFS file is invalid: its size does not match the sizes of '
             'its parts'
         )
-    return Node(
+    return FileNode(
         sum(sizes) + len(data),
         data,
         tuple(Link(*pair) for pair in zip(links, sizes, strict=True)),

@@ -51,7 +51,7 @@ _DISPLAY_NAMES = {
 
 
 @dataclasses.dataclass(frozen=True)
-class Limits:
+class MetadataLimits:
     """Maximum sizes of user metadata, in bytes of the stored form.
 
     :ivar value: one value and its name, such as a property, tag or metadata
@@ -66,7 +66,7 @@ class Limits:
     project: int = 256 * MIB
 
 
-WIDEST = Limits(codec.MAX_RECORD_BYTES, codec.MAX_RECORD_BYTES, 0)
+WIDEST = MetadataLimits(codec.MAX_RECORD_BYTES, codec.MAX_RECORD_BYTES, 0)
 (
     'Limits for records that users do not write: those that an operator '
     'imports or an agent writes.'

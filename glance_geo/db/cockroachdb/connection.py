@@ -74,7 +74,7 @@ _LOST_STATES = (
 )
 _watchdogs = forks.PerProcess(Watchdog)
 _committing = extensions.connection.autocommit
-_open: weakref.WeakSet['Connection'] = weakref.WeakSet()
+_open: weakref.WeakSet['CockroachDBConnection'] = weakref.WeakSet()
 
 
 def _text(query: Any, connection: Any) -> str:
@@ -94,7 +94,7 @@ def verb(query: str) -> str:
 class Cursor(extensions.cursor):
     """A cursor that sends BEGIN together with a transaction's first statement."""
 
-    connection: 'Connection'
+    connection: 'CockroachDBConnection'
 
     def execute(self, query: Any, vars: Any = None) -> None:
         text = _text(query, self.connection)
@@ -123,7 +123,7 @@ class Cursor(extensions.cursor):
             super().executemany(text, vars_list)
 
 
-class Connection(extensions.connection):
+class CockroachDBConnection(extensions.connection):
     """A psycopg2 connection that manages transactions itself to save round
     trips.
 
@@ -383,7 +383,9 @@ def _after_fork_in_child() -> None:
 os.register_at_fork(after_in_child=_after_fork_in_child)
 
 
-def connection_class(seconds: float, certain: bool) -> type[Connection]:
+def connection_class(
+    seconds: float, certain: bool
+) -> type[CockroachDBConnection]:
     """Return a ``Connection`` subclass for one SQLAlchemy engine.
 
     :param seconds: timeout of one call to the server; 0 for none
@@ -391,5 +393,7 @@ def connection_class(seconds: float, certain: bool) -> type[Connection]:
         outcomes
     """
     return type(
-        'Connection', (Connection,), {'seconds': seconds, 'certain': certain}
+        'Connection',
+        (CockroachDBConnection,),
+        {'seconds': seconds, 'certain': certain},
     )

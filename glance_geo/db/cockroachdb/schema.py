@@ -137,7 +137,7 @@ def differences(engine: Any) -> list[str]:
 
 
 @dataclasses.dataclass(frozen=True)
-class Finding:
+class SchemaFinding:
     """The result of one database check.
 
     :ivar subject: the item that was checked, such as ``server`` or
@@ -151,7 +151,7 @@ class Finding:
     advice: str = ''
 
 
-def check(engine: Any) -> Iterator[Finding]:
+def check(engine: Any) -> Iterator[SchemaFinding]:
     """Check the server, isolation level and schema, and yield each result.
 
     :raises DBError: the database is unreachable or is not CockroachDB
@@ -162,11 +162,11 @@ def check(engine: Any) -> Iterator[Finding]:
             sa.text('SHOW default_transaction_isolation')
         ).scalar()
     release = plugin.server_version(version)
-    yield Finding(
+    yield SchemaFinding(
         'server',
         'CockroachDB {}.{}'.format(*release) if release else str(version),
     )
-    yield Finding(
+    yield SchemaFinding(
         'isolation',
         level,
         ''
@@ -175,7 +175,7 @@ def check(engine: Any) -> Iterator[Finding]:
         'from the URL',
     )
     schema_revisions = revisions()
-    yield Finding(
+    yield SchemaFinding(
         'revision',
         ', '.join(schema_revisions.present) or 'none',
         ''
@@ -184,9 +184,9 @@ def check(engine: Any) -> Iterator[Finding]:
         f'{schema_revisions.contract}',
     )
     for text in differences(engine) if schema_revisions.present else ():
-        yield Finding('schema', text, 'run "glance-geo db sync"')
+        yield SchemaFinding('schema', text, 'run "glance-geo db sync"')
     markers = sa.inspect(engine).has_table(commits.TABLE)
-    yield Finding(
+    yield SchemaFinding(
         'commit markers',
         'kept' if markers else 'none',
         ''

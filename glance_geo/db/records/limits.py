@@ -9,7 +9,7 @@ from typing import Any
 from glance_geo.core import errors, units
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend
 from glance_geo.core.records import codec, limits
-from glance_geo.core.records.limits import Limits
+from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import index_terms
@@ -66,7 +66,7 @@ class WriteLimiter:
     def __init__(
         self,
         backend: MetadataBackend,
-        size_limits: Limits,
+        size_limits: MetadataLimits,
         now: Callable[[], float] = time.monotonic,
     ):
         self._backend = backend

@@ -22,7 +22,7 @@ from glance_geo.core.records import (
     validation,
 )
 from glance_geo.core.records.clock import HybridClock
-from glance_geo.core.records.limits import Limits
+from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.quarantine import DAMAGED, REFUSED
 from glance_geo.core.records.record import Creation, Record, join_extra, write
 from glance_geo.db.records import incarnations
@@ -62,14 +62,14 @@ class RecordStore(RecordCollector):
         fence_dir: str | None = None,
         check: Callable[[], None] = lambda: None,
         has_peers: bool = False,
-        limits: Limits | None = None,
+        limits: MetadataLimits | None = None,
     ):
         super().__init__(backend, site, fence_dir)
         self.clock = clock or HybridClock(wall_ms)
         self.changed = changed
         self._check = check
         self._may_be_isolated = has_peers
-        self._limiter = WriteLimiter(backend, limits or Limits())
+        self._limiter = WriteLimiter(backend, limits or MetadataLimits())
 
     @property
     def has_change_feed(self) -> bool:

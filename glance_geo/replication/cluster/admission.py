@@ -357,7 +357,7 @@ class Admission:
         ]
         return addresses if len(addresses) > 1 else []
 
-    def look(self) -> Mapping[str, str]:
+    def refresh(self) -> Mapping[str, str]:
         """Reload the site records, and return the trusted sites as ``sites``
         does.
         """

@@ -61,7 +61,7 @@ class DeadSiteDetector:
         self._checked_at = 0.0
         self.dead_after = DEAD_AFTER_SECONDS
 
-    def look(self, sites: Collection[str]) -> dict[str, float]:
+    def refresh(self, sites: Collection[str]) -> dict[str, float]:
         """Update the downtimes, and return the dead sites with their downtime
         in seconds.
 
@@ -112,7 +112,7 @@ class DeadSiteDetector:
         if (
             sync.reachable
             or sync.answered >= since
-            or self._syncs.has_asked(site)
+            or self._syncs.has_sent_request(site)
         ):
             return 0.0
         return 1.0 if self._reached_by(sync) is None else _INDIRECT_WEIGHT
@@ -143,4 +143,4 @@ class DeadSiteDetector:
             key=lambda sync: sync.tried,
         )
         for sync in old[:_AT_ONCE]:
-            sync.ask_soon()
+            sync.schedule_probe()

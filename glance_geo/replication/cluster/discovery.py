@@ -132,15 +132,15 @@ class Discovery:
         return {site: call.address for site, call in calls.items()}
 
     def _run(self) -> float:
-        return self._interval if self.once() else _NEXT_SECONDS
+        return self._interval if self.run_once() else _NEXT_SECONDS
 
-    def once(self) -> bool:
+    def run_once(self) -> bool:
         """Add and remove peers to match the site records. Idempotent, but not
         thread-safe.
 
         :returns: False if more sites remain to be added in a later pass
         """
-        trusted = self._admission.look()
+        trusted = self._admission.refresh()
         selected = select_peers(
             trusted,
             {

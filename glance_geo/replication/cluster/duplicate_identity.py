@@ -101,7 +101,7 @@ class DuplicateSiteDetector:
         newer release), and None if the agent does not respond.
         """
         try:
-            answer = peer.standing()
+            answer = peer.get_site_status()
         except errors.GeoError:
             return None
         try:

@@ -136,7 +136,7 @@ class Invitations:
             'site', site, spend, extra={REVOKED: caller.issued}
         )
         admission.vouch_for(self._records, self._site, site)
-        self._admission.look()
+        self._admission.refresh()
         self._records.local_state.change(
             STATE_KEY,
             lambda present: {

@@ -111,7 +111,7 @@ class LeaderTasks:
             self._publisher.announce()
             self._location_keys.announce()
 
-    def once(self) -> None:
+    def run_once(self) -> None:
         """Publish the site record, start a stability round if due, and compact
         records. Leader only; idempotent.
         """

@@ -43,7 +43,7 @@ _ASKED_MAXIMUM = 64
 _PROXY_PROBE_SECONDS = 5.0
 
 
-class State(enum.StrEnum):
+class LivenessState(enum.StrEnum):
     """Liveness of a remote site.
 
     An unresponsive site is SUSPECT rather than DOWN if it still sends requests
@@ -63,7 +63,7 @@ class SiteLiveness(NamedTuple):
         or None
     """
 
-    state: State
+    state: LivenessState
     reached_by: str | None = None
 
 
@@ -104,7 +104,7 @@ class LivenessMonitor:
         """
         liveness = None
         if sync.reachable:
-            liveness = SiteLiveness(State.ALIVE)
+            liveness = SiteLiveness(LivenessState.ALIVE)
         elif sync.reachable is False:
             liveness = self._unreachable_state(sync.peer.site)
         return {
@@ -119,13 +119,18 @@ class LivenessMonitor:
         return self._unreachable_state(sync.peer.site).reached_by
 
     def _unreachable_state(self, site: str) -> SiteLiveness:
-        liveness = self._confirmed.get(site, SiteLiveness(State.SUSPECT))
-        if liveness.state is State.DOWN and self._syncs.has_asked(site):
-            return SiteLiveness(State.SUSPECT)
+        liveness = self._confirmed.get(
+            site, SiteLiveness(LivenessState.SUSPECT)
+        )
+        if (
+            liveness.state is LivenessState.DOWN
+            and self._syncs.has_sent_request(site)
+        ):
+            return SiteLiveness(LivenessState.SUSPECT)
         return liveness
 
     # -- probing ----------------------------------------------------------
-    def look(self) -> dict[str, SiteLiveness]:
+    def refresh(self) -> dict[str, SiteLiveness]:
         """Probe all peers that are not retired, and return their liveness by
         site name.
 
@@ -146,7 +151,7 @@ class LivenessMonitor:
         return {
             site: self._unreachable_state(site)
             if site in unreachable
-            else SiteLiveness(State.ALIVE)
+            else SiteLiveness(LivenessState.ALIVE)
             for site in syncs
         }
 
@@ -165,7 +170,7 @@ class LivenessMonitor:
         waiting: list[str] = []
         while (left or waiting) and time.monotonic() < deadline:
             for site in left[: _AT_ONCE - len(waiting)]:
-                syncs[site].ask_soon()
+                syncs[site].schedule_probe()
                 waiting.append(site)
                 tried.add(site)
             left = [site for site in left if site not in tried]
@@ -175,7 +180,7 @@ class LivenessMonitor:
 
     def _confirm(self, unreachable: Collection[str]) -> None:
         """Update the state of unreachable sites by asking other peers."""
-        others = self._ask_others(unreachable) if unreachable else {}
+        others = self._probe_indirectly(unreachable) if unreachable else {}
         results = {}
         for site in unreachable:
             reaches = {
@@ -188,17 +193,17 @@ class LivenessMonitor:
                 None,
             )
             if by is not None:
-                results[site] = SiteLiveness(State.SUSPECT, by)
+                results[site] = SiteLiveness(LivenessState.SUSPECT, by)
             elif reaches:
-                results[site] = SiteLiveness(State.DOWN)
+                results[site] = SiteLiveness(LivenessState.DOWN)
             else:
-                results[site] = SiteLiveness(State.SUSPECT)
+                results[site] = SiteLiveness(LivenessState.SUSPECT)
                 if others:
                     # No peer had information, so keep the previous state.
                     results[site] = self._confirmed.get(site, results[site])
         self._confirmed = results
 
-    def _ask_others(
+    def _probe_indirectly(
         self, unreachable: Collection[str]
     ) -> dict[str, Mapping[str, Any]]:
         """Ask some peers about unreachable sites. Return, for each peer, which
@@ -245,7 +250,7 @@ class LivenessMonitor:
             }
 
     # -- request handling -------------------------------------------------
-    def answer(self, document: Mapping[str, Any]) -> dict[str, Any]:
+    def handle_probe(self, document: Mapping[str, Any]) -> dict[str, Any]:
         """Handle a peer's indirect probe: report which of the listed sites
         this site can reach.
 
@@ -277,7 +282,7 @@ class LivenessMonitor:
         if unknown and now >= self._proxy_probe_due:
             self._proxy_probe_due = now + _PROXY_PROBE_SECONDS
             # Probe now, so that a repeated request gets a result.
-            unknown[0].ask_soon()
+            unknown[0].schedule_probe()
         return {'reached': reached}
 
 

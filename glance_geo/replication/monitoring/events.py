@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import PULL_STATES, State
+from glance_geo.core.images.progress import PULL_STATES, ReplicaState
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
     is_complete_replica,
@@ -39,11 +39,15 @@ class Event(NamedTuple):
     site: str | None
 
 
-def _state(report: ReplicaReport) -> State:
+def _state(report: ReplicaReport) -> ReplicaState:
     if is_healthy(report):
-        return State.COMPLETE if is_complete_replica(report) else State.SHARD
+        return (
+            ReplicaState.COMPLETE
+            if is_complete_replica(report)
+            else ReplicaState.SHARD
+        )
     pull_state = (report.get('pull') or {}).get('state')
-    idle_state = State.PARTIAL if report['here'] else State.NONE
+    idle_state = ReplicaState.PARTIAL if report['here'] else ReplicaState.NONE
     return next(
         (state for state in PULL_STATES if state == pull_state), idle_state
     )

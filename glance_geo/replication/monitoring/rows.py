@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import PULL_STATES, State
+from glance_geo.core.images.progress import PULL_STATES, ReplicaState
 from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import image_fields
@@ -24,7 +24,7 @@ from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
 
-_RANK = {state: rank for rank, state in enumerate(State)}
+_RANK = {state: rank for rank, state in enumerate(ReplicaState)}
 _SECOND = 1_000_000
 # A transfer with no progress report for this long may have stalled.
 _STALLED = 300 * _SECOND
@@ -131,7 +131,7 @@ class Rows:
             'reason': replica.reason,
             'error': progress.error,
         }
-        if progress.state is not State.PULLING:
+        if progress.state is not ReplicaState.PULLING:
             return cell
         speed = self._speed(image, replica)
         return {

@@ -15,7 +15,7 @@ Reader = Callable[[Status], Samples]
 DIRECTIONS = 'received', 'sent'
 
 
-class Family(NamedTuple):
+class MetricFamily(NamedTuple):
     """The definition of a Prometheus metric.
 
     :ivar form: ``name{label,label}``, without the ``glance_geo_`` prefix and

@@ -245,7 +245,7 @@ class PlacementController(ImageController):
         }
         for home in late:
             if not self._syncs[home].is_gossip_peer:
-                self._syncs[home].ask_soon()
+                self._syncs[home].schedule_probe()
 
     def _plan(
         self, images: Iterable[ImageInfo], sites: Mapping[str, Record]

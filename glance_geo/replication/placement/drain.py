@@ -180,7 +180,7 @@ class DrainController:
                 # already retired
                 with contextlib.suppress(errors.SiteRetired):
                     peer.ask(CALL, {'vector': local_vector})
-                membership.learn(self._records, peer.standing())
+                membership.learn(self._records, peer.get_site_status())
                 self._on_retired()
                 return peer.site
             except errors.GeoError as error:
@@ -348,7 +348,7 @@ class DrainController:
         for sync in self._syncs.values():
             # A node that does not lead its site may never have called a peer.
             if sync.reachable is None:
-                sync.ask_soon()
+                sync.schedule_probe()
         nodes = membership.nodes_at(
             record for record in sites if record.id in members
         )

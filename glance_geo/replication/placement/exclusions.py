@@ -11,7 +11,7 @@ import threading
 import time
 from typing import NamedTuple
 
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import ReplicaReport
 
 # How long a site is excluded for an image that did not fit. A disk may be full
@@ -52,7 +52,7 @@ class ExclusionList:
         :returns: True if the report says that a required image does not fit
         """
         pull = report.get('pull') or {}
-        if pull.get('state') != State.DOES_NOT_FIT or pull.get('fill'):
+        if pull.get('state') != ReplicaState.DOES_NOT_FIT or pull.get('fill'):
             return False
         with self._lock:
             sites = self._by_image.setdefault(report['image'], {})

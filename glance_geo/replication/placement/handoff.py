@@ -21,7 +21,7 @@ from typing import NoReturn
 
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
     fill_mode,
@@ -342,7 +342,8 @@ class ImageHandoff:
         reported_full = {
             report['site']
             for report in others
-            if (report.get('pull') or {}).get('state') == State.DOES_NOT_FIT
+            if (report.get('pull') or {}).get('state')
+            == ReplicaState.DOES_NOT_FIT
             and not fill_mode(report)  # a required pull could evict
         }
         until = self._full.setdefault(image, {})

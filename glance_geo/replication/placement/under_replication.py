@@ -12,7 +12,7 @@ from typing import Any
 from glance_geo.core import replicas, units
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
     is_healthy,
@@ -131,7 +131,8 @@ def find_under_replication(
         {
             site: reports[site].report['here'] if site in reports else 0
             for site in lacking
-            if _pull(reports.get(site)).get('state') != State.DOES_NOT_FIT
+            if _pull(reports.get(site)).get('state')
+            != ReplicaState.DOES_NOT_FIT
         },
     )
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import shorten
 
 NextTry = Callable[[str], tuple[float, float] | None]
@@ -36,7 +36,7 @@ class PullAttempt:
     :ivar fill: the ``geo_fill`` mode if this is an optional background fill
     """
 
-    state: State
+    state: ReplicaState
     since: int
     error: str | None = None
     brief: str | None = None
@@ -61,7 +61,10 @@ class PullAttempts:
         self._open: dict[str, PullAttempt] = {}
 
     def begin(
-        self, image: str, state: State = State.PULLING, fill: str | None = None
+        self,
+        image: str,
+        state: ReplicaState = ReplicaState.PULLING,
+        fill: str | None = None,
     ) -> None:
         """Record that the download of an image has started or is queued.
 
@@ -79,10 +82,13 @@ class PullAttempts:
         """Set a tracked image's state to pulling, because data for it arrived."""
         with self._lock:
             attempt = self._open.get(image)
-            if attempt is not None and attempt.state is not State.PULLING:
-                attempt.state, attempt.since = State.PULLING, _now()
+            if (
+                attempt is not None
+                and attempt.state is not ReplicaState.PULLING
+            ):
+                attempt.state, attempt.since = ReplicaState.PULLING, _now()
 
-    def fail(self, image: str, state: State, error: Exception) -> None:
+    def fail(self, image: str, state: ReplicaState, error: Exception) -> None:
         """Record the error and new state of a download that will be retried."""
         with self._lock:
             attempt = self._open.setdefault(image, PullAttempt(state, _now()))
@@ -96,7 +102,7 @@ class PullAttempts:
         """Return True if the image's download is in the failed state."""
         with self._lock:
             attempt = self._open.get(image)
-            return attempt is not None and attempt.state is State.FAILED
+            return attempt is not None and attempt.state is ReplicaState.FAILED
 
     def is_retrying(self, image: str) -> bool:
         """Return True if a failed download is being retried at this moment.

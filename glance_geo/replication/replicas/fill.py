@@ -21,7 +21,7 @@ from glance_geo.core.images.image_info import (
     find_by_manifest,
     read_image_info,
 )
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.transfer.priority import Priority
@@ -157,7 +157,9 @@ class Filler:
             ):
                 continue
             if self.attempts.report_fields(image_info.image) is None:
-                self.attempts.begin(image_info.image, State.WAITING, fill)
+                self.attempts.begin(
+                    image_info.image, ReplicaState.WAITING, fill
+                )
                 self.queue.put(image_info.image, (manifest, is_full_read))
             else:
                 self.queue.retry_now(image_info.image)
@@ -222,7 +224,7 @@ class Filler:
             self._end(image, manifest)
             return True
         image_info, fill = target
-        self.attempts.begin(image, State.PULLING, fill)
+        self.attempts.begin(image, ReplicaState.PULLING, fill)
         self._filled[manifest] = image
         due, is_needed = time.monotonic() + _CHECK_SECONDS, True
 
@@ -272,9 +274,9 @@ class Filler:
         INCIDENTS.failed(_task_name(image), error)
         self.attempts.fail(
             image,
-            State.DOES_NOT_FIT
+            ReplicaState.DOES_NOT_FIT
             if isinstance(error, errors.StoreFull)
-            else State.FAILED,
+            else ReplicaState.FAILED,
             error,
         )
 

@@ -22,7 +22,7 @@ from glance_geo.core.images.image_info import (
     report_id,
 )
 from glance_geo.core.images.location import IPFSLocation
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.core.interfaces.pins import FilePins, PinReference
@@ -256,9 +256,9 @@ class PinBackend(ImageController):
             self.attempts.fail(
                 image_info.image,
                 (
-                    State.DOES_NOT_FIT
+                    ReplicaState.DOES_NOT_FIT
                     if isinstance(error, errors.StoreFull)
-                    else State.FAILED
+                    else ReplicaState.FAILED
                 ),
                 error,
             )

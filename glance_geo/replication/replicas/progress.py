@@ -11,7 +11,7 @@ from typing import Any
 from glance_geo.core import decisions
 from glance_geo.core.images import progress
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.records.record import Record
@@ -25,7 +25,7 @@ from glance_geo.replication.transfer.stats import TransferTracker
 _MAX_LISTED = 100
 # A shorter failure may be just a brief link outage.
 _LONG_SECONDS = 900
-_STUCK = (State.FAILED, State.DOES_NOT_FIT)
+_STUCK = (ReplicaState.FAILED, ReplicaState.DOES_NOT_FIT)
 
 
 class LocalProgress:
@@ -83,7 +83,7 @@ class LocalProgress:
         states = collections.Counter(
             str(attempt.state) for attempt in attempts.values()
         )
-        states[str(State.WAITING)] += self._chunks.puller.queued
+        states[str(ReplicaState.WAITING)] += self._chunks.puller.queued
         before = time.time_ns() // 1000 - _LONG_SECONDS * 1_000_000
         return {
             'pulls': {
@@ -91,7 +91,7 @@ class LocalProgress:
                 for state in progress.PULL_STATES
             },
             'pulls_failing': sum(
-                attempt.state is State.FAILED and attempt.since < before
+                attempt.state is ReplicaState.FAILED and attempt.since < before
                 for attempt in attempts.values()
             ),
             'prefetches_late': self._count_late(),
@@ -196,7 +196,7 @@ class LocalProgress:
         first = sorted(
             attempts,
             key=lambda image: (
-                attempts[image].state is State.PULLING,
+                attempts[image].state is ReplicaState.PULLING,
                 attempts[image].since,
                 image,
             ),

@@ -13,7 +13,7 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.manifest import all_chunks
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
     is_complete_replica,
@@ -51,8 +51,8 @@ def _is_finished(report: ReplicaReport) -> bool:
     """Return True if a report shows a complete replica or a failed download."""
     state = (report.get('pull') or {}).get('state')
     return is_complete_replica(report) or state in (
-        State.FAILED,
-        State.DOES_NOT_FIT,
+        ReplicaState.FAILED,
+        ReplicaState.DOES_NOT_FIT,
     )
 
 
@@ -331,19 +331,19 @@ class Puller:
     def _failed(self, image: str, error: Exception) -> None:
         if isinstance(error, errors.FetchedByOtherNode):
             self._fetched_by_other_node.add(image)
-            self.attempts.fail(image, State.WAITING, error)
+            self.attempts.fail(image, ReplicaState.WAITING, error)
             return
         if isinstance(error, errors.FetchDeferred):
-            self.attempts.fail(image, State.WAITING, error)
+            self.attempts.fail(image, ReplicaState.WAITING, error)
             return
         self._retry_deferred()
         INCIDENTS.failed(_task_name(image), error)
-        state = State.FAILED
+        state = ReplicaState.FAILED
         if isinstance(error, errors.StoreFull):
             state = (
-                State.WAITING
+                ReplicaState.WAITING
                 if self.capacity.may_fit(image)
-                else State.DOES_NOT_FIT
+                else ReplicaState.DOES_NOT_FIT
             )
             self._on_store_full()
         self.attempts.fail(image, state, error)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import PULL_STATES, State
+from glance_geo.core.images.progress import PULL_STATES, ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import fields
 from glance_geo.core.transfer.stats import TransferStats
@@ -181,8 +181,8 @@ class ClusterProgress:
         ):
             progress = replica.progress
             if replica.site != self._site and (
-                progress.state in (*PULL_STATES, State.PARTIAL)
-                or progress.state is State.COMPLETE
+                progress.state in (*PULL_STATES, ReplicaState.PARTIAL)
+                or progress.state is ReplicaState.COMPLETE
                 and progress.source
                 and (progress.since or 0) > recent_cutoff
             ):
@@ -252,7 +252,7 @@ def _is_idle(report: Mapping[str, Any]) -> bool:
     stats = TransferStats.from_wire(report.get('movement'))
     state = (report.get('pull') or {}).get('state')
     return not (stats and stats.sources) and (
-        state in (State.FAILED, State.DOES_NOT_FIT)
+        state in (ReplicaState.FAILED, ReplicaState.DOES_NOT_FIT)
         or (state is None and bool(report['here']))
     )
 

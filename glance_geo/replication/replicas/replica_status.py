@@ -9,7 +9,7 @@ from glance_geo.core import replicas
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images import progress, replica_reports
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import Progress, State
+from glance_geo.core.images.progress import Progress, ReplicaState
 from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
@@ -92,7 +92,9 @@ def list_replicas(
                 location.site,
                 location.store,
                 Progress(
-                    State.COMPLETE, image_info.size or 0, image_info.size
+                    ReplicaState.COMPLETE,
+                    image_info.size or 0,
+                    image_info.size,
                 ),
                 'site-local',
                 f'in a site-local store of site {location.site}, which other '

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import State
+from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.images.replica_reports import (
     ReplicaReport,
     fill_mode,
@@ -30,7 +30,7 @@ _COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
 # Maximum number of nodes tried that never responded and report no replica.
 _MAX_UNPROVEN = 3
 # States of a pull that will not finish without help.
-_STUCK = (str(State.FAILED), str(State.DOES_NOT_FIT))
+_STUCK = (str(ReplicaState.FAILED), str(ReplicaState.DOES_NOT_FIT))
 
 
 class _Node(NamedTuple):
@@ -92,7 +92,7 @@ class SourceFinder:
         for sync in list(self._syncs.values()):
             for name, peer in self._nodes.for_site(sync.peer).items():
                 if peer is sync.peer:
-                    is_suspect = sync.is_silent
+                    is_suspect = sync.is_unresponsive
                     is_down = sync.reachable is False
                 else:
                     is_suspect = is_down = peer.is_unresponsive

@@ -41,7 +41,7 @@ _STOP_SECONDS = 5.0
 _RESOURCE_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
-class Route(NamedTuple):
+class RequestRoute(NamedTuple):
     """The thread pool that handles a request path, and the maximum body size
     in bytes.
     """
@@ -66,7 +66,7 @@ class Service(NamedTuple):
 
     name: str
     application: Callable[..., Any]
-    route: Callable[[str], Route | None]
+    route: Callable[[str], RequestRoute | None]
     limits: Limits
     tls: TLS | None = None
     idle: float = 75.0

@@ -21,7 +21,11 @@ from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.credentials import TLS
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
-from glance_geo.replication.rpc.http_server import HTTPServer, Route, Service
+from glance_geo.replication.rpc.http_server import (
+    HTTPServer,
+    RequestRoute,
+    Service,
+)
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
 
@@ -139,10 +143,10 @@ def serve_peers(
         # congestion. Accepted connections inherit the setting.
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b'bbr')
 
-    def route(path: str) -> Route | None:
+    def route(path: str) -> RequestRoute | None:
         if path not in BODY_MAXIMA:
             return None
-        return Route(
+        return RequestRoute(
             data if path in framing.DATA_PATHS else metadata, BODY_MAXIMA[path]
         )
 
@@ -215,7 +219,7 @@ def serve_local(
         Service(
             'local',
             application,
-            lambda request_path: Route(
+            lambda request_path: RequestRoute(
                 pools.get(request_path, status_pool), framing.REQUEST_MAXIMUM
             ),
             dataclasses.replace(
@@ -271,7 +275,9 @@ def _serve_plain_http(
         Service(
             name,
             application,
-            lambda path: Route(checks if path == '/healthz' else pool, 0),
+            lambda path: RequestRoute(
+                checks if path == '/healthz' else pool, 0
+            ),
             limits,
             idle=limits.request_timeout,
         ),

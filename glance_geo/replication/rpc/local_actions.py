@@ -119,7 +119,7 @@ class LocalActions:
     def _probe_sites(self) -> dict[str, Any]:
         return {
             site: result._asdict()
-            for site, result in self._prober.look().items()
+            for site, result in self._prober.refresh().items()
         }
 
     def _drain(self) -> dict[str, Any]:

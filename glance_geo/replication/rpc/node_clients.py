@@ -60,7 +60,7 @@ class NodeClients:
     def _notify(self) -> float | None:
         self.worker.errors.clear()
         for node, peer in self.same_site().items():
-            self.worker.attempt(f'Notifying node {node}', peer.hint)
+            self.worker.attempt(f'Notifying node {node}', peer.notify)
         # A node counts as unreachable until a call to it succeeds.
         return _RETRY_SECONDS if self.worker.errors else None
 

@@ -70,7 +70,7 @@ class PeerClient(PeerHTTPClient):
         """
         return self._peer_vector.vector
 
-    def hint(self, news: Context | None = None) -> None:
+    def notify(self, news: Context | None = None) -> None:
         """Notify the peer that this node has new records to pull.
 
         :param news: version vector of all the new writes; None makes the peer
@@ -356,7 +356,7 @@ class PeerClient(PeerHTTPClient):
         """
         self.ask('/v1/keep', {'image': image, 'manifest': manifest})
 
-    def standing(self) -> bytes:
+    def get_site_status(self) -> bytes:
         """Return the peer's copy of this site's membership record, encoded.
 
         The peer responds even if this site has been retired.

@@ -174,7 +174,7 @@ class PeerServer:
         self._calls: dict[
             str, Callable[[str, dict[str, Any]], webob.Response]
         ] = {
-            '/v1/hint': self._hint,
+            '/v1/hint': self._handle_notification,
             '/v1/records': self._serve_records,
             CHUNKS: throttled(self._chunk_handlers.serve_by_name),
             framing.PARTS: throttled(self._chunk_handlers.serve_by_position),
@@ -315,7 +315,9 @@ class PeerServer:
             encode_for_peer(self._records.states(keys), {}), b''
         )
 
-    def _hint(self, peer: str, message: dict[str, Any]) -> webob.Response:
+    def _handle_notification(
+        self, peer: str, message: dict[str, Any]
+    ) -> webob.Response:
         news = message.get('news')
         self._on_notification(
             peer, None if news is None else validation.parse_vector(news)

@@ -220,9 +220,11 @@ class PeerSyncs(Mapping[str, PeerSync]):
                     site: sync.distance for site, sync in self.items()
                 }
                 self._drawn = draw
-            down = {site for site in unreachable if not self.has_asked(site)}
+            down = {
+                site for site in unreachable if not self.has_sent_request(site)
+            }
             chosen = self._gossip_peers(down, draw)
-        self._ask_one([site for site in unreachable if site not in chosen])
+        self._probe_one([site for site in unreachable if site not in chosen])
         for site, sync in self.items():
             if sync.is_gossip_peer != (site in chosen):
                 sync.is_gossip_peer = site in chosen
@@ -243,13 +245,13 @@ class PeerSyncs(Mapping[str, PeerSync]):
             self._chosen = inputs, selected
         return self._chosen[1]
 
-    def _ask_one(self, unreachable: Collection[str]) -> None:
+    def _probe_one(self, unreachable: Collection[str]) -> None:
         """Probe one of the unreachable sites that are not gossip peers, in
         rotation, to notice when it recovers.
         """
         if unreachable:
             turn = int(time.monotonic() / self._interval) % len(unreachable)
-            self._syncs[sorted(unreachable)[turn]].ask_soon()
+            self._syncs[sorted(unreachable)[turn]].schedule_probe()
 
     def choose_soon(self) -> None:
         """Schedule a new selection of gossip peers, for example after the
@@ -257,7 +259,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         """
         self._choosing.wake()
 
-    def has_asked(self, site: str) -> bool:
+    def has_sent_request(self, site: str) -> bool:
         """Return True if a site has pulled from this site within the last
         three sync intervals.
         """
@@ -280,7 +282,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         sites that pulled recently.
         """
         for site, sync in self.items():
-            if sync.is_gossip_peer or self.has_asked(site):
+            if sync.is_gossip_peer or self.has_sent_request(site):
                 yield sync
 
     # -- change notifications ---------------------------------------------
@@ -383,7 +385,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         return [
             sync.peer
             for sync in self.values()
-            if sync.reachable and not sync.is_silent
+            if sync.reachable and not sync.is_unresponsive
         ]
 
     def ask(self, site: str) -> LatestWrite | None:
@@ -391,6 +393,6 @@ class PeerSyncs(Mapping[str, PeerSync]):
         unknown, retired or unresponsive.
         """
         sync = self.get(site)
-        if sync is None or sync.retired or sync.is_silent:
+        if sync is None or sync.retired or sync.is_unresponsive:
             return None
         return claim_verification.ask(sync.peer, self._attested)

@@ -57,7 +57,7 @@ class PeerMaintenance:
         # first.
         self._audit_due = time.monotonic() + audit_interval
 
-    def once(self) -> bool:
+    def run_once(self) -> bool:
         """Run the stability round exchange and some audit steps if they are
         due. Return True if local records changed.
         """

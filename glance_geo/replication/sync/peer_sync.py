@@ -88,7 +88,7 @@ class PeerSync:
         self._reached = reached
         self._incidents = logs.Incidents(LOG)
         self._pull_due = self._notify_due = True
-        self._answer_due = False
+        self._probe_due = False
         self._pending_pulls = pending_pulls or notifications.PendingPulls()
         # The writes that the peer last announced, or None if unspecified.
         self._news: Context | None = None
@@ -141,20 +141,20 @@ class PeerSync:
         return self.estimate if self.peer.rtt is None else self.peer.rtt
 
     @property
-    def is_silent(self) -> bool:
+    def is_unresponsive(self) -> bool:
         """True if the peer is unreachable or missed its last response, so that
         other peers should be tried first.
         """
         return self.reachable is False or self._failure_detector.is_doubtful
 
-    def ask_soon(self) -> None:
+    def schedule_probe(self) -> None:
         """Schedule a probe that checks whether the peer responds, without
         exchanging records.
         """
-        self._answer_due = True
+        self._probe_due = True
         self.worker.wake()
 
-    def once(self) -> None:
+    def run_once(self) -> None:
         """Run the probe, notification, pull and maintenance that are due for
         this peer.
 
@@ -169,10 +169,10 @@ class PeerSync:
                 'bootstrapped before it can rejoin'
             )
         try:
-            self._exchange()
+            self._synchronize()
         except errors.SiteRetired:
             # The peer reports that this site is retired.
-            if membership.learn(self._records, self.peer.standing()):
+            if membership.learn(self._records, self.peer.get_site_status()):
                 self._changed(self)
             raise
 
@@ -184,14 +184,14 @@ class PeerSync:
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return False  # the peer may have a readable copy
 
-    def _exchange(self) -> None:
-        if self._answer_due and not (self._notify_due or self._pull_due):
+    def _synchronize(self) -> None:
+        if self._probe_due and not (self._notify_due or self._pull_due):
             self.peer.digest({'latest': True})
-        self._answer_due = False
+        self._probe_due = False
         if self._notify_due:
             self._notify_due = False
             try:
-                self.peer.hint(self._lacks(self._records.vector()))
+                self.peer.notify(self._lacks(self._records.vector()))
             except errors.GeoError:
                 self._notify_due = True
                 raise
@@ -222,7 +222,7 @@ class PeerSync:
         # gossip peers.
         if not (self.is_gossip_peer and self._is_leader()):
             return
-        if self.maintenance.once():
+        if self.maintenance.run_once():
             self._changed(self)
         if self.maintenance.unfinished:
             self.worker.wake()  # continue after other pending work
@@ -234,7 +234,7 @@ class PeerSync:
         work = f'Sync with site {self.peer.site} ({self.peer.address})'
         address, began = self.peer.address, time.monotonic()
         try:
-            self.once()
+            self.run_once()
         except errors.GeoError as error:
             self.error = str(error)
             if isinstance(error, errors.Unreachable):
@@ -295,7 +295,7 @@ class PeerSync:
             self.is_gossip_peer
             or self._pull_due
             or self._notify_due
-            or self._answer_due
+            or self._probe_due
         ):
             return None
         if self._pull_due or self._notify_due:
@@ -306,7 +306,7 @@ class PeerSync:
                 self._notify_due, pause = True, 0.0
             if pause:
                 return pause
-            if not (self._pull_due or self._notify_due or self._answer_due):
+            if not (self._pull_due or self._notify_due or self._probe_due):
                 return self._rest()
         succeeded = self.attempt()
         # A peer that is rarely contacted may have failed unnoticed.
@@ -320,7 +320,7 @@ class PeerSync:
         if not (self.is_gossip_peer or is_doubtful):
             # The peer pulls on its own schedule, and sends notifications of
             # its changes.
-            self._pull_due = self._notify_due = self._answer_due = False
+            self._pull_due = self._notify_due = self._probe_due = False
             return None
         if succeeded:
             return self._rest()
@@ -346,7 +346,7 @@ class PeerSync:
         :param local_vector: this site's version vector
         """
         if self._records.replicates or not (
-            self.is_gossip_peer or self.is_silent
+            self.is_gossip_peer or self.is_unresponsive
         ):
             return {}
         if self.peer.vector is None and self.shown is None:

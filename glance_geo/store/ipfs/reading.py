@@ -26,7 +26,7 @@ from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.ipfs import cids, unixfs
 from glance_geo.core.ipfs.cids import CID
-from glance_geo.core.ipfs.unixfs import Node
+from glance_geo.core.ipfs.unixfs import FileNode
 from glance_geo.store.ipfs.node import IPFSNode
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -66,7 +66,7 @@ class FileReader:
         self._node = node
         self._image = image
         self._cid = cid
-        self._root: Node | None = None
+        self._root: FileNode | None = None
 
     def _block(self, cid: CID, offset: int) -> bytes:
         try:
@@ -84,7 +84,7 @@ class FileReader:
             f'{offset} from IPFS: {failure}'
         ) from failure
 
-    def root(self) -> Node:
+    def root(self) -> FileNode:
         """Fetch, parse and cache the root node of the file's DAG.
 
         :raises ImageDataUnavailable: no IPFS node provides the root block
@@ -93,7 +93,7 @@ class FileReader:
         if self._root is None:
             block = self._block(self._cid, 0)
             self._root = (
-                Node(len(block), block)
+                FileNode(len(block), block)
                 if self._cid.codec == cids.RAW
                 else unixfs.parse_file(block)
             )
@@ -123,7 +123,7 @@ class FileReader:
         )
 
     def _walk_leaves(
-        self, node: Node, offset: int, start: int, stop: int, depth: int
+        self, node: FileNode, offset: int, start: int, stop: int, depth: int
     ) -> Iterator[Leaf]:
         if depth > unixfs.DEPTH_MAXIMUM:
             raise errors.CIDInvalid(
