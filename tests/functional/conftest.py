@@ -7,11 +7,11 @@ from tests.support.labs import Client, Lab, Stores
 SITES = ('paris', 'rennes', 'nantes')
 
 
-# Not for the session: idle agents would slow all tests that follow.
+# Not session-scoped: idle agents would slow down all later tests.
 @pytest.fixture(scope='package')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('lab') / 'lab')
-    made.up(
+    deployment = Lab(tmp_path_factory.mktemp('lab') / 'lab')
+    deployment.up(
         SITES,
         stores=Stores(('geo', 'file')),
         extra=[
@@ -19,16 +19,16 @@ def lab(tmp_path_factory):
             'enabled_import_methods = [glance-direct,web-download,copy-image]',
         ],
     )
-    yield made
-    made.down()
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture(scope='package')
 def shared_keystone_lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('keystone-lab') / 'lab')
-    made.up(SITES, keystone='per-site')
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp('keystone-lab') / 'lab')
+    deployment.up(SITES, keystone='per-site')
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def rennes(lab):
 
 @pytest.fixture
 def healed(lab):
-    """All links and processes are up again after the test."""
+    """Restore all links and processes after the test."""
     yield
     _heal(lab, ('ipfs', 'agent', 'glance-api')[not lab.state.get('ipfs') :])
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A stock Glance, with SQL and a file store, becomes a site of a cloud."""
+"""Adoption of a stock Glance, with SQL and a file store, as a site."""
 
 import json
 import signal
@@ -28,8 +28,8 @@ connection = sqlite:///{folder}/glance.db
 flavor = lab
 config_file = {folder}/etc/glance-api-paste.ini
 """
-# The command, killed when it has read three quarters of an image's file, or
-# when it has deleted that file.
+# Runs the command and kills it after it has read three quarters of an image's
+# file, or after it has deleted that file.
 _KILLED = """\
 import os, signal, sys
 from glance_geo.cmd.main import main
@@ -64,28 +64,28 @@ _BAD = 'deactivated', 'missing', 'damaged'
 
 @pytest.fixture
 def lab(tmp_path):
-    made = Lab(tmp_path / 'lab')
-    made.up(
+    deployment = Lab(tmp_path / 'lab')
+    deployment.up(
         ('paris', 'rennes'), stores=Stores(('geo', 'file')), apis=['rennes']
     )
-    yield made
-    made.down()
+    yield deployment
+    deployment.down()
 
 
 def fill_a_stock_glance(lab, data):
-    """Run one in the place of paris; return its ids, and what it lists."""
-    folder = lab.folder / 'paris'
-    config = folder / 'etc' / 'glance-api.conf'
+    """Run a stock Glance at paris; return the image IDs and the listing."""
+    directory = lab.folder / 'paris'
+    config = directory / 'etc' / 'glance-api.conf'
     paste = config.with_name('glance-api-paste.ini')
-    ours = {path: path.read_text() for path in (config, paste)}
-    config.write_text(_STOCK.format(folder=folder))
-    paste.write_text(ours[paste].replace('egg:glance_geo#geo', ''))
+    originals = {path: path.read_text() for path in (config, paste)}
+    config.write_text(_STOCK.format(folder=directory))
+    paste.write_text(originals[paste].replace('egg:glance_geo#geo', ''))
     command(lab, 'paris', 'glance-manage', '--config-file', config, 'db_sync')
     lab.start('paris', 'glance-api')
     user = Client(lab, 'paris')
     ids = {
-        name: user.create(name, its, tags=['old'], os_distro='debian')
-        for name, its in data.items()
+        name: user.create(name, content, tags=['old'], os_distro='debian')
+        for name, content in data.items()
     }
     user.create('queued')
     Client(lab, 'paris', _ADMIN).http.post(
@@ -93,7 +93,7 @@ def fill_a_stock_glance(lab, data):
     ).raise_for_status()
     listed = user.listed()
     lab.kill('paris', 'glance-api')
-    for path, text in ours.items():
+    for path, text in originals.items():
         path.write_text(text)
     return ids, listed
 
@@ -101,10 +101,10 @@ def fill_a_stock_glance(lab, data):
 def adopt(lab, *options):
     """Run the command; return its exit code, and each image's state."""
     arguments = *_ADOPT, *options, '--all', '-f', 'json'
-    done = command(lab, 'paris', 'glance-geo', *arguments, check=False)
-    assert done.returncode in (0, 2), done.stderr
-    rows = json.loads(done.stdout)
-    return done.returncode, {row['name']: row['state'] for row in rows}
+    result = command(lab, 'paris', 'glance-geo', *arguments, check=False)
+    assert result.returncode in (0, 2), result.stderr
+    rows = json.loads(result.stdout)
+    return result.returncode, {row['name']: row['state'] for row in rows}
 
 
 def kill_at(lab, image, *options):
@@ -114,7 +114,7 @@ def kill_at(lab, image, *options):
     assert subprocess.run(argv, env=environment).returncode == -signal.SIGKILL
 
 
-def test_p1_a_stock_glance_is_adopted_though_the_command_is_killed(lab, rng):
+def test_p1_adoption_of_a_stock_glance_resumes_after_a_kill(lab, rng):
     data = {name: rng.randbytes(size) for name, size in _SIZES.items()}
     ids, listed = fill_a_stock_glance(lab, data)
     files, database = (
@@ -150,7 +150,9 @@ def test_p1_a_stock_glance_is_adopted_though_the_command_is_killed(lab, rng):
     )
     assert adopt(lab, '--image', 'small') == (0, {'small': 'present'})
     assert paris.show(ids['large'])['os_distro'] == 'changed since'
-    assert all(path.read_bytes() == its for path, its in before.items())
+    assert all(
+        path.read_bytes() == content for path, content in before.items()
+    )
 
     kill_at(lab, ids['middle'], '--delete-old')
     assert serves(paris)

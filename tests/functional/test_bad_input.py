@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What goes wrong ends in one clear answer, and nothing is half-written."""
+"""Bad input and failures produce one clear error and no partial writes."""
 
 import os
 import random
@@ -19,7 +19,7 @@ def data_of(size, seed):
     return random.Random(seed).randbytes(size)
 
 
-def test_an_image_nowhere_reachable_is_503_and_says_why(lab, sites):
+def test_unreachable_image_data_returns_503_with_the_reason(lab, sites):
     paris, rennes, _ = sites
     image = paris.create(data=data_of(300_000, 13))
     rennes.wait_active(image)
@@ -31,22 +31,22 @@ def test_an_image_nowhere_reachable_is_503_and_says_why(lab, sites):
     assert wait(lambda: rennes.read(image).status_code == 200)
 
 
-def test_p3_with_the_agent_down_what_is_here_is_served(lab, sites):
+def test_p3_local_replicas_are_served_while_the_agent_is_down(lab, sites):
     paris, rennes, _ = sites
     image = paris.create(data=data_of(300_000, 14))
-    far = paris.create(data=data_of(300_000, 15))
-    for one in (image, far):
-        rennes.wait_active(one)
+    remote = paris.create(data=data_of(300_000, 15))
+    for image_id in (image, remote):
+        rennes.wait_active(image_id)
     assert rennes.read(image).status_code == 200
     lab.kill('rennes', 'agent')
     assert rennes.read(image).status_code == 200
-    answer = rennes.read(far)
+    answer = rennes.read(remote)
     assert answer.status_code == 503 and 'agent' in answer.text
-    made = rennes.create(data=b'without an agent')
-    assert rennes.read(made).content == b'without an agent'
+    created = rennes.create(data=b'without an agent')
+    assert rennes.read(created).content == b'without an agent'
 
 
-def test_upload_at_another_site_asks_the_home(lab, sites):
+def test_upload_at_another_site_requires_the_home_site(lab, sites):
     paris, rennes, _ = sites
     image = paris.create()
     wait(lambda: rennes.show(image))
@@ -72,7 +72,7 @@ def test_a_body_shorter_than_announced_leaves_a_queued_image(sites):
     assert paris.upload(image, b'x' * 1000).status_code == 204
 
 
-def test_a_client_that_goes_away_leaves_no_half_image(lab, sites):
+def test_a_client_disconnect_leaves_no_partial_image(lab, sites):
     paris = sites[0]
     image = paris.create()
     host, port = paris.lab.sites['paris']['endpoint'][7:].split(':')
@@ -132,15 +132,15 @@ def test_p7_identifiers_never_become_paths(sites, bad):
     assert answer.status_code == 400
 
 
-def test_lab_down_ends_everything_also_after_a_crash(tmp_path):
-    folder = tmp_path / 'crash'
+def test_lab_down_stops_all_processes_after_a_crash(tmp_path):
+    directory = tmp_path / 'crash'
     process = subprocess.Popen(
         [
             sys.executable,
             str(TOOLS / 'lab'),
             'up',
             '--dir',
-            str(folder),
+            str(directory),
             '--sites',
             'a,b',
         ],
@@ -148,15 +148,15 @@ def test_lab_down_ends_everything_also_after_a_crash(tmp_path):
     )
     from geolab import processes
 
-    wait(lambda: len(processes.running(folder)) >= 3)
+    wait(lambda: len(processes.running(directory)) >= 3)
     process.send_signal(signal.SIGKILL)
     process.wait()
-    assert processes.running(folder)
+    assert processes.running(directory)
     subprocess.run(
-        [sys.executable, str(TOOLS / 'lab'), 'down', '--dir', str(folder)],
+        [sys.executable, str(TOOLS / 'lab'), 'down', '--dir', str(directory)],
         check=True,
     )
-    assert not processes.running(folder)
+    assert not processes.running(directory)
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_lab_down_ends_everything_also_after_a_crash(tmp_path):
     ],
 )
 def test_lab_errors_are_one_line(tmp_path, arguments, says):
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             str(TOOLS / 'lab'),
@@ -182,8 +182,8 @@ def test_lab_errors_are_one_line(tmp_path, arguments, says):
         capture_output=True,
         text=True,
     )
-    assert done.returncode == 1
-    assert says in done.stderr and len(done.stderr.splitlines()) == 1
+    assert result.returncode == 1
+    assert says in result.stderr and len(result.stderr.splitlines()) == 1
 
 
 def test_glance_geo_errors_are_one_line(lab):
@@ -191,12 +191,12 @@ def test_glance_geo_errors_are_one_line(lab):
         ('image', 'show', str(uuid.uuid4())),
         ('metadefs', 'load', '--path', '/nonexistent'),
     ):
-        done = command(lab, 'paris', 'glance-geo', *arguments, check=False)
-        assert done.returncode == 1 and len(done.stderr.splitlines()) == 1
-    done = subprocess.run(
+        result = command(lab, 'paris', 'glance-geo', *arguments, check=False)
+        assert result.returncode == 1 and len(result.stderr.splitlines()) == 1
+    result = subprocess.run(
         [str(Path(sys.executable).parent / 'glance-geo'), 'status'],
         capture_output=True,
         text=True,
         env={**os.environ, 'OS_GLANCE_CONFIG_DIR': '/nonexistent'},
     )
-    assert done.returncode == 1 and len(done.stderr.splitlines()) == 1
+    assert result.returncode == 1 and len(result.stderr.splitlines()) == 1

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benchmark runs, and its summary says what the goals name. No time is
-judged here: machines differ. Each time the smallest runs of the two that
-``make bench`` does; the others are long, and so is ``--quick``."""
+"""The benchmarks run, and their summaries contain the metrics of the goals.
+
+Timings are not checked, because machines differ. Most runs are marked long,
+including those with ``--quick``.
+"""
 
 import json
 import os
@@ -15,8 +17,8 @@ import pytest
 from tests.support import kubo
 
 ROOT = Path(__file__).resolve().parents[2]
-# Seconds after which a run hangs, however busy the machine is.
-PATIENCE = 3600
+# Seconds after which a run is considered hung, even on a busy machine.
+RUN_TIMEOUT = 3600
 
 
 def sql_needed():
@@ -29,7 +31,7 @@ def sql_needed():
 
 def bench(*arguments):
     """Run a benchmark; return its results."""
-    done = subprocess.run(
+    result = subprocess.run(
         [
             sys.executable,
             '-W',
@@ -41,10 +43,10 @@ def bench(*arguments):
         ],
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=RUN_TIMEOUT,
     )
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout)
 
 
 @pytest.mark.parametrize(
@@ -95,9 +97,9 @@ def test_bench_metadata(tmp_path, images, arguments):
 )
 def test_bench_load(tmp_path, arguments):
     sql_needed()
-    found = bench('load', *arguments, '--out', str(tmp_path))
-    assert 0 < found['summary'].pop('fairness') <= 1
-    assert set(found['summary']) == {
+    output = bench('load', *arguments, '--out', str(tmp_path))
+    assert 0 < output['summary'].pop('fairness') <= 1
+    assert set(output['summary']) == {
         'create_p99_vs_sql',
         'delete_p99_vs_sql',
         'create_rate_vs_sql',
@@ -105,18 +107,18 @@ def test_bench_load(tmp_path, arguments):
         'list_rate_vs_sql',
     }
     quick = '--quick' in arguments
-    assert len(found['results']) == (2 if 'uwsgi' in str(arguments) else 1)
-    for loads in found['results'].values():
+    assert len(output['results']) == (2 if 'uwsgi' in str(arguments) else 1)
+    for loads in output['results'].values():
         assert set(loads) == {'create', 'update', 'delete', 'list'} | (
             set() if quick else {'show', 'mixed', 'small'}
         )
         for load, counts in loads.items():
-            for by in counts.values():
-                assert {'geo-sqlite', 'geo-redis'} < set(by)
-                for its in by.values():
-                    assert 0 < its['p50'] <= its['p95'] <= its['max']
-                    assert its['rate'] > 0 and 0 <= its['slowest'] <= 1
-                    assert len(its['kinds']) == {'mixed': 5, 'small': 4}.get(
+            for by_backend in counts.values():
+                assert {'geo-sqlite', 'geo-redis'} < set(by_backend)
+                for stats in by_backend.values():
+                    assert 0 < stats['p50'] <= stats['p95'] <= stats['max']
+                    assert stats['rate'] > 0 and 0 <= stats['slowest'] <= 1
+                    assert len(stats['kinds']) == {'mixed': 5, 'small': 4}.get(
                         load, 1
                     )
     text = (tmp_path / 'load.txt').read_text()
@@ -126,7 +128,7 @@ def test_bench_load(tmp_path, arguments):
 @pytest.mark.long
 def test_bench_writers(tmp_path):
     sql_needed()
-    found = bench(
+    output = bench(
         'writers',
         '--processes',
         '1,3',
@@ -137,16 +139,16 @@ def test_bench_writers(tmp_path):
         '--out',
         str(tmp_path),
     )
-    assert set(found['summary']) == {
+    assert set(output['summary']) == {
         'create_p99_vs_sql',
         'create_rate_vs_sql',
         'create_rate_vs_redis',
         'fairness',
     }
-    assert set(found['results']) == {'1', '3'}
-    for by in found['results'].values():
-        assert {'geo-sqlite', 'geo-redis'} < set(by)
-        assert all(its['rate'] > 0 for its in by.values())
+    assert set(output['results']) == {'1', '3'}
+    for by_backend in output['results'].values():
+        assert {'geo-sqlite', 'geo-redis'} < set(by_backend)
+        assert all(stats['rate'] > 0 for stats in by_backend.values())
     assert 'slowest' in (tmp_path / 'writers.txt').read_text()
 
 
@@ -198,7 +200,7 @@ def test_bench_ipfs_quick(tmp_path, sites):
     for table in ('seconds', 'bytes'):
         assert set(results[table]['remote read']) == kinds
     assert set(results['crowd']) == (kinds if sites else set())
-    # What compression and content-defined chunks are for.
+    # Compression and content-defined chunking must reduce the traffic.
     assert (
         results['bytes']['remote read updated']['geo']['median']
         < results['bytes']['remote read updated']['ipfs']['median']
@@ -213,7 +215,9 @@ def test_bench_ipfs_node():
         'rates'
     ]
     assert len(rates) == 3 and all(
-        its['median'] > 0 for ways in rates.values() for its in ways.values()
+        stats['median'] > 0
+        for ways in rates.values()
+        for stats in ways.values()
     )
 
 
@@ -222,7 +226,7 @@ def test_bench_ipfs_node():
 @pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
 def test_bench_wan_quick(tmp_path):
     results = bench('wan', '--quick', '--crowd', '3', '--out', str(tmp_path))
-    # Bytes are the same on every machine; what takes time may be given up.
+    # Byte counts are the same on every machine; timed trials may time out.
     assert 0.2 < results['summary']['bytes_first'] < 0.5
     assert set(results['summary']) >= {
         'bytes_first',
@@ -259,7 +263,7 @@ def test_bench_wan_trials():
 def test_bench_placement_quick(tmp_path):
     results = bench('placement', '--quick', '--out', str(tmp_path))
     summary = results['summary']
-    # Nothing of it depends on the machine.
+    # These results do not depend on the machine.
     assert summary['worst_vs_random'] < 0.6
     assert summary['worst_vs_best_fit'] < 0.9
     assert summary['worst_vs_optimum'] < 1.15
@@ -268,7 +272,7 @@ def test_bench_placement_quick(tmp_path):
 
 
 @pytest.mark.long
-def test_p3_a_site_without_links_is_timed_beside_itself_with_them():
+def test_p3_bench_cutoff_compares_a_site_with_and_without_links():
     summary = bench('cutoff', '--rounds', '1')['summary']
     assert summary.keys() == {'show', 'list', 'create', 'delete'}
     assert all(ratio > 0 for ratio in summary.values())

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A machine may serve a site of its own: what is started there with other
-files works, and the machine's site does not notice.
+"""Isolation from a site that is already configured on the same machine.
 
-The machine is a mount namespace whose /etc has a configured site.
+Processes started with other configuration files must work, and must not affect
+the machine's site. The machine is a mount namespace whose /etc has a
+configured site.
 """
 
 import os
@@ -52,12 +53,12 @@ policy_default_rule = nosuch
 
 @pytest.fixture
 def machine(tmp_path):
-    """The machine's /etc, and the contents of its site's database."""
+    """The machine's /etc/glance, configured for a site with its own database."""
     if subprocess.run([*_UNSHARE, 'true'], capture_output=True).returncode:
         pytest.skip('no mount namespace can be made here')
     subprocess.run(['cp', '-a', '/etc', str(tmp_path)], capture_output=True)
     etc = tmp_path / 'etc' / 'glance'
-    shutil.rmtree(etc, ignore_errors=True)  # this machine's own
+    shutil.rmtree(etc, ignore_errors=True)  # copied from the real host
     etc.mkdir()
     (etc / 'glance-api.conf').write_text(CONF.format(folder=tmp_path))
     data_api = api.load(f'sqlite:///{tmp_path}/other.db', site='other')
@@ -65,8 +66,8 @@ def machine(tmp_path):
     return etc
 
 
-def poison(folder):
-    """Leave files that nothing can work with."""
+def poison(directory):
+    """Write invalid configuration files that break any process reading them."""
     for name in (
         'glance-api.conf.d',
         'glance.conf.d',
@@ -74,17 +75,19 @@ def poison(folder):
         'glance-geo-agent.conf.d',
         'glance-geo.conf.d',
     ):
-        (folder / name).mkdir(parents=True)
-        (folder / name / '50-poison.conf').write_text(POISON)
-    (folder / 'policy.yaml').write_text('"default": "!"\n"add_image": "!"\n')
-    (folder / 'schema-image.json').write_text('no json')
+        (directory / name).mkdir(parents=True)
+        (directory / name / '50-poison.conf').write_text(POISON)
+    (directory / 'policy.yaml').write_text(
+        '"default": "!"\n"add_image": "!"\n'
+    )
+    (directory / 'schema-image.json').write_text('no json')
 
 
-def contents(folder):
-    """Return what the other site has: file -> (bytes, time of change)."""
+def contents(directory):
+    """Return the other site's files: name -> (content, modification time)."""
     return {
         path.name: (path.read_bytes(), path.stat().st_mtime_ns)
-        for path in folder.iterdir()
+        for path in directory.iterdir()
         if path.name.startswith('other')
     }
 
@@ -122,7 +125,8 @@ def test_p3_glance_with_other_files_serves_its_own_site(tmp_path, machine):
             r' (\d+) WARNING glance_geo.* of /etc/glance/glance-api.conf\. ',
             text,
         )
-        # Once each; a worker may have been ended while it started.
+        # One warning per worker; a worker may have been stopped during
+        # startup.
         assert warned and len(warned) == len(set(warned)), text
         assert set(warned) <= {pid for pid, _ in workers}
 

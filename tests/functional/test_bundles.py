@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P5: a site that is cut off gets its images in a folder, and not again when
-the link heals."""
+"""P5: a disconnected site imports images from a bundle, and does not transfer
+them again when the link recovers.
+"""
 
 import json
 
@@ -11,10 +12,10 @@ from tests.support.labs import Client, Lab, command, wait
 
 @pytest.fixture
 def lab(tmp_path):
-    made = Lab(tmp_path / 'lab')
-    made.up(('paris', 'rennes'))
-    yield made
-    made.down()
+    deployment = Lab(tmp_path / 'lab')
+    deployment.up(('paris', 'rennes'))
+    yield deployment
+    deployment.down()
 
 
 def bundle(lab, site, *arguments):
@@ -23,11 +24,13 @@ def bundle(lab, site, *arguments):
     )
 
 
-def test_p5_a_cut_site_boots_what_was_carried_there(lab, tmp_path, rng):
+def test_p5_a_disconnected_site_serves_images_from_a_bundle(
+    lab, tmp_path, rng
+):
     paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')
-    gone = paris.create('gone', b'gone', geo_policy='everywhere')
-    rennes.wait_active(gone)
-    assert rennes.read(gone).content == b'gone'
+    deleted = paris.create('gone', b'gone', geo_policy='everywhere')
+    rennes.wait_active(deleted)
+    assert rennes.read(deleted).content == b'gone'
     lab.isolate('rennes')
     start = lab.bytes()['paris-rennes']
     contents = {}
@@ -35,22 +38,24 @@ def test_p5_a_cut_site_boots_what_was_carried_there(lab, tmp_path, rng):
         data = rng.randbytes(4_000_000)
         image = paris.create(f'{number}', data, geo_policy='everywhere')
         contents[image] = data
-    assert paris.delete(gone).status_code == 204
-    usb, has = str(tmp_path / 'usb'), str(tmp_path / 'has.geo')
+    assert paris.delete(deleted).status_code == 204
+    usb, inventory = str(tmp_path / 'usb'), str(tmp_path / 'has.geo')
 
-    assert bundle(lab, 'rennes', 'inventory', has)['images'] == 1
-    wanted = ('--for', 'rennes', '--inventory', has, usb)
-    planned = bundle(lab, 'paris', 'create', '--dry-run', *wanted)
-    made = bundle(lab, 'paris', 'create', *wanted)
-    assert planned['images'] == made['images'] == 3
-    assert 12_000_000 < planned['chunk_bytes'] == made['chunk_bytes']
-    assert made['chunk_bytes'] < 12_100_000
+    assert bundle(lab, 'rennes', 'inventory', inventory)['images'] == 1
+    options = ('--for', 'rennes', '--inventory', inventory, usb)
+    planned = bundle(lab, 'paris', 'create', '--dry-run', *options)
+    created = bundle(lab, 'paris', 'create', *options)
+    assert planned['images'] == created['images'] == 3
+    assert 12_000_000 < planned['chunk_bytes'] == created['chunk_bytes']
+    assert created['chunk_bytes'] < 12_100_000
     assert set(
         bundle(lab, 'rennes', 'import', '--dry-run', usb)['images']
     ) == (contents.keys())
-    assert rennes.listed().keys() == {gone}
-    done = bundle(lab, 'rennes', 'import', usb)
-    assert set(done['images']) == contents.keys() and not done['rejected']
+    assert rennes.listed().keys() == {deleted}
+    imported = bundle(lab, 'rennes', 'import', usb)
+    assert (
+        set(imported['images']) == contents.keys() and not imported['rejected']
+    )
 
     assert rennes.listed().keys() == contents.keys()
     for image, data in contents.items():
@@ -59,7 +64,8 @@ def test_p5_a_cut_site_boots_what_was_carried_there(lab, tmp_path, rng):
         assert part.content == data[3_000_000:3_000_100]
 
     lab.heal()
-    # Its holdings came: it has taken part again.
+    # Wait for the replica reports of rennes, which show that it has
+    # reconnected.
     wait(
         lambda: (
             not any(

@@ -60,7 +60,7 @@ def test_a_paused_transfer_is_watched_until_it_is_resumed(keystone_lab, rng):
 
 
 @pytest.mark.long
-def test_what_a_partition_left_is_settled(keystone_lab):
+def test_conflicts_and_trash_from_a_partition_are_resolved(keystone_lab):
     admin = User(keystone_lab, 'admin')
     paris, nantes = admin.at['paris'], admin.at['nantes']
     renamed, deleted = admin.image('renamed'), admin.image('deleted')

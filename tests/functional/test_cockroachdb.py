@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's SQL data API under contention, lost nodes and lost answers.
+"""Glance's SQL data API under contention, node failures and lost responses.
 
-Against real serialization failures; on which database:
-tests/support/cockroach.py.
+The serialization failures are real. See tests/support/cockroach.py for the
+database that is used.
 """
 
 import itertools
@@ -38,10 +38,11 @@ proxy = glance_database.proxy  # a fixture
 
 # -- contention ------------------------------------------------------------
 def conditional_updates(api, writers, turns):
-    """Move one image round its states conditionally; return (told, image).
+    """Cycle one image through its states; return (successful updates, image).
 
-    Each success left a state that only one may leave, so each was left as
-    often: a lost update shows as one that was left once more.
+    Each conditional update leaves a state that only one writer may leave, so
+    all states are left equally often. A lost update shows as a state that was
+    left once more than the others.
     """
     image = new_image(api)
     states = ('queued', 'saving', 'uploading', 'importing', 'active')
@@ -69,22 +70,22 @@ def conditional_updates(api, writers, turns):
 
 @pytest.fixture
 def told(monkeypatch):
-    """What is counted for the metrics."""
-    found = []
-    monkeypatch.setattr('glance_geo.db.cockroachdb.events.emit', found.append)
-    return found
+    """The events emitted for the metrics."""
+    events = []
+    monkeypatch.setattr('glance_geo.db.cockroachdb.events.emit', events.append)
+    return events
 
 
 def test_p1_conditional_updates_of_one_image_are_not_lost(api):
-    told, stored = conditional_updates(api, 6, 20)
-    assert told == 120
+    acknowledged, stored = conditional_updates(api, 6, 20)
+    assert acknowledged == 120
     assert stored['status'] == 'queued'
 
 
 @pytest.mark.long
 def test_p1_ten_thousand_conditional_updates_are_not_lost(api):
-    told, stored = conditional_updates(api, 8, 1250)
-    assert told == 10_000
+    acknowledged, stored = conditional_updates(api, 8, 1250)
+    assert acknowledged == 10_000
     assert stored['status'] == 'queued'
 
 
@@ -103,12 +104,12 @@ def test_p1_one_of_many_takes_the_import_lock(api):
     assert sorted(won) == list(range(10))
 
 
-# -- lost answers ----------------------------------------------------------
+# -- lost responses --------------------------------------------------------
 @pytest.mark.parametrize('where', ['before', 'after', 'ambiguous'])
 @pytest.mark.parametrize(
     'name', ['image_create', 'image_tag_create', 'task_create', 'image_update']
 )
-def test_p1_a_commit_without_an_answer_is_neither_lost_nor_repeated(
+def test_p1_a_commit_without_a_response_is_applied_exactly_once(
     connect, database, proxy, name, where, told
 ):
     api = connect(through(database, proxy))
@@ -139,8 +140,8 @@ def test_p1_a_commit_without_an_answer_is_neither_lost_nor_repeated(
     )
 
 
-def test_p1_a_late_commit_is_refused_once_it_was_said_not_to_be(database):
-    """The fence holds, whenever the old transaction comes to its end."""
+def test_p1_a_late_commit_is_fenced_once_reported_as_aborted(database):
+    """The fence holds, no matter when the old transaction ends."""
     import time
 
     import psycopg2
@@ -165,16 +166,16 @@ def test_p1_a_late_commit_is_refused_once_it_was_said_not_to_be(database):
     late.close()
 
 
-def test_processes_that_begin_at_once_all_keep_markers():
+def test_concurrent_first_connections_all_use_commit_markers():
     for _ in range(5):
         url, start, made = cockroach.database(), threading.Barrier(6), []
 
         def begin(url=url, start=start, made=made):
-            its = sa.create_engine(url)
+            engine = sa.create_engine(url)
             start.wait()
-            with its.connect() as connection:
+            with engine.connect() as connection:
                 made.append(connection.connection.dbapi_connection.certain)
-            its.dispose()
+            engine.dispose()
 
         threads = [threading.Thread(target=begin) for _ in range(6)]
         for thread in threads:
@@ -198,7 +199,7 @@ def test_without_markers_a_lost_answer_is_503_and_never_repeated(
         assert api.image_tag_get_all(ADMIN, image) == stored
 
 
-def test_an_answer_nobody_can_give_is_503_and_never_repeated(
+def test_an_unknown_commit_outcome_is_503_and_never_retried(
     connect, database, proxy, monkeypatch, told
 ):
     api = connect(through(database, proxy))
@@ -224,13 +225,13 @@ def test_another_node_takes_over(connect, database, proxy):
     stop = threading.Event()
 
     def turn_them_off():
-        for each in itertools.cycle((proxy, other)):
+        for node in itertools.cycle((proxy, other)):
             if stop.wait(0.3):
                 return
-            each.kill()
+            node.kill()
             if stop.wait(0.2):
                 return
-            each.start()
+            node.start()
 
     turning = threading.Thread(target=turn_them_off)
     turning.start()
@@ -245,15 +246,15 @@ def test_another_node_takes_over(connect, database, proxy):
     finally:
         stop.set()
         turning.join()
-        for each in (proxy, other):
-            each.kill()
-            each.start()
+        for node in (proxy, other):
+            node.kill()
+            node.start()
     assert not failed
     assert len(api.image_tag_get_all(ADMIN, image)) == 100
     other.stop()
 
 
-def test_a_silent_node_is_given_up(connect, database, proxy):
+def test_an_unresponsive_node_times_out(connect, database, proxy):
     url = through(database, proxy) + '&geo_statement_timeout=1'
     api = connect(url, seconds=1.0)
     image = new_image(api)
@@ -263,7 +264,7 @@ def test_a_silent_node_is_given_up(connect, database, proxy):
 
 
 def test_no_quorum_for_writes_is_503_and_reads_go_on(connect, database):
-    """A lock that nobody gives back is what a lost quorum looks like."""
+    """A lock that is never released simulates a lost quorum."""
     api = connect(f'{database}&geo_statement_timeout=1', seconds=1.0)
     image = new_image(api)
     blocker = sa.create_engine(database, pool_size=1)
@@ -281,7 +282,7 @@ def test_no_quorum_for_writes_is_503_and_reads_go_on(connect, database):
 
 
 def test_a_forked_process_leaves_its_parents_connections_alone(database):
-    """As servers do that fork after they loaded the application."""
+    """Some servers fork after loading the application."""
     engine = sa.create_engine(database)
     with engine.connect() as connection:
         backend = connection.execute(
@@ -311,7 +312,7 @@ def test_a_forked_process_leaves_its_parents_connections_alone(database):
 
 # -- round trips -----------------------------------------------------------
 def test_a_fork_holds_no_locks_of_a_parent_that_is_killed(database):
-    """Its socket would: the server would go on waiting for the child."""
+    """An inherited socket would keep the server waiting for the child."""
     engine = sa.create_engine(plugin.with_plugin(make_url(database)))
     lock = sa.text('UPDATE counted SET n = n + 1')
     with engine.begin() as connection:
@@ -340,7 +341,7 @@ def test_a_fork_holds_no_locks_of_a_parent_that_is_killed(database):
 
 
 def test_a_client_that_is_stopped_does_not_keep_rows_locked(database):
-    """Nor one whose socket something else keeps open."""
+    """The same applies if another process keeps the client's socket open."""
     engine = sa.create_engine(plugin.with_plugin(make_url(database)))
     with engine.begin() as connection:
         connection.execute(sa.text('CREATE TABLE awaited (n INT)'))
@@ -360,31 +361,35 @@ def test_a_client_that_is_stopped_does_not_keep_rows_locked(database):
 
 
 def test_connecting_does_not_ask_for_kerberos(database):
-    """Its library takes a lock meanwhile, which processes that are forked in
-    that moment never get: they hung in their first connect."""
+    """The Kerberos library holds a lock while connecting. A process forked at
+    that moment can never acquire it, and hangs on its first connection.
+    """
     engine = sa.create_engine(plugin.with_plugin(make_url(database)))
     with engine.connect() as connection:
-        asked = connection.connection.dbapi_connection.get_dsn_parameters()
+        parameters = (
+            connection.connection.dbapi_connection.get_dsn_parameters()
+        )
     engine.dispose()
-    assert asked['gssencmode'] == 'disable'
+    assert parameters['gssencmode'] == 'disable'
 
 
-def trips_of(api, proxy):
-    """Return how often each call waits for the far end."""
+def count_round_trips(api, proxy):
+    """Return the number of round trips of each call."""
     image = new_image(api)
     task = new_task(api, image)
 
     def trips(call):
-        call()  # connected, and it is known what reads with how many
+        # warm up: connect, and learn how many statements each read needs
+        call()
         before = len(proxy.asked)
         call()
         return len(proxy.asked) - before
 
     def destroyed():
-        made.append(new_image(api))
-        return api.image_destroy(ADMIN, made[-1])
+        images.append(new_image(api))
+        return api.image_destroy(ADMIN, images[-1])
 
-    made = []
+    images = []
     created = trips(lambda: new_image(api))
     return {
         'show': trips(lambda: api.image_get(ADMIN, image)),
@@ -408,14 +413,14 @@ def trips_of(api, proxy):
 )
 def test_round_trips_are_fewer_than_stock(connect, database, proxy):
     """``doc/source/cockroachdb.rst`` has the table that this prints."""
-    ours = trips_of(connect(through(database, proxy)), proxy)
+    ours = count_round_trips(connect(through(database, proxy)), proxy)
     plain = (
         make_url(through(database, proxy))
         .set(drivername='postgresql+psycopg2')
         .difference_update_query(['plugin'])
     )
     connect(plain.render_as_string(hide_password=False))
-    stock = trips_of(sql_api, proxy)
+    stock = count_round_trips(sql_api, proxy)
     print(f'stock {stock}\nours  {ours}')
     assert ours['show'] == ours['list'] == 1
     assert ours['tag'] == 2

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every public function of Glance's SQL data API at once, on the same rows.
+"""Concurrent calls of every function of Glance's SQL data API on shared rows.
 
-On which database: tests/support/cockroach.py; its serialization failures are
-real.
+The serialization failures are real. See tests/support/cockroach.py for the
+database that is used.
 """
 
 import itertools
@@ -32,27 +32,27 @@ def unique(kind):
     return f'{kind}{next(_number)}'
 
 
-# Each works on an image, or in a namespace, that all threads share.
+# Each scenario uses an image or a namespace that all threads share.
 def images(api, image, space):
     api.image_update(ADMIN, image, {'name': unique('name')})
     api.image_get(ADMIN, image)
     api.image_get_all(ADMIN)
-    its = new_image(api, status='pending_delete')
-    api.image_restore(ADMIN, its)
-    assert api.image_get(ADMIN, its)['status'] == 'active'
-    api.image_destroy(ADMIN, its)
+    item = new_image(api, status='pending_delete')
+    api.image_restore(ADMIN, item)
+    assert api.image_get(ADMIN, item)['status'] == 'active'
+    api.image_destroy(ADMIN, item)
     with pytest.raises(exception.Conflict):
-        api.image_restore(ADMIN, its)
+        api.image_restore(ADMIN, item)
 
 
 def properties(api, image, space):
     lock, name = unique('lock'), unique('property')
     api.image_set_property_atomic(image, lock, 'v')
     api.image_delete_property_atomic(image, lock, 'v')
-    made = api.image_property_create(
+    created = api.image_property_create(
         ADMIN, {'image_id': image, 'name': name, 'value': 'v'}
     )
-    assert made['name'] == name
+    assert created['name'] == name
     api.image_property_delete(ADMIN, name, image)
 
 
@@ -61,34 +61,34 @@ def locations(api, image, space):
     api.image_location_add(
         ADMIN, image, {'url': url, 'metadata': {}, 'status': 'active'}
     )
-    (its,) = [
-        each
-        for each in api.image_get(ADMIN, image)['locations']
-        if each['url'] == url
+    (item,) = [
+        location
+        for location in api.image_get(ADMIN, image)['locations']
+        if location['url'] == url
     ]
-    api.image_location_update(ADMIN, image, {**its, 'metadata': {'a': 'b'}})
-    api.image_location_delete(ADMIN, image, its['id'], 'deleted')
+    api.image_location_update(ADMIN, image, {**item, 'metadata': {'a': 'b'}})
+    api.image_location_delete(ADMIN, image, item['id'], 'deleted')
 
 
 def members(api, image, space):
     name = unique('member')
-    made = api.image_member_create(
+    created = api.image_member_create(
         ADMIN, {'image_id': image, 'member': name, 'can_share': False}
     )
-    api.image_member_update(ADMIN, made['id'], {'status': 'accepted'})
-    (its,) = api.image_member_find(ADMIN, image, name)
-    assert its['status'] == 'accepted'
+    api.image_member_update(ADMIN, created['id'], {'status': 'accepted'})
+    (item,) = api.image_member_find(ADMIN, image, name)
+    assert item['status'] == 'accepted'
     assert api.image_member_count(ADMIN, image)
-    api.image_member_delete(ADMIN, made['id'])
+    api.image_member_delete(ADMIN, created['id'])
 
 
 def tags(api, image, space):
-    its, name = new_image(api), unique('tag')
+    item, name = new_image(api), unique('tag')
     api.image_tag_create(ADMIN, image, name)
     assert name in api.image_tag_get_all(ADMIN, image)
     api.image_tag_delete(ADMIN, image, name)
-    api.image_tag_set_all(ADMIN, its, ['a', 'b'])
-    assert api.image_tag_get_all(ADMIN, its) == ['a', 'b']
+    api.image_tag_set_all(ADMIN, item, ['a', 'b'])
+    assert api.image_tag_get_all(ADMIN, item) == ['a', 'b']
 
 
 def usage(api, image, space):
@@ -99,12 +99,12 @@ def usage(api, image, space):
 
 
 def tasks(api, image, space):
-    its = new_task(api, image)
-    api.task_update(ADMIN, its, {'message': 'm', 'status': 'processing'})
-    assert api.task_get(ADMIN, its)['message'] == 'm'
+    item = new_task(api, image)
+    api.task_update(ADMIN, item, {'message': 'm', 'status': 'processing'})
+    assert api.task_get(ADMIN, item)['message'] == 'm'
     assert api.task_get_all(ADMIN)
     assert api.tasks_get_by_image(ADMIN, image)
-    api.task_delete(ADMIN, its)
+    api.task_delete(ADMIN, item)
 
 
 def namespaces(api, image, space):
@@ -144,9 +144,9 @@ def contents(api, image, space):
                 ADMIN, space, *arguments
             )
 
-        made = call('create', values)
-        call('update', made['id'], values)
-        assert call('get', name)['id'] == made['id']
+        created = call('create', values)
+        call('update', created['id'], values)
+        assert call('get', name)['id'] == created['id']
         assert call('count') and call('get_all')
         call('delete', name)
     api.metadef_tag_create_tags(
@@ -167,7 +167,7 @@ def resource_types(api, image, space):
         ADMIN, space
     )
     api.metadef_resource_type_association_delete(ADMIN, space, name)
-    # It fails in stock Glance, on any database, in its own look at the row.
+    # Stock Glance fails here on any database, when it inspects the row.
     with pytest.raises(AttributeError):
         api.metadef_resource_type_delete(ADMIN, name)
 
@@ -203,8 +203,8 @@ STORIES = (
 )
 
 
-class Noting:
-    """The data API, noting which of its functions were called."""
+class CallRecorder:
+    """A proxy for the data API that records which functions were called."""
 
     def __init__(self, api):
         self._api, self.called = api, set()
@@ -214,7 +214,7 @@ class Noting:
         return getattr(self._api, name)
 
 
-def test_nothing_is_sent_that_cockroachdb_does_otherwise(connect, database):
+def test_no_statement_behaves_differently_on_cockroachdb(connect, database):
     node = SQLProxy(database)
     api = connect(through(database, node))
     image = new_image(api)
@@ -228,18 +228,18 @@ def test_nothing_is_sent_that_cockroachdb_does_otherwise(connect, database):
             'owner': 't',
         },
     )
-    for story in STORIES:
-        story(api, image, space)
+    for scenario in STORIES:
+        scenario(api, image, space)
     node.stop()
     assert len(node.asked) > 100
     assert not [text for text in node.asked if cockroach.different(text)]
 
 
 def test_p1_every_function_succeeds_under_contention(api, rng):
-    noting = Noting(api)
-    image = new_image(noting)
+    recorder = CallRecorder(api)
+    image = new_image(recorder)
     space = f'n{uuid.uuid4().hex[:8]}'
-    noting.metadef_namespace_create(
+    recorder.metadef_namespace_create(
         ADMIN,
         {
             'namespace': space,
@@ -252,10 +252,10 @@ def test_p1_every_function_succeeds_under_contention(api, rng):
         6,
         3,
         lambda writer, turn: [
-            story(noting, image, space)
-            for story in rng.sample(STORIES, len(STORIES))
+            scenario(recorder, image, space)
+            for scenario in rng.sample(STORIES, len(STORIES))
         ],
     )
     assert not failed
-    missed = {name for name in vars(api) if name[0] != '_'} - noting.called
+    missed = {name for name in vars(api) if name[0] != '_'} - recorder.called
     assert not missed

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``glance-geo db``: the schema that it makes, from whatever is there.
+"""``glance-geo db`` creates the correct schema from any starting state.
 
-On which database: tests/support/cockroach.py. Only there is what Glance's own
-command makes on PostgreSQL at hand to compare with.
+See tests/support/cockroach.py for the database that is used. The comparison
+with the schema that ``glance-manage`` creates requires PostgreSQL.
 """
 
 import json
@@ -45,32 +45,34 @@ AND conrelid::regclass::text <> 'geo_commits'"""
 def described(url):
     """Return a database's columns, indexes and constraints."""
     server = cockroach.server()
-    found = []
-    with closing(server.connect(make_url(url).database)) as made:
-        cursor = made.cursor()
+    description = []
+    with closing(server.connect(make_url(url).database)) as connection:
+        cursor = connection.cursor()
         for query in (_COLUMNS, _INDEXES, _CONSTRAINTS):
             cursor.execute(query)
-            found.append(sorted(map(str, cursor.fetchall())))
-    return found
+            description.append(sorted(map(str, cursor.fetchall())))
+    return description
 
 
 @pytest.fixture(scope='module')
 def stock(tmp_path_factory):
-    """What Glance's own command makes on PostgreSQL, without us."""
+    """The schema that ``glance-manage`` creates on PostgreSQL without the
+    plugin.
+    """
     url = cockroach.database()
     plain = make_url(url).set(drivername='postgresql+psycopg2', query={})
     conf = configuration(
         tmp_path_factory.mktemp('stock'), plain.render_as_string(), None
     )
-    done = run('glance-manage', conf, 'db_sync')
-    assert not done.returncode, done.stderr
+    result = run('glance-manage', conf, 'db_sync')
+    assert not result.returncode, result.stderr
     return described(url)
 
 
 @pytest.fixture
 def over(connect, monkeypatch):
     """Return a function that points Glance's engine at a URL."""
-    # Migrations ask oslo.db's own facade, which keeps its first URL.
+    # Migrations use oslo.db's own facade, which keeps its first URL.
     monkeypatch.setattr(
         enginefacade.writer, 'get_engine', lambda: sql_api.get_engine()
     )
@@ -83,19 +85,19 @@ def over(connect, monkeypatch):
 
 
 @on_postgresql
-def test_from_empty_it_is_what_glance_makes(over, stock):
+def test_sync_of_an_empty_database_matches_glances_schema(over, stock):
     url = cockroach.database()
     engine = over(url)
-    told = []
-    schema.sync(engine, told.append)
-    assert told[-1] == 'up to date' and len(told) == 4
+    messages = []
+    schema.sync(engine, messages.append)
+    assert messages[-1] == 'up to date' and len(messages) == 4
     assert described(url) == stock
     assert not [f for f in schema.check(engine) if f.advice]
-    schema.sync(engine, told.append)
-    assert told[4:] == ['up to date']
+    schema.sync(engine, messages.append)
+    assert messages[4:] == ['up to date']
 
 
-def test_what_is_missing_is_found(over):
+def test_missing_tables_columns_and_indexes_are_reported(over):
     engine = over(cockroach.database())
     schema.sync(engine, lambda text: None)
     assert schema.differences(engine) == []
@@ -127,7 +129,9 @@ def test_what_is_missing_is_found(over):
         '2023_1_contract01',
     ],
 )
-def test_from_every_older_release_it_is_the_same(over, stock, revision):
+def test_sync_from_every_older_release_gives_the_same_schema(
+    over, stock, revision
+):
     url = cockroach.database()
     engine = over(url)
     from glance.cmd import manage
@@ -142,9 +146,9 @@ def test_images_of_mitaka_keep_their_visibility(over):
     """Ocata's own data migration is not run, or not committed."""
     engine = over(cockroach.database())
     alembic.upgrade(alembic_migrations.get_alembic_config(), 'mitaka02')
-    wanted = {'a': 'public', 'b': 'private', 'c': 'shared', 'd': 'private'}
+    expected = {'a': 'public', 'b': 'private', 'c': 'shared', 'd': 'private'}
     with engine.begin() as connection:
-        for name, visibility in wanted.items():
+        for name, visibility in expected.items():
             connection.execute(
                 sa.text(
                     'INSERT INTO images (id, status, is_public, created_at, '
@@ -172,13 +176,13 @@ def test_images_of_mitaka_keep_their_visibility(over):
                 .tuples()
                 .all()
             )
-            == wanted
+            == expected
         )
 
 
 @pytest.mark.long
 @on_postgresql
-def test_a_node_that_dies_at_any_change_leaves_a_run_to_repeat(over, stock):
+def test_sync_can_be_repeated_after_a_node_fails_at_any_change(over, stock):
     url = cockroach.database()
     node = SQLProxy(url)
     engine = over(through(url, node))
@@ -191,7 +195,8 @@ def test_a_node_that_dies_at_any_change_leaves_a_run_to_repeat(over, stock):
             seen += text.lstrip().startswith(
                 ('CREATE', 'ALTER', 'DROP', 'UPDATE', 'INSERT')
             )
-            # Later each time, for what is found made costs a change too.
+            # Fail later on each run, because changes that are already applied
+            # are attempted again and count too.
             return seen > 3 * (died + 1)  # noqa: B023
 
         node.dies_at = third
@@ -248,8 +253,8 @@ def test_outside_of_a_sync_a_table_that_exists_is_an_error(over):
 def test_glance_manage_works_on_it(tmp_path, stock):
     url = cockroach.database()
     conf = configuration(tmp_path, url.partition('?')[0])
-    done = run('glance-manage', conf, 'db_sync')
-    assert not done.returncode, done.stderr
+    result = run('glance-manage', conf, 'db_sync')
+    assert not result.returncode, result.stderr
     assert described(url) == stock
 
 
@@ -257,9 +262,9 @@ def test_the_commands(tmp_path):
     conf = configuration(tmp_path, cockroach.database())
     before = run('glance-geo', conf, 'db', 'check', '-f', 'json')
     assert before.returncode == 2 and 'db sync' in before.stdout
-    done = run('glance-geo', conf, 'db', 'sync')
-    assert done.returncode == 0, done.stderr
-    assert done.stderr.splitlines()[-1] == 'up to date'
+    result = run('glance-geo', conf, 'db', 'sync')
+    assert result.returncode == 0, result.stderr
+    assert result.stderr.splitlines()[-1] == 'up to date'
     version = json.loads(
         run('glance-geo', conf, 'db', 'version', '-f', 'json').stdout
     )
@@ -298,7 +303,7 @@ def test_the_commands(tmp_path):
 
 @on_postgresql
 def test_least_privilege_is_enough(tmp_path):
-    """The owner makes the tables; who serves only reads and writes rows."""
+    """The owner creates the tables; the server only reads and writes rows."""
     url = make_url(cockroach.database())
     server = cockroach.server()
     for statement in (
@@ -324,8 +329,8 @@ def test_least_privilege_is_enough(tmp_path):
     refused = run('glance-geo', conf('geo_server'), 'db', 'sync')
     assert refused.returncode == 1
     assert 'permission denied' in refused.stderr
-    done = run('glance-geo', conf('geo_owner'), 'db', 'sync')
-    assert done.returncode == 0, done.stderr
+    result = run('glance-geo', conf('geo_owner'), 'db', 'sync')
+    assert result.returncode == 0, result.stderr
     served = run('glance-geo', conf('geo_server'), 'db', 'check')
     assert served.returncode == 0, served.stdout + served.stderr
     listed = run('glance-geo', conf('geo_server'), 'image', 'list')
@@ -349,10 +354,10 @@ def test_least_privilege_is_enough(tmp_path):
         ),
     ],
 )
-def test_what_is_wrong_is_one_line(tmp_path, change, said):
+def test_connection_errors_are_one_line(tmp_path, change, said):
     url = change(make_url(cockroach.database()))
     conf = configuration(tmp_path, url.render_as_string(hide_password=False))
-    done = run('glance-geo', conf, 'db', 'check')
-    assert done.returncode == 1
-    (line,) = done.stderr.strip().splitlines()
+    result = run('glance-geo', conf, 'db', 'check')
+    assert result.returncode == 1
+    (line,) = result.stderr.strip().splitlines()
     assert said in line and line.startswith('Error: [database] connection')

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""TLS with client certificates, and servers that do not fit, as operators
-see them. On a PostgreSQL that demands certificates: see
-tests/support/cockroach.py."""
+"""Operator-visible errors for TLS client certificates and unsupported servers.
+
+The tests use a PostgreSQL that requires certificates: see
+tests/support/cockroach.py.
+"""
 
 import datetime
 import ipaddress
@@ -40,7 +42,7 @@ class Authority:
 
     def _signed(self, name, key, *extensions):
         now = datetime.datetime.now(datetime.UTC)
-        made = (
+        builder = (
             x509.CertificateBuilder()
             .subject_name(name)
             .issuer_name(self._name)
@@ -50,8 +52,8 @@ class Authority:
             .not_valid_after(now + _DAY)
         )
         for extension in extensions:
-            made = made.add_extension(extension, critical=False)
-        return made.sign(self._key, hashes.SHA256())
+            builder = builder.add_extension(extension, critical=False)
+        return builder.sign(self._key, hashes.SHA256())
 
     def _write(self, name, certificate, key=None):
         (self._folder / f'{name}.crt').write_bytes(
@@ -94,36 +96,36 @@ class Authority:
 
 @pytest.fixture(scope='module')
 def keys(tmp_path_factory):
-    made = Authority(tmp_path_factory.mktemp('keys') / 'ours')
+    authority = Authority(tmp_path_factory.mktemp('keys') / 'ours')
     for name in ('node', 'root'):
-        made.issue(name)
-    return made
+        authority.issue(name)
+    return authority
 
 
 @pytest.fixture(scope='module')
 def guarded(keys):
-    """The URL of a database that takes certificates only."""
-    made = cockroach.PostgreSQL()
+    """The URL of a database that accepts only certificate authentication."""
+    server = cockroach.PostgreSQL()
     try:
-        url = make_url(cockroach.plain(made.database()))
+        url = make_url(cockroach.plain(server.database()))
         for name, mode in (('node.crt', 0o644), ('node.key', 0o600)):
-            target = made._data / name
+            target = server._data / name
             shutil.copy(keys.certificate.with_name(name), target)
             target.chmod(mode)
             if os.getuid() == 0:
                 shutil.chown(target, 'postgres', 'postgres')
-        shutil.copy(keys.certificate, made._data / 'ca.crt')
-        (made._data / 'ca.crt').chmod(0o644)
-        with open(made._data / 'postgresql.auto.conf', 'a') as file:
+        shutil.copy(keys.certificate, server._data / 'ca.crt')
+        (server._data / 'ca.crt').chmod(0o644)
+        with open(server._data / 'postgresql.auto.conf', 'a') as file:
             file.write(
                 "ssl = on\nssl_cert_file = 'node.crt'\n"
                 "ssl_key_file = 'node.key'\nssl_ca_file = 'ca.crt'\n"
             )
-        (made._data / 'pg_hba.conf').write_text('hostssl all all all cert\n')
-        made._process.send_signal(signal.SIGHUP)
+        (server._data / 'pg_hba.conf').write_text('hostssl all all all cert\n')
+        server._process.send_signal(signal.SIGHUP)
         yield url
     finally:
-        made.stop()
+        server.stop()
 
 
 def with_files(url, **files):
@@ -135,42 +137,46 @@ def with_files(url, **files):
     )
 
 
-def said(tmp_path, url):
-    """Return (code, output) of a check; its trouble must be one line."""
-    done = run(
+def run_db_check(tmp_path, url):
+    """Run ``db check``; return (exit code, output). Errors must be one line."""
+    result = run(
         'glance-geo',
         configuration(tmp_path, url.render_as_string(hide_password=False)),
         'db',
         'check',
     )
-    assert len(done.stderr.strip().splitlines()) <= 1, done.stderr
-    return done.returncode, done.stdout + done.stderr
+    assert len(result.stderr.strip().splitlines()) <= 1, result.stderr
+    return result.returncode, result.stdout + result.stderr
 
 
-def test_p7_a_client_certificate_lets_in(tmp_path, guarded, keys):
-    its = keys.certificate.with_name('root')
-    code, text = said(
+def test_p7_a_client_certificate_is_accepted(tmp_path, guarded, keys):
+    client = keys.certificate.with_name('root')
+    code, text = run_db_check(
         tmp_path,
         with_files(
             guarded,
             sslrootcert=keys.certificate,
-            sslcert=f'{its}.crt',
-            sslkey=f'{its}.key',
+            sslcert=f'{client}.crt',
+            sslkey=f'{client}.key',
         ),
     )
     assert code == 2 and 'db sync' in text
 
 
-def test_p7_without_one_nobody_gets_in(tmp_path, guarded, keys):
-    code, text = said(
+def test_p7_a_client_without_a_certificate_is_rejected(
+    tmp_path, guarded, keys
+):
+    code, text = run_db_check(
         tmp_path, with_files(guarded, sslrootcert=keys.certificate)
     )
     assert code == 1 and 'certificate' in text
 
 
-def test_p7_anothers_certificate_does_not_do(tmp_path, guarded, keys):
+def test_p7_a_client_certificate_of_another_ca_is_rejected(
+    tmp_path, guarded, keys
+):
     other = Authority(tmp_path / 'theirs').issue('root')
-    code, text = said(
+    code, text = run_db_check(
         tmp_path,
         with_files(
             guarded,
@@ -184,22 +190,22 @@ def test_p7_anothers_certificate_does_not_do(tmp_path, guarded, keys):
 
 def test_p7_a_server_of_another_authority_is_refused(tmp_path, guarded, keys):
     other = Authority(tmp_path / 'theirs')
-    its = keys.certificate.with_name('root')
-    code, text = said(
+    client = keys.certificate.with_name('root')
+    code, text = run_db_check(
         tmp_path,
         with_files(
             guarded,
             sslrootcert=other.certificate,
-            sslcert=f'{its}.crt',
-            sslkey=f'{its}.key',
+            sslcert=f'{client}.crt',
+            sslkey=f'{client}.key',
         ),
     )
     assert code == 1 and 'check sslrootcert' in text
 
 
 @pytest.mark.long
-def test_servers_that_do_not_fit_are_said_in_one_line(tmp_path):
-    for version, why in (
+def test_unsupported_servers_are_reported_in_one_line(tmp_path):
+    for version, reason in (
         ('CockroachDB CCL v21.2.4 (x86_64)', 'too old'),
         ('PostgreSQL 15.4 on x86_64, compiled', 'is no'),
     ):
@@ -212,7 +218,7 @@ def test_servers_that_do_not_fit_are_said_in_one_line(tmp_path):
                 CREATE OR REPLACE FUNCTION crdb.version() RETURNS text
                 LANGUAGE sql IMMUTABLE AS $$ SELECT '{version}' $$""",
             )
-            code, text = said(tmp_path, url)
-            assert code == 1 and why in text
+            code, text = run_db_check(tmp_path, url)
+            assert code == 1 and reason in text
         finally:
             server.stop()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The container file and the compose file: under Docker where that runs, and
-carried out without an engine."""
+"""The container file and the compose file, run under Docker where available,
+and emulated with systemd-nspawn.
+"""
 
 import functools
 import os
@@ -18,16 +19,16 @@ DEPLOY = documents.ROOT / 'deploy'
 EXEC = 'docker compose exec '
 
 
-def typed():
+def documented_commands():
     """Return the service and the command of each ``exec`` in the guide."""
-    found = [
+    commands = [
         line.removeprefix(EXEC).split(maxsplit=1)
         for block in documents.blocks(documents.CHAPTERS / 'containers.rst')
         for line in block.text.splitlines()
         if line.startswith(EXEC)
     ]
-    assert found
-    return found
+    assert commands
+    return commands
 
 
 def instructions():
@@ -39,9 +40,9 @@ def instructions():
     ]
 
 
-def carry_out(some, machine):
+def run_instructions(subset, machine):
     try:
-        for kind, rest in some:
+        for kind, rest in subset:
             if kind == 'COPY':
                 machines.copy_source(machine.path(rest.removeprefix('. ')))
             elif kind == 'RUN':
@@ -54,45 +55,46 @@ def carry_out(some, machine):
         machine.stop()
 
 
-def build(network, folder):
-    """Return the image's layers; what comes before COPY is made once."""
-    every, layers = instructions(), [machines.debian()]
-    copy = [kind for kind, _ in every].index('COPY')
+def build(network, directory):
+    """Return the image's layers; the steps before COPY are cached."""
+    steps, layers = instructions(), [machines.debian()]
+    copy = [kind for kind, _ in steps].index('COPY')
 
-    def add(some, number, to):
+    def add(subset, number, to):
         idle = ['--as-pid2', 'sleep', 'infinity']
-        carry_out(
-            some, machines.Machine(network, number, 'build', layers, to, idle)
+        run_instructions(
+            subset,
+            machines.Machine(network, number, 'build', layers, to, idle),
         )
 
-    early = every[:copy]
+    early = steps[:copy]
     recipe = f'{layers[0].name} {early}'
     layers.insert(0, machines.cached(recipe, lambda to: add(early, 100, to)))
-    add([e for e in early if e[0] == 'ARG'] + every[copy:], 101, folder)
-    return [folder / 'disk', *layers]
+    add([e for e in early if e[0] == 'ARG'] + steps[copy:], 101, directory)
+    return [directory / 'disk', *layers]
 
 
-def arguments(service, image, folder):
-    """Yield what makes systemd-nspawn run a service as an engine would."""
+def arguments(service, image, directory):
+    """Yield the systemd-nspawn arguments that run a service as Docker would."""
     for volume in service['volumes']:
         name, inside, *read_only = volume.split(':')
-        outside = folder / f'volume-{name}'
+        outside = directory / f'volume-{name}'
         if not outside.exists():
             subprocess.check_call(['cp', '-a', f'{image[0]}{inside}', outside])
         yield f'--bind{"-ro" * len(read_only)}={outside}:{inside}'
     yield f'--tmpfs={service["tmpfs"]}'
-    yield f'--bind-ro={folder}/hosts:/etc/hosts'
+    yield f'--bind-ro={directory}/hosts:/etc/hosts'
     yield f'--user={dict(instructions())["USER"]}'
     yield from ('--as-pid2', *service['command'])
 
 
-def soon(container, command):
+def retry_until_success(container, command):
     user, deadline = dict(instructions())['USER'], time.monotonic() + 900
     script = f'cd /; runuser -u {user} -- sh -c {shlex.quote(command)}'
     while (done := container.run(script)).returncode:
-        told = done.stderr + container.log.read_text()[-4000:]
-        assert container.process.poll() is None, told
-        assert time.monotonic() < deadline, told
+        output = done.stderr + container.log.read_text()[-4000:]
+        assert container.process.poll() is None, output
+        assert time.monotonic() < deadline, output
         time.sleep(3)
 
 
@@ -116,16 +118,17 @@ def test_the_compose_files_sites_share_an_image(tmp_path):
                 tmp_path / name,
                 [*arguments(service, image, tmp_path)],
             )
-            soon(running[name], service['healthcheck']['test'])
-        for name, command in typed():
-            soon(running[name], command)
+            retry_until_success(running[name], service['healthcheck']['test'])
+        for name, command in documented_commands():
+            retry_until_success(running[name], command)
         running['nantes'].run('kill -9 $(pgrep -f "bin/glance-geo-agen[t]")')
         assert running['nantes'].process.wait(300) == 1
 
 
 def succeeds(line):
-    """Run a line in the folder of the compose file, as a project that no
-    reader of the guide has."""
+    """Run a command beside the compose file, under a project name that does
+    not collide with that of a reader of the guide.
+    """
     environment = {**os.environ, 'COMPOSE_PROJECT_NAME': 'glance-geo-test'}
     done = subprocess.run(
         line, shell=True, cwd=DEPLOY, env=environment, stdin=subprocess.DEVNULL
@@ -146,13 +149,13 @@ def test_docker_runs_the_compose_file():
         pytest.skip('needs a Docker engine, and docker compose')
     try:
         assert succeeds('docker compose up --build --wait')
-        for name, command in typed():
+        for name, command in documented_commands():
             wait(functools.partial(succeeds, f'{EXEC} {name} {command}'), 120)
-        assert all(has_restarted(name, 0) for name, _ in typed())
+        assert all(has_restarted(name, 0) for name, _ in documented_commands())
         succeeds(f'{EXEC} rennes pkill -9 -f bin/glance-geo-agent')
         wait(lambda: has_restarted('rennes', 1), 120)
         assert succeeds('docker compose up --wait')
-        for name, command in typed()[1:]:
+        for name, command in documented_commands()[1:]:
             wait(functools.partial(succeeds, f'{EXEC} {name} {command}'), 120)
     finally:
         succeeds('docker compose logs --tail 30')

@@ -47,7 +47,7 @@ pytestmark = [
 
 @pytest.fixture(scope='module')
 def used(tmp_path_factory):
-    """A lab in which an image was read from afar."""
+    """A lab in which an image was read at a remote site."""
     lab = labs.Lab(tmp_path_factory.mktemp('lab'))
     lab.up(['paris', 'rennes'], status_page=True)
     try:
@@ -152,7 +152,7 @@ def grafana(prometheus, tmp_path):
 
 @pytest.fixture(scope='module')
 def cut(used, query):
-    """Moves an image; cuts the link, and has a read fail for that."""
+    """Transfer an image, then cut the link so that a read fails."""
     paris, rennes = (labs.Client(used, site) for site in used.sites)
     wait(lambda: len(query('up == 1')) == 2, 120)
     data = random.Random(1).randbytes(20_000_000)
@@ -165,15 +165,15 @@ def cut(used, query):
     assert rennes.read(image).status_code == 503
 
 
-def test_every_query_of_the_dashboard_finds_something(query, cut):
-    asked = [
+def test_every_dashboard_query_returns_data(query, cut):
+    expressions = [
         target['expr'].replace('$site', '.+').replace('$__rate_interval', '1m')
         for panel in DASHBOARD['panels']
         for target in panel.get('targets', ())
     ]
-    assert len(asked) > 30
-    for each in asked:
-        wait(lambda its=each: query(its), 90, each)
+    assert len(expressions) > 30
+    for expression in expressions:
+        wait(lambda its=expression: query(its), 90, expression)
 
 
 def test_every_metric_has_a_value(query, cut):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Faults between features, tried through HTTP and the real commands."""
+"""Faults that involve several features, tested through HTTP and the commands."""
 
 import contextlib
 import json
@@ -27,10 +27,10 @@ _OCTETS = {'Content-Type': 'application/octet-stream'}
 
 @pytest.fixture(scope='module')
 def running_lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('safety') / 'lab')
-    made.up(SITES, extra=['[geo]', 'geo_scrub_rate = 0'])
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp('safety') / 'lab')
+    deployment.up(SITES, extra=['[geo]', 'geo_scrub_rate = 0'])
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
@@ -49,9 +49,9 @@ def geo(lab, site, *arguments):
     return command(lab, site, 'glance-geo', *map(str, arguments), check=False)
 
 
-def configure(lab, site, folder, *lines):
+def configure(lab, site, directory, *lines):
     """Return the arguments that give a command further options."""
-    extra = folder / 'extra.conf'
+    extra = directory / 'extra.conf'
     extra.write_text('\n'.join(['[glance_geo]', *lines]))
     own = lab.folder / site / 'etc' / 'glance-api.conf'
     return '--config-file', own, '--config-file', extra
@@ -83,10 +83,10 @@ def in_conflict(lab, paris, rennes, image, one, other):
 
 
 # -- data loss ---------------------------------------------------------------
-def backup(lab, folder):
-    done = geo(lab, 'paris', 'backup', 'create', folder, '-f', 'json')
-    assert done.stdout, done.stderr
-    return done.returncode, json.loads(done.stdout)
+def backup(lab, directory):
+    result = geo(lab, 'paris', 'backup', 'create', directory, '-f', 'json')
+    assert result.stdout, result.stderr
+    return result.returncode, json.loads(result.stdout)
 
 
 def test_p1_a_backup_is_repaired_and_keeps_what_the_node_lost(
@@ -152,9 +152,9 @@ def test_p8_a_restored_image_keeps_its_data_at_another_site(lab, sites, rng):
     assert nantes.show(restored)['tags'] == ['red']
     assert 'geo_conflicts' not in nantes.show(restored)
 
-    with records_of(lab, 'nantes') as engine:
+    with records_of(lab, 'nantes') as backend:
         expired = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
-        RecordStore(engine, 'nantes').update(
+        RecordStore(backend, 'nantes').update(
             'image', image, lambda present: {'deletion': expired}
         )
     for site in SITES:
@@ -174,7 +174,9 @@ def test_p8_an_image_that_no_site_has_is_not_restored(lab, sites):
     assert 'no site reports a complete replica' in refusal
 
 
-def test_p8_a_download_outlasts_delete_and_collection(lab, sites, rng):
+def test_p8_a_download_survives_deletion_and_garbage_collection(
+    lab, sites, rng
+):
     # In a project of its own, the image shares no chunks with other tests.
     paris = Client(lab, 'paris', 'carol:download:member')
     data = rng.randbytes(50_000_000)
@@ -197,7 +199,7 @@ def test_p8_a_download_outlasts_delete_and_collection(lab, sites, rng):
     )
 
 
-# -- entrances ---------------------------------------------------------------
+# -- input validation --------------------------------------------------------
 @pytest.mark.parametrize('value', ['NaN', '1e999', '[' * 40 + ']' * 40])
 def test_p4_an_import_that_peers_would_reject_is_refused(sites, value):
     paris = sites[0]
@@ -285,8 +287,8 @@ def test_a_stored_image_can_be_listed_shown_and_deleted(
 ):
     paris = sites[0]
     image = paris.create()
-    with records_of(lab, 'paris') as engine:
-        RecordStore(engine, 'paris').update(
+    with records_of(lab, 'paris') as backend:
+        RecordStore(backend, 'paris').update(
             'image', image, lambda present: {field: value}
         )
     try:
@@ -299,8 +301,8 @@ def test_a_stored_image_can_be_listed_shown_and_deleted(
 def test_p1_the_agent_completes_an_interrupted_deletion(lab, sites, rng):
     paris = sites[0]
     image = paris.create(data=rng.randbytes(1000))
-    with records_of(lab, 'paris') as engine:
-        RecordStore(engine, 'paris').update(
+    with records_of(lab, 'paris') as backend:
+        RecordStore(backend, 'paris').update(
             'image', image, lambda present: {'deletion': {'status': 'deleted'}}
         )
     wait(lambda: image not in paris.listed())
@@ -312,8 +314,8 @@ def test_p9_a_site_reports_and_can_delete_an_invalid_image(lab, sites):
     paris, rennes, _ = sites
     image = paris.create(visibility='public')
     wait(lambda: rennes.show(image))
-    with records_of(lab, 'paris') as engine, forgery.without_validation():
-        RecordStore(engine, 'paris').update(
+    with records_of(lab, 'paris') as backend, forgery.without_validation():
+        RecordStore(backend, 'paris').update(
             'image', image, lambda present: {'min_disk': -1}
         )
     wait(lambda: ask_agent(lab, 'paris', '/status')['invalid_records'])
@@ -394,8 +396,8 @@ def test_p7_names_do_not_control_the_terminal(lab, sites):
         ('image', 'list', '-f', 'value'),
         ('site', 'retire', 'nantes'),
     ):
-        done = geo(lab, 'paris', *arguments)
-        text = done.stdout + done.stderr
+        result = geo(lab, 'paris', *arguments)
+        text = result.stdout + result.stderr
         assert 'evil' in text and '\nforged' not in text
         assert not {'\x1b', '\x9b'} & set(text)
     assert nantes.delete(image).status_code == 204
@@ -405,7 +407,7 @@ def test_a_batch_skips_and_names_an_image(lab):
     user = Client(lab, 'paris', 'bob:batch:member')
     usual = user.create(data=b'usual')
     local = user.create(data=b'local', geo_policy='local')
-    done = geo(
+    result = geo(
         lab,
         'paris',
         *(
@@ -417,8 +419,10 @@ def test_a_batch_skips_and_names_an_image(lab):
         ),
         *('--wait', '-f', 'json'),
     )
-    assert done.returncode == 1 and f'Skipped: image {local}' in done.stderr
-    (row,) = json.loads(done.stdout)
+    assert (
+        result.returncode == 1 and f'Skipped: image {local}' in result.stderr
+    )
+    (row,) = json.loads(result.stdout)
     assert (row['image'], row['state']) == (usual, 'complete')
 
 
@@ -427,11 +431,11 @@ def test_a_drain_ends_at_a_staged_image(lab, sites):
     image = nantes.create()
     assert stage(nantes, image).status_code == 204
     try:
-        done = geo(lab, 'nantes', 'site', 'drain', '-f', 'json')
+        result = geo(lab, 'nantes', 'site', 'drain', '-f', 'json')
     finally:
         ask_agent(lab, 'nantes', '/stay')
-    assert done.returncode == 1
-    assert 'import the image' in json.loads(done.stdout)['stuck'][image]
+    assert result.returncode == 1
+    assert 'import the image' in json.loads(result.stdout)['stuck'][image]
 
 
 def test_check_names_options_that_match_nothing(lab, tmp_path):
@@ -443,20 +447,20 @@ def test_check_names_options_that_match_nothing(lab, tmp_path):
         'default_placement = geo_policy=sites geo_sites=lyon,rennes',
         'default_placement = geo_zones=eu-*,paris',
     )
-    done = geo(lab, 'paris', *options, 'check')
-    assert done.returncode != 0
-    assert done.stdout.count('unknown site') == 2
+    result = geo(lab, 'paris', *options, 'check')
+    assert result.returncode != 0
+    assert result.stdout.count('unknown site') == 2
     for name in ('site renes', 'site lyon', 'geo_zones=eu-*'):
-        assert name in done.stdout
+        assert name in result.stdout
 
 
 def test_an_audit_that_fails_for_a_peer_exits_with_1(lab):
     assert geo(lab, 'paris', 'audit').returncode == 0
     lab.isolate('nantes')
-    done = geo(lab, 'paris', 'audit')
-    assert done.returncode == 1 and 'failed for: nantes' in done.stderr
+    result = geo(lab, 'paris', 'audit')
+    assert result.returncode == 1 and 'failed for: nantes' in result.stderr
 
 
 def test_a_misspelt_site_is_not_admitted(lab):
-    done = geo(lab, 'paris', 'site', 'admit', 'renes')
-    assert done.returncode == 1 and 'Did you mean rennes?' in done.stderr
+    result = geo(lab, 'paris', 'site', 'admit', 'renes')
+    assert result.returncode == 1 and 'Did you mean rennes?' in result.stderr

@@ -24,21 +24,24 @@ REPORTS = TOOLS.parent / 'doc' / 'evaluation'
 KEPT = sorted(REPORTS.glob('*/report.md'))
 
 
-def figures(folder):
-    cells = Results(folder).cells().items()
+def figures(directory):
+    cells = Results(directory).cells().items()
     return {
-        (cell.scenario, cell.engine): its['figures'] for cell, its in cells
+        (cell.scenario, cell.engine): result['figures']
+        for cell, result in cells
     }
 
 
 @pytest.mark.parametrize('kept', KEPT, ids=lambda path: path.parent.name)
-def test_a_kept_report_is_of_its_cells_and_fits_every_screen(kept, tmp_path):
+def test_a_stored_report_matches_its_data_and_fits_every_screen(
+    kept, tmp_path
+):
     with tarfile.open(REPORTS / 'cells.tar.gz') as archive:
         archive.extractall(tmp_path)
-    folder = tmp_path / kept.parent.name
-    report.write(Results(folder))
-    assert (folder / 'report.md').read_bytes() == kept.read_bytes()
-    url = (folder / 'report.html').as_uri()
+    directory = tmp_path / kept.parent.name
+    report.write(Results(directory))
+    assert (directory / 'report.md').read_bytes() == kept.read_bytes()
+    url = (directory / 'report.html').as_uri()
     with browsers.chromium() as browser:
         for width in (390, 1920):
             with browsers.opened(browser, url, width) as page:
@@ -51,7 +54,7 @@ def test_a_kept_report_is_of_its_cells_and_fits_every_screen(kept, tmp_path):
 
 @pytest.mark.long
 @needs_root
-def test_a_study_that_was_killed_goes_on_and_leaves_nothing(tmp_path):
+def test_a_killed_study_resumes_and_cleans_up(tmp_path):
     arguments = (
         *('wan', *FEW, '--out', tmp_path, '--engines=sqlite,postgresql'),
         '--scenarios=requests,burst,partition,distribution',
@@ -64,13 +67,13 @@ def test_a_study_that_was_killed_goes_on_and_leaves_nothing(tmp_path):
     assert not study(*arguments)['failed']
     assert not labs.exists() and not processes.running(labs / '0')
     assert before.items() <= Results(tmp_path).cells().items()
-    found = figures(tmp_path)
-    assert len(found) == 8
-    assert all(found['partition', 'sqlite']['works'].values())
-    # The baseline's database and bits are behind the link indeed.
-    assert not any(found['partition', 'postgresql']['works'].values())
+    measured = figures(tmp_path)
+    assert len(measured) == 8
+    assert all(measured['partition', 'sqlite']['works'].values())
+    # Confirm that the baseline's database and image data are behind the link.
+    assert not any(measured['partition', 'postgresql']['works'].values())
     ours, stock = (
-        found['distribution', name]['first']
+        measured['distribution', name]['first']
         for name in ('sqlite', 'postgresql')
     )
     assert 0 < ours['origin_bytes'] < stock['size'] < stock['origin_bytes']
@@ -82,18 +85,21 @@ def test_rally_runs_all_of_its_scenarios(tmp_path):
     study(
         'wan', *FEW, '--out', tmp_path, '--engines=sqlite', '--scenarios=rally'
     )
-    found = figures(tmp_path)['rally', 'sqlite']
-    assert set(found['ms']) == set(rally.SCENARIOS) and not found['failures']
+    measured = figures(tmp_path)['rally', 'sqlite']
+    assert (
+        set(measured['ms']) == set(rally.SCENARIOS)
+        and not measured['failures']
+    )
 
 
 @pytest.mark.long
 @needs_root
-def test_a_server_is_reached_by_its_address_which_is_not_told(tmp_path):
+def test_an_external_servers_address_is_used_but_not_reported(tmp_path):
     with contextlib.ExitStack() as stack:
         riak = GeoRiak('riak', tmp_path)
         stack.callback(riak.stop)
         node = riak.url.split('/')[2].split(',')[0]
-        found = study(
+        measured = study(
             'wan',
             *FEW,
             '--out',
@@ -101,7 +107,7 @@ def test_a_server_is_reached_by_its_address_which_is_not_told(tmp_path):
             f'--engines=riak=riak://{node}',
             '--scenarios=burst',
         )
-    assert not found['failed'] and node not in json.dumps(found)
+    assert not measured['failed'] and node not in json.dumps(measured)
 
 
 @pytest.mark.long
@@ -122,12 +128,12 @@ def test_enoslib_deploys_sites_on_namespaces(tmp_path):
         '--engines=sqlite',
         '--scenarios=partition,distribution',
     )
-    found = figures(tmp_path)
-    assert all(found['partition', 'sqlite']['works'].values())
-    assert found['distribution', 'sqlite']['first']['origin_bytes']
+    measured = figures(tmp_path)
+    assert all(measured['partition', 'sqlite']['works'].values())
+    assert measured['distribution', 'sqlite']['first']['origin_bytes']
 
 
-# Grid'5000 is asked where a cluster is as soon as a provider is made.
+# Creating a provider immediately queries Grid'5000 for the cluster's site.
 _OTHER_TESTBEDS = """
 import enoslib as en, experiment, netem, yaml
 for name in ('static', 'vagrant'):
@@ -144,13 +150,13 @@ for source in netem.sources(hosts, addresses, devices, (12.5, 0.1, 100), 'a'):
 
 @pytest.mark.long
 def test_enoslib_accepts_the_other_testbeds_and_their_links():
-    said = subprocess.check_output(
+    output = subprocess.check_output(
         [rally.programs() / 'python', '-c', _OTHER_TESTBEDS],
         cwd=TOOLS / 'enos',
         text=True,
     )
-    assert said.count('netem delay 12500us loss 100%') == 4
-    assert said.count('netem delay 12500us loss 0.1%') == 2
+    assert output.count('netem delay 12500us loss 100%') == 4
+    assert output.count('netem delay 12500us loss 0.1%') == 2
 
 
 @pytest.mark.long
@@ -174,7 +180,7 @@ def test_compare_finds_a_commit_that_is_slower(tmp_path):
             '-fjson',
         ],
         cwd=clone,
-        env={**os.environ, 'PYTHONPATH': ''},  # It has this checkout's tools.
+        env={**os.environ, 'PYTHONPATH': ''},  # Would point to this checkout.
         stdout=subprocess.PIPE,
     )
     assert 'image delete' in json.loads(done.stdout)['summary']['slower']

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each operation of /v2/geo at two real sites: it does what it says, and
-answers as the API reference shows."""
+"""Each operation of /v2/geo works at two real sites, and its response matches
+the API reference.
+"""
 
 import pytest
 
@@ -15,10 +16,10 @@ DATA = text_of(1_500_000, 1)
 
 @pytest.fixture
 def lab(tmp_path):
-    made = Lab(tmp_path / 'lab')
-    made.up(['paris', 'rennes'])
-    yield made
-    made.down()
+    deployment = Lab(tmp_path / 'lab')
+    deployment.up(['paris', 'rennes'])
+    yield deployment
+    deployment.down()
 
 
 class Tour:
@@ -33,7 +34,7 @@ class Tour:
         self.admin.wait_active(self.image)
 
     def until(self, state):
-        """Wait until the image is so at rennes."""
+        """Wait until the replica at rennes has the given state."""
         wait(lambda: states(self.admin, self.image) == ['complete', state], 90)
 
     def link(self):
@@ -133,10 +134,10 @@ class Tour:
         self.sample(
             admin, f'GET /events?limit=1&marker={int(event["id"]) - 1}'
         )
-        found = {
+        types = {
             its['type'] for its in listed(admin, '/events?limit=3', 'events')
         }
-        assert found >= {'image.deleted', 'replica.complete'}
+        assert types >= {'image.deleted', 'replica.complete'}
 
 
 def test_p9_each_operation_works_and_answers_like_its_sample(lab):
@@ -150,7 +151,7 @@ def test_p9_each_operation_works_and_answers_like_its_sample(lab):
     assert not tour.sample.missing
 
 
-def test_the_reference_is_as_the_routes_have_it():
+def test_the_api_reference_matches_the_routes():
     pages = api_reference.pages()
     for path, text in pages.items():
         if api_reference.REWRITES:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """/v2/geo follows the operator's policy file and property protections, and
-says what it can without an agent."""
+returns the available information when the agent is down.
+"""
 
 import pytest
 
@@ -28,20 +29,20 @@ _POLICY = """\
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    folder = tmp_path_factory.mktemp('geo-api')
-    (folder / 'protections.conf').write_text(_PROTECTIONS)
-    (folder / 'policy.yaml').write_text(_POLICY)
-    made = Lab(folder / 'lab')
-    made.up(
+    directory = tmp_path_factory.mktemp('geo-api')
+    (directory / 'protections.conf').write_text(_PROTECTIONS)
+    (directory / 'policy.yaml').write_text(_POLICY)
+    deployment = Lab(directory / 'lab')
+    deployment.up(
         ['paris'],
         extra=[
-            f'property_protection_file = {folder}/protections.conf',
+            f'property_protection_file = {directory}/protections.conf',
             '[oslo_policy]',
-            f'policy_file = {folder}/policy.yaml',
+            f'policy_file = {directory}/policy.yaml',
         ],
     )
-    yield made
-    made.down()
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
@@ -49,7 +50,7 @@ def admin(lab):
     return Client(lab, 'paris', 'admin:demo:admin')
 
 
-def test_the_policy_file_counts(lab, paris):
+def test_the_policy_file_is_enforced(lab, paris):
     manager = Client(lab, 'paris', 'mia:demo:manager')
     path = f'/images/{paris.create("a", b"bits")}'
     assert 'geo:get_links' in ask(paris, 'GET /nodes', status=403)
@@ -83,7 +84,7 @@ def test_p9_without_an_agent_users_still_see_where_images_are(
     try:
         assert not ask(paris, f'GET /images/{image}/replicas')['live']
         assert ask(paris, 'GET /sites/paris')['local']
-        said = ask(admin, 'GET /transfers', status=503)
-        assert 'start glance-geo-agent' in said and '/' not in said
+        message = ask(admin, 'GET /transfers', status=503)
+        assert 'start glance-geo-agent' in message and '/' not in message
     finally:
         lab.start('paris', 'agent')

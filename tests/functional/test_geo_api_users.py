@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""/v2/geo for the users of a real Keystone: who may what, what nobody learns
-of others (P7), and what they are told of a bad request."""
+"""/v2/geo with a real Keystone: authorization, isolation between projects
+(P7), and error messages for bad requests.
+"""
 
 import json
 import re
@@ -37,14 +38,13 @@ def bob(keystone_lab):
 
 @pytest.fixture
 def image(alice):
-    made = alice.create('of alice', b'bits', geo_fill='read')
-    yield made
-    alice.delete(made)
+    image_id = alice.create('of alice', b'bits', geo_fill='read')
+    yield image_id
+    alice.delete(image_id)
 
 
 def send(client, route, image):
-    """Return status and text of a route's answer, less what names the image
-    or the request."""
+    """Return a route's status and body, without the image ID and request ID."""
     path = route.path.format(
         image_id=image, id=image, name='paris', operation='show_api'
     )
@@ -55,12 +55,14 @@ def send(client, route, image):
 
 
 def allowed(client, image):
-    found = {its.name: send(client, its, image)[0] for its in routes.ALL}
-    assert {*found.values()} == {200, 403}, found
-    return {name for name, status in found.items() if status == 200}
+    statuses = {
+        route.name: send(client, route, image)[0] for route in routes.ALL
+    }
+    assert {*statuses.values()} == {200, 403}, statuses
+    return {name for name, status in statuses.items() if status == 200}
 
 
-def test_p7_each_user_may_what_the_defaults_say(
+def test_p7_default_policies_authorize_each_role(
     keystone_lab, alice, bob, image
 ):
     alice.set(image, visibility='community')
@@ -71,11 +73,13 @@ def test_p7_each_user_may_what_the_defaults_say(
         'set_placement',
         'unset_placement',
     }
-    nobody = Client(keystone_lab, 'paris', 'forged')
-    assert {send(nobody, its, image)[0] for its in routes.ALL} == {401}
+    anonymous = Client(keystone_lab, 'paris', 'forged')
+    assert {send(anonymous, route, image)[0] for route in routes.ALL} == {401}
 
 
-def test_p7_a_hidden_image_is_like_none(alice, bob, image):
+def test_p7_a_hidden_image_is_indistinguishable_from_a_missing_one(
+    alice, bob, image
+):
     def is_like_none():
         for route in routes.ALL:
             if 'id}' in route.path:
@@ -113,31 +117,31 @@ def test_p7_users_see_a_failure_without_its_details(
     owner.set(image, visibility='community', geo_policy='everywhere')
     wait(lambda: replicas(admin, image)['rennes']['state'] == 'failed', 90)
     full, own, seen = (
-        replicas(its, image)['rennes'] for its in (admin, owner, other)
+        replicas(client, image)['rennes'] for client in (admin, owner, other)
     )
     assert full['node'] and 'paris' in full['error']
     assert 'will retry' in own['error'] and 'everywhere' in own['reason']
     assert not any(seen[key] for key in ('reason', 'node', 'sources'))
     assert seen['transferred_bytes'] is None
-    said = json.dumps([send(owner, route, image) for route in routes.ALL])
+    responses = json.dumps([send(owner, route, image) for route in routes.ALL])
     for secret in ('127.0.0.1', str(keystone_lab.folder), full['node']):
-        assert secret not in said
+        assert secret not in responses
     assert owner.delete(image).status_code == 204
 
 
-def test_lists_come_in_pages(alice):
+def test_geo_api_lists_are_paginated(alice):
     first = ask(alice, 'GET /sites?limit=2&from=rennes')
     assert len(first['sites']) == 2 and 'from=rennes' in first['next']
-    found = listed(alice, '/sites?limit=1', 'sites')
-    assert [its['name'] for its in found] == ['nantes', 'paris', 'rennes']
+    sites = listed(alice, '/sites?limit=1', 'sites')
+    assert [site['name'] for site in sites] == ['nantes', 'paris', 'rennes']
 
 
-def test_a_bad_request_is_told_what_is_wrong(alice, image):
+def test_a_bad_request_gets_a_specific_error(alice, image):
     place, arrive = (
         f'PATCH /images/{image}/placement',
         f'POST /images/{image}/arrival',
     )
-    for line, body, status, said in [
+    for line, body, status, message in [
         ('GET /nothing', None, 404, 'API reference'),
         ('GET /images/a%2Ffile/replicas', None, 404, 'API reference'),
         ('GET /sites/lyon', None, 404, 'no site lyon'),
@@ -155,7 +159,7 @@ def test_a_bad_request_is_told_what_is_wrong(alice, image):
         (arrive, {}, 400, 'version, deleted'),
         (arrive, {'version': 'MQ=='}, 400, 'not a valid version'),
     ]:
-        assert said in ask(alice, line, body, status), line
+        assert message in ask(alice, line, body, status), line
     as_json = {'Content-Type': 'application/json'}
     for content in ('{', '[' * 100_000, '{"fill": "\\ud800"}'):
         ask(alice, place, status=400, content=content, headers=as_json)

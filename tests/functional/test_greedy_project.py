@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A greedy project on real sites: another's requests, and the exchange between
-the sites, go on (P4, P6)."""
+"""A greedy project on real sites does not block other projects' requests or
+replication between the sites (P4, P6).
+"""
 
 import concurrent.futures
 import json
@@ -17,10 +18,10 @@ GREEDY = 'mallory:greedy:member'
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('greedy') / 'lab')
-    made.up(SITES)
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp('greedy') / 'lab')
+    deployment.up(SITES)
+    yield deployment
+    deployment.down()
 
 
 def configure(lab, site, old, new):
@@ -35,7 +36,7 @@ def configure(lab, site, old, new):
 
 
 def limit(lab, site, size):
-    """Let a site's store take so many MiB."""
+    """Set the size limit of a site's store, in MiB."""
     path = lab.folder / site / 'etc' / 'glance-api.conf'
     (present,) = re.findall(
         r'\[geo\]\n(?:geo_store_size_limit = \d+\n)?', path.read_text()
@@ -43,9 +44,9 @@ def limit(lab, site, size):
     configure(lab, site, present, f'[geo]\ngeo_store_size_limit = {size}\n')
 
 
-def test_p4_what_a_greedy_project_does_holds_up_nobody(lab):
+def test_p4_a_greedy_project_does_not_block_other_projects(lab):
     greedy, modest = Client(lab, 'paris', GREEDY), Client(lab, 'paris')
-    there = Client(lab, 'rennes')
+    remote = Client(lab, 'rennes')
     image = greedy.create('greedy')
     refused = greedy.patch(
         image, {'op': 'add', 'path': '/p', 'value': 'x' * 17 * 1024 * 1024}
@@ -99,15 +100,15 @@ def test_p4_what_a_greedy_project_does_holds_up_nobody(lab):
             theirs = modest.create(f'theirs {number}', b'y' * 100_000)
             wait(
                 lambda theirs=theirs: (
-                    (there.show(theirs) or {}).get('status') == 'active'
+                    (remote.show(theirs) or {}).get('status') == 'active'
                 ),
                 60,
             )
-            assert there.read(theirs).content == b'y' * 100_000
+            assert remote.read(theirs).content == b'y' * 100_000
         assert {done.result() for done in busy} <= {200, 204, 409}
 
 
-def test_whom_the_policy_refuses_is_told_403(lab):
+def test_placement_denied_by_policy_returns_403(lab):
     (lab.folder / 'paris' / 'etc' / 'policy.yaml').write_text(
         '"geo:set_placement": "role:curator"\n'
     )
@@ -138,7 +139,7 @@ def test_whom_the_policy_refuses_is_told_403(lab):
     assert rennes.patch(image, {**change, 'value': 'local'}).status_code == 200
 
 
-def test_p9_snapshots_stay_where_the_operator_says_and_all_can_tell_why(lab):
+def test_p9_default_placement_keeps_snapshots_local_and_is_explained(lab):
     configure(
         lab,
         'paris',
@@ -150,15 +151,18 @@ def test_p9_snapshots_stay_where_the_operator_says_and_all_can_tell_why(lab):
     image = paris.create(data=data_of(300_000, 9), image_type='snapshot')
     wait(lambda: (rennes.show(image) or {}).get('status') == 'active')
     answer = rennes.read(image)
-    why = 'geo_policy: default of site paris for image_type=snapshot'
-    assert answer.status_code == 403 and why in answer.text
-    assert why in command(lab, 'rennes', 'glance-geo', 'image', 'show', image)
+    reason = 'geo_policy: default of site paris for image_type=snapshot'
+    assert answer.status_code == 403 and reason in answer.text
+    assert reason in command(
+        lab, 'rennes', 'glance-geo', 'image', 'show', image
+    )
 
 
 @pytest.mark.long
-def test_p3_a_store_at_its_limit_refuses_uploads_and_no_reads(lab):
+def test_p3_a_full_store_rejects_uploads_but_serves_reads(lab):
     paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')
-    # Wanted there, and so never evicted: the store stays full.
+    # Placement requires this replica, so it is never evicted and the store
+    # stays full.
     full = Client(lab, 'paris', 'root:demo:admin').create(
         data=data_of(3_000_000, 1), geo_policy='everywhere'
     )
@@ -203,7 +207,7 @@ def test_p3_a_store_at_its_limit_refuses_uploads_and_no_reads(lab):
 
 
 @pytest.mark.long
-def test_p8_copies_make_room_for_uploads_and_what_can_not_fit_takes_none(lab):
+def test_p8_replicas_are_evicted_for_uploads_but_not_for_oversized_images(lab):
     paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')
     limit(lab, 'rennes', 20)
     copy = paris.create(data=data_of(10_000_000, 3))

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The operator guide, typed word for word into fresh Debian 13 machines.
+"""The operator guide's commands, run verbatim on fresh Debian 13 machines.
 
-Each chapter goes on with what the one before left, so this is one test. What
-was typed and printed is in ``transcript.txt`` in its temporary folder.
+Each chapter continues from the state that the previous one left, so this is
+one test. The commands and their output are in ``transcript.txt`` in the test's
+temporary directory.
 """
 
 import pytest
@@ -67,68 +68,70 @@ def versions(machine, python='python3'):
     return set(machine.must(VERSIONS.format(python)).splitlines())
 
 
-def install(someone):
+def install(operator):
     debians, ours = steps('three-sites')[:2]
-    someone.install_debians(debians)
-    template = someone.template()
+    operator.install_debians(debians)
+    template = operator.template()
     before = versions(template)
-    assert any(each.startswith('glance 30.') for each in before)
-    someone.type(ours, template)
+    assert any(package.startswith('glance 30.') for package in before)
+    operator.type(ours, template)
     assert before < versions(template)
     template.stop()
 
 
-def three_sites(someone, chapter):
-    install(someone)
+def three_sites(operator, chapter):
+    install(operator)
     for site in reader.FIRST:
-        someone.switch_on(site)
-    someone.follow(chapter[2:])
-    rennes = someone.sites['rennes']
+        operator.switch_on(site)
+    operator.follow(chapter[2:])
+    rennes = operator.sites['rennes']
     rennes.must('ip address add 192.0.2.200/32 dev eth0')
     for port in (5000, 9292, 9494):
         stranger = rennes.run(f'curl --interface 192.0.2.200 paris:{port}')
         assert stranger.returncode == 7, 'the firewall let a stranger in'
 
 
-def servers(someone, chapter):
-    someone.follow(chapter)
+def servers(operator, chapter):
+    operator.follow(chapter)
     for site in ('nantes', 'rennes'):  # uWSGI and gunicorn
-        machine = someone.sites[site]
+        machine = operator.sites[site]
         machine.must(AS_CINDER)
         assert "unknown scheme 'sqlit'" in machine.must(BROKEN_START)
 
 
-def sites(someone, chapter):
-    someone.switch_on('lyon')
+def sites(operator, chapter):
+    operator.switch_on('lyon')
     first = [s for s in steps('three-sites') if s.section[:2] in ('2.', '3.')]
-    someone.follow(first, everywhere=['lyon'])
-    someone.follow(chapter)
+    operator.follow(first, everywhere=['lyon'])
+    operator.follow(chapter)
 
 
-def installing(someone, chapter):
-    lyon = someone.sites['lyon']
-    someone.follow(chapter[:1])
+def installing(operator, chapter):
+    lyon = operator.sites['lyon']
+    operator.follow(chapter[:1])
     assert not lyon.must('find /usr -name "*glance?geo*"')
     assert lyon.path('/var/lib/glance-geo/metadata.db').exists()
     before = versions(lyon)
-    someone.follow(chapter[1:])
+    operator.follow(chapter[1:])
     assert before < versions(lyon, '/opt/glance/bin/python')
 
 
-def keys(someone, chapter):
-    someone.follow(chapter)
+def keys(operator, chapter):
+    operator.follow(chapter)
     verify = 'openssl verify -CAfile /etc/glance-geo/ca.crt '
-    paris = someone.sites['paris']
+    paris = operator.sites['paris']
     paris.must(verify + '/etc/glance-geo/site.crt')
     assert 'verification failed' in paris.run(verify + 'old-ca/ca.crt').stderr
 
 
-def upgrading(someone, chapter):
-    nantes = someone.sites['nantes']
+def upgrading(operator, chapter):
+    nantes = operator.sites['nantes']
     before = versions(nantes)
     nantes.must(reader.COMMIT)
-    someone.follow(chapter)
-    assert any('glance_geo ' in each for each in versions(nantes) - before)
+    operator.follow(chapter)
+    assert any(
+        'glance_geo ' in package for package in versions(nantes) - before
+    )
 
 
 CHAPTERS = {
@@ -157,6 +160,6 @@ def test_no_chapter_with_steps_is_left_out():
 def test_a_stranger_follows_the_guide(tmp_path):
     machines.needed()
     with machines.Network() as network:
-        someone = reader.Reader(network, tmp_path)
+        operator = reader.Reader(network, tmp_path)
         for name, read in CHAPTERS.items():
-            read(someone, steps(name))
+            read(operator, steps(name))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's own ways to bring images in, with several real sites.
+"""Glance's import methods, with several real sites.
 
-Each has a file store of its own beside the geo store, and caches images.
+Each site has a site-local file store beside the geo store, and caches images.
 """
 
 import functools
@@ -20,7 +20,7 @@ ADMIN = 'root:demo:admin'
 
 
 def _cache_images(lab):
-    """Put Glance's cache into each site's pipeline, and start it anew."""
+    """Add Glance's cache to each site's pipeline, and restart the site."""
     for site in SITES:
         etc = lab.folder / site / 'etc'
         paste = etc / 'glance-api-paste.ini'
@@ -44,8 +44,8 @@ def _cache_images(lab):
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('imports') / 'lab')
-    made.up(
+    deployment = Lab(tmp_path_factory.mktemp('imports') / 'lab')
+    deployment.up(
         SITES,
         stores=Stores(('geo', 'file')),
         extra=[
@@ -59,9 +59,9 @@ def lab(tmp_path_factory):
             'allowed_hosts = [127.0.0.1]',
         ],
     )
-    _cache_images(made)
-    yield made
-    made.down()
+    _cache_images(deployment)
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
@@ -72,16 +72,16 @@ def healed(lab):
 
 @pytest.fixture(scope='module')
 def web(tmp_path_factory):
-    """A web server; what lies in its folder, and its address."""
-    folder = tmp_path_factory.mktemp('web')
+    """A web server; yields its directory and its URL."""
+    directory = tmp_path_factory.mktemp('web')
     server = http.server.ThreadingHTTPServer(
         ('127.0.0.1', 0),
         functools.partial(
-            http.server.SimpleHTTPRequestHandler, directory=folder
+            http.server.SimpleHTTPRequestHandler, directory=directory
         ),
     )
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield folder, f'http://127.0.0.1:{server.server_port}'
+    yield directory, f'http://127.0.0.1:{server.server_port}'
     server.shutdown()
 
 
@@ -114,7 +114,7 @@ def wait_active(client, image):
     wait(lambda: (client.show(image) or {}).get('status') == 'active', 120)
 
 
-def own_notes(shown):
+def internal_properties(shown):
     return [name for name in shown if name.startswith('os_glance_')]
 
 
@@ -126,25 +126,25 @@ def files(lab, image):
 
 
 def test_other_sites_see_an_import_by_its_status_alone(lab, paris, rennes):
-    """Into two stores at once, for which Glance lists placeholders."""
+    """Import into two stores at once, for which Glance lists placeholders."""
     data = text_of(20_000_000, 1)
     image = stage(paris, data)
     assert (
         bring_in(paris, image, 'glance-direct', ['geo', 'file']).status_code
         == 202
     )
-    looks = []
+    snapshots = []
 
     def over():
-        looks.append(rennes.show(image) or {})
-        return looks[-1].get('status') == 'active'
+        snapshots.append(rennes.show(image) or {})
+        return snapshots[-1].get('status') == 'active'
 
     wait(over, 120)
-    for shown in looks[:-1]:
+    for shown in snapshots[:-1]:
         assert not shown.get('locations') and 'stores' not in shown, shown
-    assert not any(map(own_notes, looks))
-    (there,) = looks[-1]['locations']
-    assert there['url'].startswith('geo:')
+    assert not any(map(internal_properties, snapshots))
+    (location,) = snapshots[-1]['locations']
+    assert location['url'].startswith('geo:')
     assert rennes.read(image).content == data
     wait(lambda: tasks(rennes, image) == ['success'], 120)
     assert sorted(paris.show(image)['stores'].split(',')) == ['file', 'geo']
@@ -156,7 +156,9 @@ def test_other_sites_see_an_import_by_its_status_alone(lab, paris, rennes):
             assert answer.content == data
 
 
-def test_what_was_staged_is_imported_and_freed_where_it_is(lab, paris, rennes):
+def test_staged_data_is_imported_and_freed_at_the_staging_site(
+    lab, paris, rennes
+):
     image = stage(paris, b'x' * 100_000)
     wait(lambda: (rennes.show(image) or {}).get('status') == 'uploading')
     answer = bring_in(rennes, image, 'glance-direct', ['geo'])
@@ -167,9 +169,9 @@ def test_what_was_staged_is_imported_and_freed_where_it_is(lab, paris, rennes):
 
 
 def test_a_download_from_the_web_and_its_failure(paris, rennes, web):
-    folder, address = web
+    directory, address = web
     data = text_of(500_000, 2)
-    (folder / 'x.raw').write_bytes(data)
+    (directory / 'x.raw').write_bytes(data)
     image = paris.create()
     bring_in(
         paris, image, 'web-download', ['geo', 'file'], uri=f'{address}/x.raw'
@@ -181,13 +183,13 @@ def test_a_download_from_the_web_and_its_failure(paris, rennes, web):
     wait(lambda: tasks(paris, lost) == ['failure'], 120)
     assert paris.show(lost)['os_glance_failed_import'] == 'geo'
     wait(lambda: tasks(rennes, lost) == ['failure'], 120)
-    assert not own_notes(rennes.show(lost))
+    assert not internal_properties(rennes.show(lost))
     # Another site may try.
     assert rennes.upload(lost, data).status_code == 204
     assert rennes.read(lost).content == data
 
 
-def test_a_site_is_a_region_to_download_from(lab, paris, rennes):
+def test_glance_download_treats_a_site_as_a_region(lab, paris, rennes):
     data = text_of(500_000, 3)
     source = paris.create(data=data, os_distro='debian')
     catalog = [
@@ -230,8 +232,10 @@ def test_sites_copy_an_image_to_their_own_stores_at_once(lab, paris, rennes):
     wait(lambda: not files(lab, image))
 
 
-def test_a_site_that_was_cut_off_frees_all_it_had(lab, healed, paris, rennes):
-    """In its store, staged and cached."""
+def test_a_reconnected_site_frees_all_data_of_deleted_images(
+    lab, healed, paris, rennes
+):
+    """This covers stored, staged and cached data."""
     data = text_of(300_000, 5)
     image, staged = stage(paris, data), stage(paris, data)
     bring_in(paris, image, 'glance-direct', ['geo', 'file'])
@@ -245,15 +249,15 @@ def test_a_site_that_was_cut_off_frees_all_it_had(lab, healed, paris, rennes):
         ('rennes', 'cache'),
     ]
     lab.isolate('paris')
-    for each in (image, staged):
-        began = time.monotonic()
-        assert rennes.delete(each).status_code == 204
-        assert time.monotonic() - began < 10  # it asks no host of paris
+    for item in (image, staged):
+        started = time.monotonic()
+        assert rennes.delete(item).status_code == 204
+        assert time.monotonic() - started < 10  # no request goes to paris
     assert paris.read(image).content == data
     lab.heal()
     wait(lambda: not files(lab, image) and not files(lab, staged), 120)
     cached = Client(lab, 'paris', ADMIN).http.get('/v2/cache').json()
-    assert image not in {each['image_id'] for each in cached['cached_images']}
+    assert image not in {item['image_id'] for item in cached['cached_images']}
 
 
 def test_our_stores_are_described_beside_others(lab, paris):

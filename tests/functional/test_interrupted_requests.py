@@ -27,13 +27,13 @@ _OCTETS = {'Content-Type': 'application/octet-stream'}
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('crashes') / 'lab')
-    made.up(['paris'], apis=[])
-    control = str(made.folder / 'writes')
+    deployment = Lab(tmp_path_factory.mktemp('crashes') / 'lab')
+    deployment.up(['paris'], apis=[])
+    control = str(deployment.folder / 'writes')
     setup = f'from tests.support import crashes; crashes.install({control!r})'
-    restart_with(made, 'paris', 'glance-api', setup)
-    yield made
-    made.down()
+    restart_with(deployment, 'paris', 'glance-api', setup)
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture

@@ -25,9 +25,9 @@ NONCE = '0' * 16
 
 @pytest.fixture
 def store(tmp_path):
-    made = ChunkStore(tmp_path / 'chunks')
-    yield made
-    made.close()
+    chunk_store = ChunkStore(tmp_path / 'chunks')
+    yield chunk_store
+    chunk_store.close()
 
 
 class Image:
@@ -47,10 +47,10 @@ class Image:
             self.manifest,
             *(ref.name for ref in root.segments),
             *dict.fromkeys(
-                its.name
+                entry.name
                 for ref in root.segments
-                for its in self.view.segment(ref)
-                if its.name
+                for entry in self.view.segment(ref)
+                if entry.name
             ),
         ]
 
@@ -93,21 +93,21 @@ def data_of(size, seed):
     ],
     ids=['empty', 'byte', 'random', 'holes', 'zeros'],
 )
-def test_what_is_published_is_the_image_and_its_chunks(nodes, store, data):
+def test_publishing_exposes_the_image_and_its_chunks(nodes, store, data):
     image = Image(store, data)
     publisher = publisher_at(nodes[0])
     image.publish(publisher)
     assert (image.id, image.manifest) in publisher.published()
     root = root_of(nodes[0], image)
     assert nodes[0].node().is_pinned(cids.parse(root))
-    # At another node, by what any IPFS tool does.
+    # Read at another node, with the call that any IPFS tool uses.
     assert b''.join(nodes[1].node()._pieces('/cat', f'{root}/image')) == data
     names = image.names
-    got = fetch(nodes[1], names)
-    assert [name_of(block) for block in got] == names
+    blocks_read = fetch(nodes[1], names)
+    assert [name_of(block) for block in blocks_read] == names
 
 
-def test_again_and_by_two_images_it_is_the_same_root(nodes, store):
+def test_identical_data_is_published_under_one_root(nodes, store):
     data = data_of(2_000_000, 4)
     first, second = Image(store, data), Image(store, data)
     publisher = publisher_at(nodes[0])
@@ -145,15 +145,15 @@ def test_p5_an_update_sends_only_what_is_new_to_the_node(
     publisher = IPFSChunkPublisher(node, PinReferences(node, 'update'))
     first = Image(store, bytes(data))
     first.publish(publisher)
-    whole = sum(sent)
+    full_size = sum(sent)
     data[-100:] = b'!' * 100
     sent.clear()
     Image(store, bytes(data)).publish(publisher)
     assert len(first.view.manifest().segments) > 4
-    assert sum(sent) < whole / 2
+    assert sum(sent) < full_size / 2
 
 
-def test_what_the_node_lost_is_sent_again(nodes, store):
+def test_blocks_lost_by_the_node_are_sent_again(nodes, store):
     image = Image(store, data_of(1_500_000, 6))
     publisher = publisher_at(nodes[0], 'lost', timeout=1.0)
     image.publish(publisher)
@@ -163,7 +163,8 @@ def test_what_the_node_lost_is_sent_again(nodes, store):
     node.collect()
     with pytest.raises(errors.ChunkMissing):
         node.block(cids.parse(root), offline=True)
-    # A segment's node that is there promises its chunks; here it lies.
+    # A stored segment node normally implies that its chunks are stored too.
+    # Store one without its chunks.
     from glance_geo.core.images import publication
 
     ref = image.view.manifest().segments[0]
@@ -175,15 +176,15 @@ def test_what_the_node_lost_is_sent_again(nodes, store):
     ] == image.names
 
 
-def test_a_batch_brings_what_there_is_and_says_what_is_not(nodes, store):
+def test_a_batch_returns_available_chunks_and_marks_missing_ones(nodes, store):
     image = Image(store, data_of(1_000_000, 7))
     image.publish(publisher_at(nodes[0], 'part'))
     names = image.names
     unknown = [name_of(b'nobody has this'), name_of(b'nor this')]
-    asked = [unknown[0], *names, unknown[1]]
-    got = fetch(nodes[1], asked, timeout=1.0)
-    assert got[0] == got[-1] == b''
-    assert [name_of(block) for block in got[1:-1]] == names
+    requested = [unknown[0], *names, unknown[1]]
+    blocks_read = fetch(nodes[1], requested, timeout=1.0)
+    assert blocks_read[0] == blocks_read[-1] == b''
+    assert [name_of(block) for block in blocks_read[1:-1]] == names
 
 
 def test_a_fetch_leaves_no_pin_behind(nodes, store):
@@ -192,13 +193,13 @@ def test_a_fetch_leaves_no_pin_behind(nodes, store):
     fetch(nodes[1], image.names)
     node = nodes[1].node()
     assert _FETCH_PIN not in node.pins().values()
-    # One of a process that died is forgotten by the next.
+    # A pin left by a crashed process is removed by the next process.
     left = node.add(iter([b'a batch']), _FETCH_PIN)
     publisher_at(nodes[1], 'tidy').repair()
     assert not node.is_pinned(left)
 
 
-def test_an_image_that_is_not_whole_is_not_published(nodes, store, tmp_path):
+def test_an_incomplete_image_is_not_published(nodes, store, tmp_path):
     image = Image(store, data_of(1_000_000, 9))
     other = ChunkStore(tmp_path / 'other')
     try:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Files in real nodes of IPFS: what is stored comes back, and only that; what
-is not whole is never passed off as whole (P2)."""
+"""Files on real IPFS nodes: reads return exactly the stored data, and
+incomplete data is never presented as complete (P2).
+"""
 
 import hashlib
 import random
@@ -28,7 +29,7 @@ from tests.support.kubo_proxy import Proxy
 @pytest.mark.parametrize(
     'size', [0, 1, MIB - 1, MIB, MIB + 1, 5 * MIB, 5_000_001]
 )
-def test_what_is_stored_comes_back(nodes, size):
+def test_an_ipfs_file_is_read_back_unchanged(nodes, size):
     node, data = nodes[0].node(), data_of(size)
     added = store(node, data, size)
     assert (added.size, added.checksum, added.multihash) == (
@@ -36,10 +37,10 @@ def test_what_is_stored_comes_back(nodes, size):
         hashlib.md5(data).hexdigest(),
         hashlib.sha512(data).hexdigest(),
     )
-    for each in nodes:
-        assert read(each.node(), added.cid) == data
+    for peer in nodes:
+        assert read(peer.node(), added.cid) == data
     assert reader(node, added.cid).size() == size
-    # What Kubo itself makes of the CID is the image.
+    # Kubo itself resolves the CID to the image data.
     assert b''.join(node.stream(cids.parse(added.cid), 0, size + 1)) == data
 
 
@@ -64,7 +65,7 @@ def test_ranges(here):
 
 
 @pytest.mark.long
-def test_a_large_image_has_nodes_between_and_memory_stays(lossy):
+def test_a_large_image_has_intermediate_nodes_and_bounded_memory(lossy):
     import tracemalloc
 
     block = data_of(MIB, 4)
@@ -103,7 +104,7 @@ def test_a_large_image_has_nodes_between_and_memory_stays(lossy):
     assert peak < 60 * MIB
     root = reader(node, added.cid).root()
     assert any(link.cid.codec == cids.DAG_PB for link in root.links)
-    # A node between the root and the leaves is missed like a leaf.
+    # A missing intermediate node is detected like a missing leaf.
     remove(node, root.links[1].cid, added.cid)
     with pytest.raises(
         errors.ImageDataUnavailable, match=str(root.links[1].cid)
@@ -112,7 +113,7 @@ def test_a_large_image_has_nodes_between_and_memory_stays(lossy):
     assert read(node, added.cid, 5, 10) == block[5:15]
 
 
-# -- P2: never wrong, never short ------------------------------------------
+# -- P2: no corrupt or truncated reads -------------------------------------
 def test_p2_each_removed_block_is_detected(lossy):
     node = lossy.node(timeout=1.0)
     for seed in range(10, 13):
@@ -122,19 +123,21 @@ def test_p2_each_removed_block_is_detected(lossy):
         leaf = leaves[random.Random(seed).randrange(len(leaves))]
         remove(node, leaf.cid, cid)
         stream, size = iter(()), 0
-        got = b''
+        received = b''
         with pytest.raises(errors.ImageDataUnavailable) as caught:
             stream, size = reader(node, cid).read()
             for piece in stream:
-                got += piece
+                received += piece
         assert str(leaf.cid) in str(caught.value)
         assert 'image-1' in str(caught.value)
-        assert got == data[: len(got)] and len(got) <= leaf.offset
-        # Kubo's own answer ends there, as if whole.
+        assert (
+            received == data[: len(received)] and len(received) <= leaf.offset
+        )
+        # Kubo's own response ends at the gap, without an error.
         assert len(b''.join(node._pieces('/cat', cid, offline=True))) < len(
             data
         )
-        # What is not touched by the loss can be read.
+        # Ranges that do not include the lost block can still be read.
         if leaf.offset:
             assert read(node, cid, 0, 100) == data[:100]
 
@@ -158,7 +161,7 @@ def test_p2_every_leaf_in_turn(lossy):
 
 
 def test_p2_an_upload_of_which_a_block_is_lost_is_not_acknowledged(lossy):
-    """The node's answer is compared with what it was sent."""
+    """The node's response is compared with the data that was sent."""
     data = data_of(3 * MIB, 21)
 
     class Losing(IPFSNode):
@@ -209,7 +212,7 @@ def wrong(path, pieces):
 
 
 @pytest.mark.parametrize('change', [short, broken, wrong])
-def test_p2_a_bad_stream_is_mended_leaf_by_leaf(here, change):
+def test_p2_a_bad_stream_is_repaired_leaf_by_leaf(here, change):
     data = data_of(5 * MIB + 5, 22)
     cid = store(here.node(), data).cid
     with Proxy(here, change).running() as proxy:
@@ -222,10 +225,10 @@ def test_p2_wrong_bytes_everywhere_are_an_error(here):
     cid = store(here.node(), data).cid
 
     def change(path, pieces):
-        whole = bytearray(b''.join(pieces))
-        if len(whole) > 1_000_000:
-            whole[len(whole) // 2] ^= 1
-        yield bytes(whole)
+        body = bytearray(b''.join(pieces))
+        if len(body) > 1_000_000:
+            body[len(body) // 2] ^= 1
+        yield bytes(body)
 
     with (
         Proxy(here, change).running() as proxy,
@@ -236,7 +239,7 @@ def test_p2_wrong_bytes_everywhere_are_an_error(here):
         read(here.node(address=proxy.address), cid)
 
 
-def test_p7_a_node_that_sends_without_end_is_cut_off(here):
+def test_p7_an_endless_block_response_is_aborted(here):
     cid = store(here.node(), data_of(3 * MIB, 24)).cid
 
     def change(path, pieces):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real nodes of IPFS: what goes wrong is one clear error; references keep
-what is stored (P1, P7, P8)."""
+"""Real IPFS nodes: each failure is one clear error, and pin references protect
+stored files (P1, P7, P8).
+"""
 
 import io
 import json
@@ -26,14 +27,14 @@ from tests.support.ipfs_files import MIB, NONCE, data_of, read, reader, store
 from tests.support.kubo_proxy import Proxy
 
 
-# -- what is no image -------------------------------------------------------
+# -- CIDs that are not images -----------------------------------------------
 def test_a_cid_that_is_no_file_is_refused(here):
     node = here.node()
     from glance_geo.core.ipfs import unixfs
 
-    folder = node.put_node(unixfs.directory([]))
+    directory = node.put_node(unixfs.directory([]))
     with pytest.raises(errors.CIDInvalid, match='directory'):
-        reader(node, str(folder)).read()
+        reader(node, str(directory)).read()
     with pytest.raises(errors.CIDInvalid):
         cids.parse('QmUNLLsPACCz1vLxQVkXqqLX5R1X345qqfHbsf67hvA3Nn')
 
@@ -41,15 +42,15 @@ def test_a_cid_that_is_no_file_is_refused(here):
 # -- the node ---------------------------------------------------------------
 def test_a_miss_fails_within_the_time_limit(nodes, rng):
     node = nodes[0].node(timeout=1.0)
-    began = time.monotonic()
+    started = time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='within 1 s'):
         read(node, str(cids.of_leaf(rng.randbytes(20))))
-    # Twice, with a look for nodes that came back between; no more.
-    assert time.monotonic() - began < 30
+    # At most two attempts, with a reconnection to peers in between.
+    assert time.monotonic() - started < 30
 
 
 def test_a_block_that_comes_late_is_asked_for_again(nodes, rng):
-    """Within the time limit: a node may forget what it was asked for."""
+    """The request is repeated before the timeout, because a node may drop it."""
     data = rng.randbytes(1000)
     cid = cids.of_leaf(data)
     timer = threading.Timer(5.0, lambda: store(nodes[1].node(), data))
@@ -61,7 +62,7 @@ def test_a_block_that_comes_late_is_asked_for_again(nodes, rng):
 
 
 @pytest.mark.parametrize('secret', ['', 'bearer:wrong', 'basic:a:b'])
-def test_p7_a_refused_credential_says_where_to_look(here, secret):
+def test_p7_a_rejected_credential_error_names_the_option(here, secret):
     with pytest.raises(errors.PeerRefused, match='ipfs_auth_file') as caught:
         here.node(secret=secret).identity()
     assert 'wrong' not in str(caught.value)
@@ -100,7 +101,7 @@ def test_a_node_that_hangs_and_comes_back(here):
     assert read(node, cid) == data
 
 
-def test_a_repository_at_its_limit_takes_nothing_more(here):
+def test_a_full_ipfs_repository_rejects_uploads(here):
     class Small(IPFSNode):
         def space(self):
             return super().space()[0], 10_000_000
@@ -119,23 +120,23 @@ def test_a_full_disk(tmp_path):
     subprocess.run(
         ['mount', '-t', 'tmpfs', '-o', 'size=24m', 'tmpfs', disk], check=True
     )
-    made = None
+    daemon = None
     try:
-        made = kubo.Kubo(disk / 'k').start()
-        node = made.node()
-        kept = data_of(3 * MIB, 26)
-        cid = store(node, kept).cid
+        daemon = kubo.Kubo(disk / 'k').start()
+        node = daemon.node()
+        retained = data_of(3 * MIB, 26)
+        cid = store(node, retained).cid
         with pytest.raises(errors.StoreFull, match='no space left'):
             store(node, data_of(40 * MIB, 27))
-        assert read(node, cid) == kept
+        assert read(node, cid) == retained
         assert {ref.cid for ref in PinReferences(node, 'swarm').all()} == {cid}
     finally:
-        if made is not None:
-            made.kill()
+        if daemon is not None:
+            daemon.kill()
         subprocess.run(['umount', '-l', disk], check=True)
 
 
-def test_an_upload_that_breaks_off_leaves_nothing(here):
+def test_an_interrupted_ipfs_upload_leaves_no_pin(here):
     node = here.node()
     before = set(node.pins())
     data = data_of(3 * MIB, 28)
@@ -163,7 +164,7 @@ def test_an_upload_that_breaks_off_leaves_nothing(here):
 
 
 # -- P8: references ---------------------------------------------------------
-def test_p8_a_file_stays_until_its_last_image_goes(here):
+def test_p8_a_file_stays_pinned_until_its_last_image_is_deleted(here):
     node = here.node()
     refs = PinReferences(node, 'swarm')
     data = data_of(2 * MIB, 29)
@@ -184,14 +185,13 @@ def test_p8_a_file_stays_until_its_last_image_goes(here):
 @pytest.mark.parametrize(
     'times', [15, pytest.param(400, marks=pytest.mark.long)]
 )
-def test_p8_storing_and_giving_up_one_file_at_once(here, times, rng):
-    """However they meet: when both are done, what was acknowledged is pinned,
-    and whole."""
+def test_p8_concurrent_store_and_unpin_of_one_file(here, times, rng):
+    """In every interleaving, an acknowledged file ends up pinned and complete."""
     data = data_of(MIB + 1, 30)
     nodes = [here.node(timeout=2.0) for _ in range(3)]
 
     def later(delay, do, *arguments):
-        time.sleep(delay)  # so that they meet in another way each time
+        time.sleep(delay)  # vary the interleaving
         return do(*arguments)
 
     def put(image):
@@ -204,23 +204,23 @@ def test_p8_storing_and_giving_up_one_file_at_once(here, times, rng):
     with ThreadPoolExecutor(3) as pool:
         for number in range(times):
             new = PinReference(str(uuid.uuid4()), cid, NONCE)
-            if number % 2:  # what is short meets more often
-                longest, what = 0.006, [(keeping.pin, new)]
+            if number % 2:  # short operations overlap more often
+                longest, operations = 0.006, [(keeping.pin, new)]
             else:
-                longest, what = 0.03, [(put, new.image)]
+                longest, operations = 0.03, [(put, new.image)]
             if number % 8 == 0:
-                what.append((nodes[2].collect,))
-            what.append((leaving.leave, old))
+                operations.append((nodes[2].collect,))
+            operations.append((leaving.leave, old))
             done = [
-                pool.submit(later, rng.random() * longest, *each)
-                for each in what
+                pool.submit(later, rng.random() * longest, *item)
+                for item in operations
             ]
             try:
-                for each in reversed(done):
-                    each.result()
+                for item in reversed(done):
+                    item.result()
             except (errors.ChunkMissing, errors.ImageDataUnavailable):
-                # Collected before it was referred to: that is not
-                # acknowledged, and nothing is left of it.
+                # The file was garbage-collected before it was referenced. The
+                # write is not acknowledged, and leaves no reference.
                 assert number % 8 == 0 and new not in keeping.all()
                 put(new.image)
             assert nodes[0].is_pinned(cids.parse(cid))
@@ -229,8 +229,9 @@ def test_p8_storing_and_giving_up_one_file_at_once(here, times, rng):
 
 
 def test_p8_what_is_stored_just_before_the_unpin_stays_pinned(here):
-    """Found by three writers: a node that collects holds an unpin back, while
-    somebody stores the file and sees it pinned."""
+    """Regression test: garbage collection on the node delays an unpin, while
+    another writer stores the file and sees it as pinned.
+    """
     node, image = here.node(), str(uuid.uuid4())
     cid = store(node, data_of(MIB + 1, 32), image=image, name='held').cid
     new = PinReference(str(uuid.uuid4()), cid, NONCE)
@@ -248,16 +249,16 @@ def test_p8_what_is_stored_just_before_the_unpin_stays_pinned(here):
     assert not node.is_pinned(cids.parse(cid))
 
 
-def test_p8_a_pin_that_went_missing_is_mended(here):
+def test_p8_a_missing_pin_is_repaired(here):
     node = here.node(timeout=1.0)
     refs = PinReferences(node, 'mend')
     cid = store(node, data_of(2 * MIB, 31), name='mend').cid
     node.unpin(cids.parse(cid))
-    node.collect()  # the entry keeps the file all the same
+    node.collect()  # the reference still protects the file
     assert refs.repair() == [] and node.is_pinned(cids.parse(cid))
 
 
-def test_a_pin_for_nobody_goes_after_a_while(here):
+def test_an_orphaned_pin_is_removed_after_a_grace_period(here):
     node = here.node()
     refs = PinReferences(node, 'orphans')
     cid = node.add(iter([b'of an upload whose process died']), refs.pin_name)
@@ -273,13 +274,13 @@ def test_a_pin_for_nobody_goes_after_a_while(here):
 )
 def test_p1_what_was_acknowledged_survives_a_kill(tmp_path, kills, rng):
     kubo.needed()
-    made = kubo.Kubo(tmp_path / 'k')
+    daemon = kubo.Kubo(tmp_path / 'k')
     try:
         acknowledged = {}
         for turn in range(kills):
-            made.start()
-            node = made.node()
-            killer = threading.Timer(0.1 + rng.random(), made.process.kill)
+            daemon.start()
+            node = daemon.node()
+            killer = threading.Timer(0.1 + rng.random(), daemon.process.kill)
             killer.start()
             try:
                 for number in range(200):
@@ -288,45 +289,45 @@ def test_p1_what_was_acknowledged_survives_a_kill(tmp_path, kills, rng):
             except errors.GeoError:
                 pass
             killer.join()
-            made.kill()
-        made.start()
-        node = made.node()
+            daemon.kill()
+        daemon.start()
+        node = daemon.node()
         node.collect()
         assert acknowledged
-        kept = {ref.cid for ref in PinReferences(node, 'swarm').all()}
+        retained = {ref.cid for ref in PinReferences(node, 'swarm').all()}
         for cid, data in acknowledged.items():
-            assert read(node, cid) == data and cid in kept
+            assert read(node, cid) == data and cid in retained
             assert node.is_pinned(cids.parse(cid))
     finally:
-        made.kill()
+        daemon.kill()
 
 
 # -- ways to reach a node ---------------------------------------------------
 def test_a_unix_socket_and_basic_authentication(tmp_path):
     kubo.needed()
-    made = kubo.Kubo(tmp_path / 'k')
+    daemon = kubo.Kubo(tmp_path / 'k')
     path = tmp_path / 'api.sock'
-    auth = made.folder / 'etc' / 'keys' / 'ipfs.auth'
+    auth = daemon.folder / 'etc' / 'keys' / 'ipfs.auth'
     auth.write_text('basic:glance:a:colon\n')
-    config = made.folder / 'ipfs' / 'config'
-    made.init()
+    config = daemon.folder / 'ipfs' / 'config'
+    daemon.init()
     document = json.loads(config.read_text())
-    document['Addresses']['API'] = [made.site['ipfs_api'], f'/unix{path}']
+    document['Addresses']['API'] = [daemon.site['ipfs_api'], f'/unix{path}']
     config.write_text(json.dumps(document))
     try:
-        made.start()
-        node = made.node(address=f'/unix{path}')
+        daemon.start()
+        node = daemon.node(address=f'/unix{path}')
         data = data_of(2 * MIB, 32)
         assert read(node, store(node, data).cid) == data
         with pytest.raises(errors.PeerRefused):
-            made.node(
+            daemon.node(
                 address=f'/unix{path}', secret='basic:glance:b'
             ).identity()
     finally:
-        made.kill()
+        daemon.kill()
 
 
-def test_p7_tls_and_an_authority_of_ones_own(here, tmp_path):
+def test_p7_ipfs_over_tls_with_a_private_ca(here, tmp_path):
     import ssl
 
     from glance_geo.replication.pki import identity

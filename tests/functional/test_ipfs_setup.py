@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Setting up nodes of IPFS, and sites that have nothing else."""
+"""Setup of IPFS nodes, and sites that have only an ipfs store."""
 
 import hashlib
 import json
@@ -15,10 +15,10 @@ from tests.support.labs import Client, Lab, LabError, Stores, command, wait
 @pytest.mark.long
 def test_a_site_with_only_an_ipfs_store(tmp_path):
     kubo.needed()
-    made = Lab(tmp_path / 'lab')
-    made.up(['lyon', 'metz'], stores=Stores(('swarm',)))
+    lab = Lab(tmp_path / 'lab')
+    lab.up(['lyon', 'metz'], stores=Stores(('swarm',)))
     try:
-        lyon, metz = Client(made, 'lyon'), Client(made, 'metz')
+        lyon, metz = Client(lab, 'lyon'), Client(lab, 'metz')
         data = data_of(3_000_000, 16)
         image = lyon.create(data=data, geo_policy='everywhere')
         metz.wait_active(image)
@@ -26,20 +26,20 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
             hashlib.md5(metz.read(image).content).digest()
             == hashlib.md5(data).digest()
         )
-        wait(lambda: held(made, 'lyon', image)['metz'] == 'complete')
+        wait(lambda: held(lab, 'lyon', image)['metz'] == 'complete')
         for words in (['store', 'gc'], ['status'], ['image', 'list']):
-            command(made, 'lyon', 'glance-geo', *words)
+            command(lab, 'lyon', 'glance-geo', *words)
         shown = command(
-            made, 'lyon', 'glance-geo', 'store', 'show', check=False
+            lab, 'lyon', 'glance-geo', 'store', 'show', check=False
         )
         assert shown.returncode == 1 and 'type geo' in shown.stderr
         assert lyon.delete(image).status_code == 204
-        wait(lambda: not of(made, 'metz', image))
+        wait(lambda: not of(lab, 'metz', image))
     finally:
-        made.down()
+        lab.down()
 
 
-def test_init_says_what_is_wrong(tmp_path):
+def test_ipfs_init_reports_errors_and_is_repeatable(tmp_path):
     from geolab.processes import program
 
     kubo.needed()
@@ -68,11 +68,11 @@ def test_init_says_what_is_wrong(tmp_path):
         (['--new-swarm-key', '--peer', 'paris'], '/p2p/'),
         (['--new-swarm-key', '--ipfs', 'no-such-kubo'], 'install Kubo'),
     ):
-        done = init(*words)
-        assert done.returncode == 1 and text in done.stderr, done.stderr
-        assert len(done.stderr.splitlines()) == 1
+        result = init(*words)
+        assert result.returncode == 1 and text in result.stderr, result.stderr
+        assert len(result.stderr.splitlines()) == 1
     auth = tmp_path / 'auth'
-    done = init(
+    result = init(
         '--new-swarm-key',
         '--auth-file',
         str(auth),
@@ -81,24 +81,24 @@ def test_init_says_what_is_wrong(tmp_path):
         '-f',
         'json',
     )
-    assert done.returncode == 0, done.stderr
-    made = json.loads(done.stdout)
-    assert auth.read_text().strip() not in done.stdout
+    assert result.returncode == 0, result.stderr
+    created = json.loads(result.stdout)
+    assert auth.read_text().strip() not in result.stdout
     for path in (repo / 'swarm.key', repo / 'config'):
         assert path.stat().st_mode & 0o077 == 0
-    # Where its folder is root's, Glance reads it by its group.
+    # If root owns the directory, Glance reads the file through its group.
     assert auth.stat().st_mode & 0o037 == 0
     config = json.loads((repo / 'config').read_text())
     assert config['Bootstrap'] == [] and config['Routing']['Type'] == 'none'
-    # Again, with another site's node: what was there stays.
-    peer = f'/ip4/10.0.0.2/tcp/4001/p2p/{made["peer_id"][:-1]}X'
+    # Running it again with a new peer preserves the existing configuration.
+    peer = f'/ip4/10.0.0.2/tcp/4001/p2p/{created["peer_id"][:-1]}X'
     again = json.loads(init('--peer', peer, '-f', 'json').stdout)
-    assert again['peer_id'] == made['peer_id'] and len(again['peers']) == 1
+    assert again['peer_id'] == created['peer_id'] and len(again['peers']) == 1
     assert again['ipfs_api'] == '/ip4/127.0.0.1/tcp/5999/http'
     assert len(json.loads(init('-f', 'json').stdout)['peers']) == 1
 
 
-def test_the_lab_says_what_it_needs(monkeypatch, tmp_path):
+def test_the_lab_reports_a_missing_kubo(monkeypatch, tmp_path):
     monkeypatch.setattr(kubo.ipfs, 'binary', lambda: None)
     with pytest.raises(LabError, match='make kubo'):
         Lab(tmp_path / 'lab').up(['paris'], stores=Stores(('swarm',)))

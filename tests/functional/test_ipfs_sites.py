@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two real sites with real nodes of IPFS: an ipfs store, and a geo store that
-offers its chunks to the swarm. What they do like any store is in
-``test_sites``."""
+"""Two real sites with real IPFS nodes: an ipfs store, and a geo store that
+publishes its chunks to the swarm. ``test_sites`` covers the behaviour common
+to all stores.
+"""
 
 import json
 import re
@@ -33,7 +34,7 @@ def rennes(lab):
 
 @pytest.fixture
 def mended(lab):
-    """All is up again after the test."""
+    """Restore all links and processes after the test."""
     yield
     lab.heal()
     for site in SITES:
@@ -119,8 +120,8 @@ def test_the_openstack_client_with_an_image_in_ipfs(lab, tmp_path):
     assert target.read_bytes() == path.read_bytes()
 
 
-def whole(client, image):
-    """Return an image's bytes; None: the read failed, or broke off."""
+def read_or_none(client, image):
+    """Return an image's data, or None if the read failed or was interrupted."""
     try:
         answer = client.read(image)
     except httpx.RemoteProtocolError:
@@ -128,13 +129,13 @@ def whole(client, image):
     return answer.content if answer.status_code == 200 else None
 
 
-def test_p2_the_node_that_has_it_is_killed_in_mid_transfer(
+def test_p2_the_source_node_is_killed_during_a_transfer(
     lab, paris, rennes, mended
 ):
     data = data_of(120_000_000, 2)
     image = create(paris, data)
     rennes.wait_active(image)
-    got = []
+    received = []
 
     def read():
         try:
@@ -143,26 +144,26 @@ def test_p2_the_node_that_has_it_is_killed_in_mid_transfer(
             ) as answer:
                 assert answer.status_code == 200
                 for piece in answer.iter_bytes():
-                    got.append(piece)
-            got.append(None)  # the end, as the client sees it
+                    received.append(piece)
+            received.append(None)  # the end, as the client sees it
         except httpx.HTTPError:
             pass
 
     start = lab.bytes()['paris-rennes']
     reader = threading.Thread(target=read)
     reader.start()
-    wait(lambda: sum(map(len, got)) > 2_000_000)
+    wait(lambda: sum(map(len, received)) > 2_000_000)
     lab.kill('paris', 'ipfs')
     reader.join()
-    if got[-1] is None:  # it had all come
-        assert b''.join(got[:-1]) == data
+    if received[-1] is None:  # the transfer had completed
+        assert b''.join(received[:-1]) == data
     else:
-        assert b''.join(got) == data[: sum(map(len, got))]
+        assert b''.join(received) == data[: sum(map(len, received))]
     lab.start('paris', 'ipfs')
-    # Until the nodes have found each other again, reads may break off too.
-    assert wait(lambda: whole(rennes, image), 120) == data
-    moved = lab.bytes()['paris-rennes'] - start
-    assert moved < len(data) * 1.3  # what had come was not sent again
+    # Reads may also be interrupted until the nodes have reconnected.
+    assert wait(lambda: read_or_none(rennes, image), 120) == data
+    transferred = lab.bytes()['paris-rennes'] - start
+    assert transferred < len(data) * 1.3  # received data was not sent again
 
 
 @pytest.mark.long
@@ -175,7 +176,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
         assert answer.status_code == 503, answer.text
         assert 'does not answer' in answer.text, answer.text
         assert '/tcp/' not in answer.text
-    # A connection that was kept may break off first.
+    # A pooled connection may be interrupted first.
     assert re.search(
         '/tcp/.*(is unreachable|was interrupted): .',
         (lab.folder / 'paris' / 'log' / 'glance-api.log').read_text(),
@@ -197,8 +198,8 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
     failed = command(lab, 'paris', 'glance-geo', 'ipfs', 'show', check=False)
     assert failed.returncode == 1 and len(failed.stderr.splitlines()) == 1
     # A geo image is served meanwhile (P3), and one can be deleted.
-    kept = paris.create(data=b'in the chunk store')
-    assert paris.read(kept).content == b'in the chunk store'
+    geo_image = paris.create(data=b'in the chunk store')
+    assert paris.read(geo_image).content == b'in the chunk store'
     assert paris.delete(image).status_code == 204
     lab.start('paris', 'ipfs')
     wait(
@@ -209,25 +210,27 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
     )
 
 
-def test_p3_what_a_site_pins_is_read_with_the_link_down(
+def test_p3_pinned_images_are_read_with_the_link_down(
     lab, paris, rennes, mended
 ):
     data = data_of(5_000_000, 4)
-    here = create(paris, data, geo_policy='everywhere')
-    far = create(paris, data_of(1_000_000, 5))
-    wait(lambda: held(lab, 'rennes', here).get('rennes') == 'complete')
-    for image in (here, far):
+    pinned = create(paris, data, geo_policy='everywhere')
+    remote = create(paris, data_of(1_000_000, 5))
+    wait(lambda: held(lab, 'rennes', pinned).get('rennes') == 'complete')
+    for image in (pinned, remote):
         rennes.wait_active(image)
     lab.isolate('paris')
-    assert rennes.read(here).content == data
-    answer = rennes.read(far)
-    assert answer.status_code == 503 and far in answer.text
+    assert rennes.read(pinned).content == data
+    answer = rennes.read(remote)
+    assert answer.status_code == 503 and remote in answer.text
     lab.heal()
-    assert wait(lambda: rennes.read(far).status_code == 200, 60)
+    assert wait(lambda: rennes.read(remote).status_code == 200, 60)
 
 
 @pytest.mark.long
-def test_pins_follow_placement_and_holdings_say_which(lab, paris, rennes):
+def test_pins_follow_placement_and_appear_in_replica_reports(
+    lab, paris, rennes
+):
     image = create(paris, data_of(4_000_000, 6))
     wait(lambda: held(lab, 'rennes', image).get('paris') == 'complete')
     assert held(lab, 'rennes', image)['rennes'] == 'none'
@@ -263,7 +266,7 @@ def test_p8_two_images_of_one_cid(lab, paris):
 
 
 @pytest.mark.long
-def test_p4_bits_of_a_deletion_that_met_a_change_are_given_back(
+def test_p4_ipfs_data_is_restored_after_a_delete_update_conflict(
     lab, paris, rennes, mended
 ):
     data = data_of(2_000_000, 17)
@@ -300,9 +303,9 @@ def test_p4_bits_of_a_deletion_that_met_a_change_are_given_back(
 
 
 def test_p7_locations_that_are_not_ours_are_refused(lab, paris):
-    """A user who may set locations can not claim what he was not given."""
-    mine = create(paris, data_of(1_000_000, 8))
-    url = paris.show(mine)['locations'][0]['url']
+    """A user who may set locations cannot claim another image's data."""
+    own_image = create(paris, data_of(1_000_000, 8))
+    url = paris.show(own_image)['locations'][0]['url']
     assert isinstance(location.parse(url), location.IPFSLocation)
     other = create(paris, b'another')
     cid = location.parse(paris.show(other)['locations'][0]['url']).cid
@@ -325,14 +328,14 @@ def test_p7_locations_that_are_not_ours_are_refused(lab, paris):
         )
         assert answer.status_code in (400, 403), (bad, answer.text)
         assert paris.show(image)['status'] == 'queued'
-    assert paris.read(mine).status_code == 200
+    assert paris.read(own_image).status_code == 200
 
 
 def test_a_signed_location_of_something_else_than_a_file(lab, paris):
-    """Such as of a store that was attacked: an error, no empty image."""
+    """For example from a compromised store: an error, not an empty image."""
     from glance_geo.core.ipfs import unixfs
 
-    folder = node(lab, 'paris').put_node(unixfs.directory([]))
+    directory = node(lab, 'paris').put_node(unixfs.directory([]))
     key_id, key = (
         (lab.folder / 'paris' / 'etc' / 'keys' / 'location.keys')
         .read_text()
@@ -340,7 +343,7 @@ def test_a_signed_location_of_something_else_than_a_file(lab, paris):
     )
     image = paris.create()
     url = location.issue_ipfs(
-        'swarm', image, str(folder), '1' * 16, key_id, bytes.fromhex(key)
+        'swarm', image, str(directory), '1' * 16, key_id, bytes.fromhex(key)
     ).uri
     answer = paris.patch(
         image,
@@ -375,7 +378,7 @@ def test_an_upload_that_is_cut_short_leaves_nothing(lab, paris):
 
 # -- the geo store's chunks in the swarm ------------------------------------
 def traffic(lab):
-    """Return what rennes's agent got from paris's, in bytes."""
+    """Return the bytes that the agent at rennes received from paris."""
     status = json.loads(
         command(lab, 'rennes', 'glance-geo', 'status', '-f', 'json')
     )
@@ -397,7 +400,7 @@ def test_p5_chunks_come_from_the_swarm(lab, paris, rennes):
     before = traffic(lab)
     assert rennes.read(image).content == data
     assert traffic(lab) - before < 1_000_000  # records, no chunks
-    # An update of it: only what is new is read from the swarm.
+    # For an updated image, only new chunks are read from the swarm.
     changed = bytearray(data)
     changed[5_000_000:5_000_100] = b'!' * 100
     second = paris.create(data=bytes(changed))
@@ -407,8 +410,8 @@ def test_p5_chunks_come_from_the_swarm(lab, paris, rennes):
     assert rennes.read(second).content == bytes(changed)
     assert lab.bytes()['paris-rennes'] - start < 1_500_000
     assert cids.parse(row['cid'])
-    for each in (image, second):
-        assert paris.delete(each).status_code == 204
+    for image_id in (image, second):
+        assert paris.delete(image_id).status_code == 204
     wait(
         lambda: (
             not of(lab, 'paris', image, 'geo')
@@ -419,7 +422,7 @@ def test_p5_chunks_come_from_the_swarm(lab, paris, rennes):
 
 
 @pytest.mark.long
-def test_chunks_come_from_peers_when_the_swarm_has_them_not(
+def test_chunks_come_from_peers_when_the_swarm_lacks_them(
     lab, paris, rennes, mended
 ):
     data = data_of(3_000_000, 12)
@@ -444,7 +447,7 @@ def test_chunks_come_from_the_swarm_when_agents_do_not_answer(
 
 
 @pytest.mark.long
-def test_p7_what_placement_keeps_here_is_not_published(lab, paris):
+def test_p7_images_with_local_placement_are_not_published(lab, paris):
     image = paris.create(data=data_of(2_000_000, 14), geo_policy='local')
     later = paris.create(data=data_of(2_000_000, 15))
     wait(lambda: of(lab, 'paris', later, 'geo'))
