@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is done now and then, or for each request, does not grow with all that
-there is: no statement reads a whole table, and with nothing to do as many
-steps are taken at a hundred images as at ten."""
+"""The cost of periodic and per-request work does not grow with the amount of
+data.
+
+No statement scans a whole table, and an idle node does about as much work with
+100 images as with 10.
+"""
 
 import io
 import re
@@ -46,7 +49,7 @@ BIG = (
     'entries',
     'terms',
 )
-"""Tables that have more rows the more there is."""
+"""Tables that grow with the amount of data."""
 
 
 def image_id(number):
@@ -54,13 +57,13 @@ def image_id(number):
 
 
 class Node:
-    """One node's agent, which is not started: its parts are called."""
+    """The agent of one node. It is not started: tests call its parts."""
 
-    def __init__(self, folder, name='paris', limit=0, trash_days=0):
+    def __init__(self, directory, name='paris', limit=0, trash_days=0):
         self.records = RecordStore(
-            backend.open_backend(f'sqlite:///{folder}/{name}.db'), name
+            backend.open_backend(f'sqlite:///{directory}/{name}.db'), name
         )
-        self.store = ChunkStore(folder / f'{name}-chunks', limit=limit)
+        self.store = ChunkStore(directory / f'{name}-chunks', limit=limit)
         self.agent = Agent(
             name,
             f'{name}/{name}',
@@ -107,15 +110,15 @@ class Node:
 
 @pytest.fixture
 def statements(monkeypatch):
-    """Every statement that SQLite runs, by the file of its database."""
+    """The statements that SQLite runs, keyed by database file."""
     seen = {}
     for kind, path in (
         (IndexDatabase, 'path'),
         (backend.SQLiteBackend, '_path'),
     ):
 
-        def connect(self, made=kind._connect, path=path):
-            connection = made(self)
+        def connect(self, original=kind._connect, path=path):
+            connection = original(self)
             connection.set_trace_callback(
                 seen.setdefault(str(getattr(self, path)), set()).add
             )
@@ -125,39 +128,43 @@ def statements(monkeypatch):
     return seen
 
 
-def scans(path, found, but=()):
-    """Return (table, statement) of those that read all of a big table."""
+def scans(path, executed, ignored=()):
+    """Return (table, statement) for each full scan of a large table."""
     bad = []
     with sqlite3.connect(path) as connection:
-        for statement in sorted(found):
+        for statement in sorted(executed):
             if not re.match(
                 r'SELECT|INSERT|UPDATE|DELETE|REPLACE|WITH', statement
             ):
                 continue
-            for *_, what in connection.execute(
+            for *_, detail in connection.execute(
                 f'EXPLAIN QUERY PLAN {statement}'
             ):
-                read = re.match(r'SCAN (\w+)', what)
-                if read and read[1] in BIG and (read[1], statement) not in but:
+                read = re.match(r'SCAN (\w+)', detail)
+                if (
+                    read
+                    and read[1] in BIG
+                    and (read[1], statement) not in ignored
+                ):
                     bad.append((read[1], statement))
     return bad
 
 
-def everything_often(node, manifest):
-    """Do what is done for each request, or each few seconds."""
+def frequent_operations(node, manifest):
+    """Yield (name, function) for each per-request or frequent operation."""
     agent, store, id = node.agent, node.store, image_id(1)
-    kept = node.agent.chunks
+    chunk_backend = node.agent.chunks
     view = store.view([id], manifest)
     yield 'read', lambda: view.load([manifest])
     yield 'is read', lambda: store.refs.mark_used(id, manifest)
     yield 'room', store.check_space
     yield 'tight', store.has_disk_pressure
-    yield 'room soon', kept.maintenance.check_disk_pressure
+    yield 'room soon', chunk_backend.maintenance.check_disk_pressure
     yield 'copy', lambda: store.add_replica(image_id(2), manifest, 'red')
     yield 'no copy', lambda: store.drop_replica(image_id(2), manifest)
     yield 'share', lambda: store.share(id, 'red')
     yield 'check', lambda: store.refs.queue_check(id, manifest, 'x')
-    yield 'settle', lambda: kept._releaser.release(id)
+    yield 'settle', lambda: chunk_backend._releaser.release(id)
     yield 'lease', lambda: store.lease([(id, manifest)], 'rennes')
     yield (
         'promise',
@@ -172,8 +179,8 @@ def everything_often(node, manifest):
     yield (
         'take back',
         lambda: [
-            store.damaged.restore(*found)
-            for found in [*store.damaged.all()][:1]
+            store.damaged.restore(*entry)
+            for entry in [*store.damaged.all()][:1]
         ],
     )
     yield 'upload', lambda: node.create(4, b'four' * 5000)
@@ -181,8 +188,8 @@ def everything_often(node, manifest):
     yield (
         'report',
         lambda: (
-            kept.inventory.mark_changed(id, manifest),
-            kept.inventory.report_touched(),
+            chunk_backend.inventory.mark_changed(id, manifest),
+            chunk_backend.inventory.report_touched(),
         ),
     )
     yield 'delete', lambda: node.delete(4)
@@ -203,12 +210,17 @@ def everything_often(node, manifest):
     yield 'round', lambda: records.join_round(None, begin=True)
     yield 'newer', lambda: list(records.newer(records.vector()))
     yield 'page', lambda: list(records.newer_page({}, 2, b'').records)
-    for asked in ({}, {'each': True}, {'counts': True}):
+    for request in ({}, {'each': True}, {'counts': True}):
         yield (
-            f'stretch {asked}',
-            lambda asked=asked: anti_entropy.answer(
+            f'stretch {request}',
+            lambda request=request: anti_entropy.answer(
                 records,
-                {'index': 'kind/image', 'after': b'1', 'until': b'9', **asked},
+                {
+                    'index': 'kind/image',
+                    'after': b'1',
+                    'until': b'9',
+                    **request,
+                },
             ),
         )
     yield 'states', lambda: list(records.states([f'image/{id}']))
@@ -217,19 +229,19 @@ def everything_often(node, manifest):
     yield 'aside', lambda: list(records.list_quarantine(10))
 
 
-def test_nothing_often_reads_all_of_a_table(tmp_path, statements):
+def test_frequent_operations_scan_no_large_table(tmp_path, statements):
     node = Node(tmp_path, limit=1 << 40)
     manifest = node.create(1, b'one' * 5000)
     bad = {}
-    for what, act in everything_often(node, manifest):
-        for found in statements.values():
-            found.clear()
+    for operation, act in frequent_operations(node, manifest):
+        for executed in statements.values():
+            executed.clear()
         act()
-        for path, found in statements.items():
-            for table, statement in scans(path, found):
-                # Found by a limit: the first ones there are.
-                bad[what, table] = statement
-    # What was set aside is rare, and told only where somebody looks.
+        for path, executed in statements.items():
+            for table, statement in scans(path, executed):
+                # One example statement per operation and table is enough.
+                bad[operation, table] = statement
+    # Quarantined chunks are rare, and are listed only on request.
     bad = {
         key: statement
         for key, statement in bad.items()
@@ -239,36 +251,35 @@ def test_nothing_often_reads_all_of_a_table(tmp_path, statements):
     assert not bad
 
 
-def test_a_collection_with_nothing_to_do_reads_all_of_no_table(
-    tmp_path, statements
-):
+def test_an_idle_gc_scans_only_the_packs_table(tmp_path, statements):
     node = Node(tmp_path, limit=1 << 40)
     node.create(1, b'one' * 5000)
     node.agent.storage.watcher.run_once()
     node.agent.chunks.collector.collect(always=False)
-    for found in statements.values():
-        found.clear()
+    for executed in statements.values():
+        executed.clear()
     node.agent.chunks.collector.collect(always=False)
     node.agent.chunks.maintenance.compact()
     bad = {
         table
-        for path, found in statements.items()
-        for table, _ in scans(path, found)
+        for path, executed in statements.items()
+        for table, _ in scans(path, executed)
     }
     node.close()
-    # One row for 256 MiB: each file is looked for, or its loss not noticed.
+    # One row per 256 MiB. Each pack file is checked in order to detect its
+    # loss.
     assert bad == {'packs'}
 
 
-class Steps:
+class StepCounter:
     """Counts the steps that SQLite takes, in all databases."""
 
     def __init__(self, monkeypatch):
         self.count = 0
         for kind in (IndexDatabase, backend.SQLiteBackend):
 
-            def connect(this, made=kind._connect):
-                connection = made(this)
+            def connect(this, original=kind._connect):
+                connection = original(this)
                 connection.set_progress_handler(self.step, 1)
                 return connection
 
@@ -283,16 +294,16 @@ class Steps:
         return self.count - before
 
 
-def periods(node):
-    """Return what is done each 600 s, 60 s and 2 s."""
-    kept = node.agent.chunks
-    yield lambda: kept.collector.collect(always=False)
-    yield kept.maintenance.compact
+def periodic_tasks(node):
+    """Yield the tasks that run every 600 s, 60 s and 2 s."""
+    chunk_backend = node.agent.chunks
+    yield lambda: chunk_backend.collector.collect(always=False)
+    yield chunk_backend.maintenance.compact
     yield node.agent.storage.site_local_stores.check_trash
     yield lambda: (
         node.agent.storage.watcher.run_once(),
-        kept.inventory.report_touched(),
-        kept.maintenance.check_disk_pressure(),
+        chunk_backend.inventory.report_touched(),
+        chunk_backend.maintenance.check_disk_pressure(),
     )
     yield lambda: tombstone_gc.collect(
         node.records, ['paris'], 7, node.agent.sync_service.tombstones
@@ -300,11 +311,11 @@ def periods(node):
 
 
 @pytest.mark.parametrize('home', ['paris', 'rennes'])
-def test_with_nothing_to_do_more_images_cost_no_more(
+def test_idle_cost_does_not_grow_with_the_image_count(
     tmp_path, monkeypatch, home
 ):
     monkeypatch.setattr(release, '_PATROL_IMAGES', 3)
-    steps, cost = Steps(monkeypatch), {}
+    steps, cost = StepCounter(monkeypatch), {}
     for count in (10, 100):
         node = Node(
             tmp_path / f'{count}'
@@ -327,17 +338,17 @@ def test_with_nothing_to_do_more_images_cost_no_more(
             node.delete(1000 + number, time.time_ns() // 1000)
         node.agent.storage.watcher.run_once()
         for _ in range(2):
-            for act in periods(node):
+            for act in periodic_tasks(node):
                 act()
-        cost[count] = [steps.of(act) for act in periods(node)]
+        cost[count] = [steps.of(act) for act in periodic_tasks(node)]
         node.close()
     assert cost[10][0] > 0, cost
     for few, many in zip(cost[10], cost[100], strict=True):
         assert many < few * 2 + 200, cost
 
 
-def chunk_holder(node):
-    """Return what an agent that starts anew has."""
+def new_chunk_backend(node):
+    """Return the chunk backend of a newly started agent."""
     return ChunkBackend(
         'paris',
         'paris/paris',
@@ -350,10 +361,8 @@ def chunk_holder(node):
     )
 
 
-def test_starting_costs_each_image_as_much_however_many_there_are(
-    tmp_path, monkeypatch
-):
-    steps, cost = Steps(monkeypatch), {}
+def test_startup_cost_per_image_is_constant(tmp_path, monkeypatch):
+    steps, cost = StepCounter(monkeypatch), {}
     for count in (20, 100):
         (tmp_path / f'{count}').mkdir()
         node = Node(tmp_path / f'{count}')
@@ -362,34 +371,35 @@ def test_starting_costs_each_image_as_much_however_many_there_are(
             node.store.refs.add(image_id(number), manifest, '0' * 16, 0)
             node.create(number, manifest=manifest)
         node.agent.storage.watcher.run_once()
-        again = ImageWatcher(node.records, [chunk_holder(node)])
+        again = ImageWatcher(node.records, [new_chunk_backend(node)])
         cost[count] = steps.of(again.run_once) / count
         node.close()
     assert cost[100] < cost[20] * 1.5, cost
 
 
-def test_p8_what_was_heard_of_late_is_settled_all_the_same(
+def test_p8_late_references_and_deletions_are_reconciled(
     tmp_path, monkeypatch
 ):
-    """A reference that is entered, and a deletion that is asked for, after
-    the record was followed; and what nothing was heard of."""
+    """Covers a reference added and a deletion requested after the watcher saw
+    the record, and a reference with no queued check.
+    """
     monkeypatch.setattr(release, '_PATROL_IMAGES', 1)
     node = Node(tmp_path)
-    kept, store = node.agent.chunks, node.store
+    chunk_backend, store = node.agent.chunks, node.store
     manifests = [
         node.create(number, bytes([number]) * 20_000) for number in range(4)
     ]
     node.agent.storage.watcher.run_once()
-    kept.collector.collect(always=False)
+    chunk_backend.collector.collect(always=False)
     for number in range(3):
         node.delete(number)
     node.agent.storage.watcher.run_once()
     assert [len(store.refs.all(image_id(n))) for n in range(4)] == [0, 0, 0, 1]
     # An upload that ends after its image was deleted.
     upload(store, image_id(0), '0' * 16, io.BytesIO(b'late'), 4, 'sha512')
-    kept.collector.collect(always=False)
+    chunk_backend.collector.collect(always=False)
     assert not store.refs.all(image_id(0))
-    # A location that Glance gave up before it asked for its deletion.
+    # Glance removes a location before it requests the deletion of its data.
     node.records.update(
         'image',
         image_id(3),
@@ -405,22 +415,22 @@ def test_p8_what_was_heard_of_late_is_settled_all_the_same(
     node.agent.storage.watcher.run_once()
     assert store.refs.all(image_id(3))
     store.refs.queue_check(image_id(3), manifests[3], '0' * 16)
-    kept.collector.collect(always=False)
+    chunk_backend.collector.collect(always=False)
     assert not store.refs.all(image_id(3))
-    # Behind everybody's back.
+    # References without a queued check.
     for number in (1, 2):
         store.refs.add(image_id(number), manifests[number], '0' * 16, 0)
     with store.index.transaction() as connection:
         connection.execute('DELETE FROM unsettled')
     for _ in range(4):
-        kept.collector.collect(always=False)
+        chunk_backend.collector.collect(always=False)
     assert not store.refs.all()
     node.close()
 
 
-def test_p8_an_unreadable_image_keeps_no_other_from_being_settled(tmp_path):
+def test_p8_an_unreadable_image_does_not_block_reconciliation(tmp_path):
     node = Node(tmp_path)
-    kept = node.agent.chunks
+    chunk_backend = node.agent.chunks
     for number in range(3):
         node.create(number, bytes([number]) * 20_000)
     node.agent.storage.watcher.run_once()
@@ -428,7 +438,8 @@ def test_p8_an_unreadable_image_keeps_no_other_from_being_settled(tmp_path):
         'UPDATE entries SET value = ? WHERE key = ?',
         (b'', f'image/{image_id(0)}'),
     )
-    # Nor one whose location was issued under the same id.
+    # An image whose location was issued under the same id blocks nothing
+    # either.
     node.create(4, manifest=bytes(32), under=0)
     for number in (1, 2):
         node.delete(number)
@@ -438,14 +449,14 @@ def test_p8_an_unreadable_image_keeps_no_other_from_being_settled(tmp_path):
         'it is not looked at again and again'
     )
     for always in (False, True):
-        kept.collector.collect(always)
+        chunk_backend.collector.collect(always)
     assert [ref.image for ref in node.store.refs.all()] == [image_id(0)]
     node.close()
 
 
 # -- counts -------------------------------------------------------------------
-class Busy:
-    """A store to which all kinds of things are done."""
+class RandomWorkload:
+    """A chunk store that receives random operations."""
 
     def __init__(self, path, rng):
         self.store = ChunkStore(path, limit=1 << 40)
@@ -481,9 +492,9 @@ class Busy:
             self._rng.choice((session.commit, session.abort))()
 
     def lose(self):
-        found = self.store.pack_files()
-        if not self.sessions and found and self._rng.random() < 0.3:
-            self._rng.choice(found).unlink()
+        pack_files = self.store.pack_files()
+        if not self.sessions and pack_files and self._rng.random() < 0.3:
+            self._rng.choice(pack_files).unlink()
             self.store.check_consistency()
 
     def act(self):
@@ -504,12 +515,12 @@ class Busy:
                 session._pack._stream.flush()
 
 
-def test_what_packs_take_is_known_without_a_look_at_them(
+def test_used_bytes_are_known_without_reading_pack_sizes(
     tmp_path, rng, monkeypatch
 ):
     monkeypatch.setattr(packs, 'PACK_MAXIMUM', 60_000)
     monkeypatch.setattr(compact, '_SMALL_PACKS', 2)
-    busy = Busy(tmp_path / 'chunks', rng)
+    busy = RandomWorkload(tmp_path / 'chunks', rng)
     store, sizes = busy.store, directory.StoreDirectory.pack_sizes
     for _ in range(80):
         busy.act()
@@ -522,7 +533,7 @@ def test_what_packs_take_is_known_without_a_look_at_them(
     sessions = busy.sessions
     while sessions:
         sessions.pop().abort()
-    # A count that was lost, or damaged, is made anew.
+    # A lost or damaged counter is rebuilt.
     for value in ('DELETE FROM meta', 'UPDATE meta SET value = 7'):
         with store.index.transaction() as connection:
             connection.execute(
@@ -534,7 +545,7 @@ def test_what_packs_take_is_known_without_a_look_at_them(
     store.close()
 
 
-def test_p7_strangers_have_no_manifest_read_again_and_again(
+def test_p7_unlisted_chunk_requests_do_not_reload_the_manifest(
     tmp_path, monkeypatch, rng
 ):
     node = Node(tmp_path)
@@ -554,18 +565,19 @@ def test_p7_strangers_have_no_manifest_read_again_and_again(
             strange
         ]
     assert len(reads) == 1
-    # Of a part, more may have come.
+    # An incomplete replica is read again, because more chunks may have
+    # arrived.
     inside, members = view.segment(ref)[0].name, ManifestMembers()
-    ((name, place),) = view.locate([ref.name]).items()
-    node.store.damaged.quarantine(name, place, 'x')
+    ((name, position),) = view.locate([ref.name]).items()
+    node.store.damaged.quarantine(name, position, 'x')
     assert members.find_unlisted(view, manifest, [inside]) == [inside]
-    node.store.damaged.restore(name, place)
+    node.store.damaged.restore(name, position)
     assert members.find_unlisted(view, manifest, [inside]) == []
     node.close()
 
 
-class Pulled:
-    """A source of chunks that tells when it has given some."""
+class ObservedSource:
+    """A chunk source that calls a function before it returns each chunk."""
 
     label = 'a test'
 
@@ -589,7 +601,7 @@ class Pulled:
         return frames()
 
 
-def test_p9_a_pull_is_told_of_without_counting_all_of_it(
+def test_p9_pull_progress_is_reported_without_recounting_chunks(
     tmp_path, monkeypatch, rng
 ):
     monkeypatch.setattr(writer, 'BATCH', 4)
@@ -600,7 +612,7 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     origin, node = Node(tmp_path / 'a'), Node(tmp_path, 'rennes')
     manifest = origin.create(1, rng.randbytes(8_000_000))
     node.create(1, home='rennes', manifest=manifest)
-    kept, told, counted = node.agent.chunks, [], []
+    chunk_backend, reports, counted = node.agent.chunks, [], []
     node.agent.storage.watcher.run_once()
     held = LocalChunkView.chunk_counts
 
@@ -611,12 +623,12 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
     monkeypatch.setattr(LocalChunkView, 'chunk_counts', count)
 
     def given():
-        kept.inventory.report_touched()
+        chunk_backend.inventory.report_touched()
         record = node.records.get('holding', f'{image_id(1)}.rennes/rennes')
         if record is not None:
             held = resolved_values(record)['holding']
             if held['total']:
-                told.append((held['here'], held['total']))
+                reports.append((held['here'], held['total']))
 
     monkeypatch.setattr(
         node.agent.transfers.fetcher,
@@ -624,22 +636,22 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         lambda *_: [
             Candidate(
                 'a',
-                Pulled(origin.store, image_id(1), given),
+                ObservedSource(origin.store, image_id(1), given),
                 SourceRank.COMPLETE,
             )
         ],
     )
-    assert kept.puller._pull(image_id(1), manifest)
-    kept.inventory.report_touched()
+    assert chunk_backend.puller._pull(image_id(1), manifest)
+    chunk_backend.inventory.report_touched()
     given()
-    total = told[-1][1]
-    assert told[-1] == (total, total)
-    assert len({here for here, _ in told}) > 10, 'it was told on the way'
-    assert told == sorted(told)
-    assert all(here < total for here, _ in told[: total // 2])
+    total = reports[-1][1]
+    assert reports[-1] == (total, total)
+    assert len({here for here, _ in reports}) > 10, 'it was told on the way'
+    assert reports == sorted(reports)
+    assert all(here < total for here, _ in reports[: total // 2])
     assert len(counted) <= 6, 'counting does not grow with the reports'
     counted.clear()
-    kept.collector.recheck_replicas()
+    chunk_backend.collector.recheck_replicas()
     assert not counted, 'it is known to be whole'
     node.store.damaged.quarantine(
         *next(
@@ -651,11 +663,11 @@ def test_p9_a_pull_is_told_of_without_counting_all_of_it(
         ),
         'a test',
     )
-    kept.collector.recheck_replicas()
+    chunk_backend.collector.recheck_replicas()
     given()
     assert (
         counted
-        and told[-1][0] == told[-1][1]
+        and reports[-1][0] == reports[-1][1]
         and not resolved_values(
             node.records.get('holding', f'{image_id(1)}.rennes/rennes')
         )['holding']['total']

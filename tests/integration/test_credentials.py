@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P7: certificates end, are renewed, and change their authority, while sites
-go on talking to each other. Real agents, over real TLS."""
+"""P7: sites keep communicating while certificates expire, are renewed or move
+to another CA. Uses real agents over real TLS.
+"""
 
 import logging
 import time
@@ -23,20 +24,20 @@ def authority(tmp_path):
 
 @pytest.fixture
 def pair(tmp_path, authority):
-    """Two sites that serve and know each other; nothing runs by itself."""
-    made = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
-    for site in made:
+    """Two connected sites with no background tasks."""
+    sites = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
+    for site in sites:
         site.serve()
-    for site, other in (made, made[::-1]):
+    for site, other in (sites, sites[::-1]):
         site.connect([other])
-    yield made
-    for site in made:
+    yield sites
+    for site in sites:
         site.stop()
 
 
 def peer(site):
-    (found,) = site.agent.peers.values()
-    return found
+    (client,) = site.agent.peers.values()
+    return client
 
 
 def copy(source, site, *files):
@@ -44,22 +45,22 @@ def copy(source, site, *files):
         (site.keys / file).write_bytes((source / file).read_bytes())
 
 
-def made_anew(site, tmp_path, authority, days=730):
-    """Return a folder with new keys for a site, as an operator makes them."""
-    folder = tmp_path / f'renewed-{time.time_ns()}'
+def create_new_keys(site, tmp_path, authority, days=730):
+    """Return a directory with new keys for a site."""
+    directory = tmp_path / f'renewed-{time.time_ns()}'
     identity.create_node(
-        authority, folder, site.name, site.name, ['127.0.0.1'], days=days
+        authority, directory, site.name, site.name, ['127.0.0.1'], days=days
     )
-    return folder
+    return directory
 
 
 # -- files that change --------------------------------------------------------
-def test_p7_renewed_files_count_without_a_restart(pair, tmp_path, authority):
+def test_p7_renewed_files_apply_without_a_restart(pair, tmp_path, authority):
     paris, rennes = pair
     peer(rennes).notify()
     before = peer(rennes).certificate
-    copy(made_anew(paris, tmp_path, authority), paris, *FILES)
-    # Seen once, they may still be being copied.
+    copy(create_new_keys(paris, tmp_path, authority), paris, *FILES)
+    # The first check ignores a change, because the copy may be incomplete.
     assert not paris.credentials.reload() and paris.credentials.reload()
     assert not paris.credentials.reload()
     peer(rennes).notify()
@@ -67,66 +68,66 @@ def test_p7_renewed_files_count_without_a_restart(pair, tmp_path, authority):
     peer(paris).notify()
 
 
-def cut_short(site, folder):
+def cut_short(site, directory):
     (site.keys / 'site.crt').write_bytes(
-        (folder / 'site.crt').read_bytes()[:400]
+        (directory / 'site.crt').read_bytes()[:400]
     )
 
 
-def half(site, folder):
-    copy(folder, site, 'site.crt')
+def half(site, directory):
+    copy(directory, site, 'site.crt')
 
 
-def other_half(site, folder):
-    copy(folder, site, 'site.key')
+def other_half(site, directory):
+    copy(directory, site, 'site.key')
 
 
-def of_nobody(site, folder):
+def of_nobody(site, directory):
     (site.keys / 'ca.crt').write_bytes(b'')
 
 
-def unsigned(site, folder):
-    """The change of authorities, in the wrong order."""
-    identity.create_authority(folder / 'other')
-    copy(folder / 'other', site, 'ca.crt')
+def unsigned(site, directory):
+    """Rotate the CA in the wrong order."""
+    identity.create_authority(directory / 'other')
+    copy(directory / 'other', site, 'ca.crt')
 
 
-def of_another(site, folder):
+def of_another(site, directory):
     identity.create_node(
-        site.authority, folder / 'lyon', 'lyon', 'lyon', ['127.0.0.1']
+        site.authority, directory / 'lyon', 'lyon', 'lyon', ['127.0.0.1']
     )
-    copy(folder / 'lyon', site, *FILES)
+    copy(directory / 'lyon', site, *FILES)
 
 
-def ended(site, folder):
+def ended(site, directory):
     identity.create_node(
         site.authority,
-        folder / 'ended',
+        directory / 'ended',
         'paris',
         'paris',
         ['127.0.0.1'],
         days=0,
     )
-    copy(folder / 'ended', site, *FILES)
+    copy(directory / 'ended', site, *FILES)
 
 
 @pytest.mark.parametrize(
     'spoil',
     [cut_short, half, other_half, of_nobody, unsigned, of_another, ended],
 )
-def test_p3_files_that_do_not_fit_leave_the_old_ones_in_use(
+def test_p3_invalid_files_leave_the_old_ones_in_use(
     pair, tmp_path, authority, caplog, spoil
 ):
     paris, rennes = pair
-    folder = made_anew(paris, tmp_path, authority)
-    spoil(paris, folder)
+    directory = create_new_keys(paris, tmp_path, authority)
+    spoil(paris, directory)
     for _ in range(5):
         assert not paris.credentials.reload()
     assert caplog.text.count('stay in use') == 1
     for site in pair:
         site.connect([other for other in pair if other is not site])
         peer(site).notify()
-    copy(folder, paris, *FILES)
+    copy(directory, paris, *FILES)
     assert paris.credentials.reload(immediately=True)
     peer(rennes).notify()
     peer(paris).notify()
@@ -143,11 +144,9 @@ def test_a_missing_file_is_waited_for(pair):
     peer(paris).notify()
 
 
-# -- another authority --------------------------------------------------------
-def test_p7_another_authority_and_no_moment_without_each_other(
-    pair, tmp_path, authority
-):
-    """As the guide has it, one site after the other."""
+# -- CA rotation --------------------------------------------------------------
+def test_p7_ca_rotation_never_disconnects_sites(pair, tmp_path, authority):
+    """Follows the guide, one site after the other."""
     paris, rennes = pair
     new = tmp_path / 'new-ca'
 
@@ -171,12 +170,12 @@ def test_p7_another_authority_and_no_moment_without_each_other(
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
 
     def renew(site):
-        (its,) = (
-            one
-            for one in issued.list_issued(new)
-            if one.certificate.site == site.name
+        (issued_entry,) = (
+            entry
+            for entry in issued.list_issued(new)
+            if entry.certificate.site == site.name
         )
-        identity.renew_node(new, site.keys, its)
+        identity.renew_node(new, site.keys, issued_entry)
 
     each_in_turn(renew)
     identity.remove_replaced_ca(new)
@@ -184,10 +183,8 @@ def test_p7_another_authority_and_no_moment_without_each_other(
     assert len(paris.credentials.status()['trusted_cas']) == 1
 
 
-def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
-    pair, tmp_path, authority
-):
-    """Not on connections that were made before, either."""
+def test_p7_a_removed_ca_is_no_longer_trusted(pair, tmp_path, authority):
+    """This also applies to existing connections."""
     paris, rennes = pair
     new = tmp_path / 'new-ca'
     identity.create_authority(new, replaces=authority)
@@ -207,8 +204,8 @@ def test_p7_an_authority_that_was_taken_out_is_trusted_no_more(
         peer(paris).notify()
 
 
-# -- certificates that end ----------------------------------------------------
-def begins_with_an_ended_one(site):
+# -- certificate expiry -------------------------------------------------------
+def restart_with_expired_certificate(site):
     identity.create_node(
         site.authority,
         site.keys,
@@ -223,56 +220,56 @@ def begins_with_an_ended_one(site):
     site.serve()
 
 
-def test_p9_both_ends_say_whose_certificate_has_ended(pair, caplog):
+def test_p9_both_ends_report_whose_certificate_has_expired(pair, caplog):
     paris, rennes = pair
-    begins_with_an_ended_one(rennes)
+    restart_with_expired_certificate(rennes)
     assert 'the certificate of rennes/rennes expired' in caplog.text
     assert 'keys renew rennes' in caplog.text
     (error,) = [
-        each for each in caplog.records if each.levelno == logging.ERROR
+        entry for entry in caplog.records if entry.levelno == logging.ERROR
     ]
-    # The one that is fine asks the other.
-    asks = paris.client('rennes', rennes.port)
+    # The site with the valid certificate is the client.
+    client = paris.client('rennes', rennes.port)
     with pytest.raises(
         errors.Unreachable,
         match="site rennes .*the peer's certificate has expired: to renew, "
         'run "gla',
     ):
-        asks.notify()
-    assert asks.certificate_days_left < 0
-    assert asks.certificate_expiry_timestamp < time.time()
+        client.notify()
+    assert client.certificate_days_left < 0
+    assert client.certificate_expiry_timestamp < time.time()
     wait(
         lambda: any(
-            'reports that the certificate of this node has expired' in why
-            for why in refused(rennes)
+            'reports that the certificate of this node has expired' in reason
+            for reason in rejection_reasons(rennes)
         )
     )
-    # And the other way round.
-    asks = rennes.client('paris', paris.port)
+    # The site with the expired certificate is the client.
+    client = rennes.client('paris', paris.port)
     with pytest.raises(
         errors.Unreachable,
         match='site paris .*the peer reports that the certificate of this '
         'node has expired',
     ):
-        asks.notify()
+        client.notify()
     wait(
         lambda: any(
-            "the peer's certificate has expired" in why
-            for why in refused(paris)
+            "the peer's certificate has expired" in reason
+            for reason in rejection_reasons(paris)
         )
     )
 
 
-def refused(site):
-    return [each['reason'] for each in site.serving.state()['rejected']]
+def rejection_reasons(site):
+    return [entry['reason'] for entry in site.serving.state()['rejected']]
 
 
 def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
-    """It was fine when the connection was made."""
+    """The certificate was valid when the connection was opened."""
     paris, rennes = pair
     peer(paris).notify()
-    ends = rennes.credentials.certificate.expires_at
-    monkeypatch.setattr(time, 'time_ns', lambda: ends * 1000)
+    expires = rennes.credentials.certificate.expires_at
+    monkeypatch.setattr(time, 'time_ns', lambda: expires * 1000)
     with pytest.raises(
         errors.PeerRefused,
         match='certificate of (paris/paris|rennes/rennes) expired.*keys renew',
@@ -280,7 +277,7 @@ def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
         peer(paris).notify()
 
 
-def test_p9_what_ends_soon_is_said_once_a_day(pair, tmp_path, caplog):
+def test_p9_an_expiry_warning_is_logged_once_a_day(pair, tmp_path, caplog):
     paris, rennes = pair
     identity.create_node(
         rennes.authority,
@@ -293,35 +290,37 @@ def test_p9_what_ends_soon_is_said_once_a_day(pair, tmp_path, caplog):
     )
     assert rennes.credentials.reload(immediately=True)
     peer(paris).notify()
-    watch = expiry.CertificateMonitor(paris.credentials, lambda: [peer(paris)])
-    watch.start()
+    monitor = expiry.CertificateMonitor(
+        paris.credentials, lambda: [peer(paris)]
+    )
+    monitor.start()
     try:
         wait(lambda: 'rennes/rennes in 11 days' in caplog.text)
         assert 'paris/paris' not in caplog.text
-        # It also takes what is in the files, when it is told to.
-        copy(made_anew(paris, tmp_path, paris.authority), paris, *FILES)
+        # The monitor also reloads the files on request.
+        copy(create_new_keys(paris, tmp_path, paris.authority), paris, *FILES)
         before = paris.credentials.certificate
-        watch.renew_now()
+        monitor.renew_now()
         wait(lambda: paris.credentials.certificate != before)
         assert caplog.text.count('rennes/rennes in') == 1
     finally:
-        watch.stop()
+        monitor.stop()
 
 
-def test_what_ends_is_told_by_days():
+def test_expiry_is_described_in_days():
     day = certificates.DAY_US
-    found = [
-        certificates.Certificate(site, site, 0, ends * day + 5)
-        for site, ends in (('a', 131), ('b', 130), ('c', 99), ('d', 100))
+    all_certificates = [
+        certificates.Certificate(site, site, 0, expires * day + 5)
+        for site, expires in (('a', 131), ('b', 130), ('c', 99), ('d', 100))
     ]
-    assert expiry.describe_expiring(found, 100 * day) == [
+    assert expiry.describe_expiring(all_certificates, 100 * day) == [
         'c/c has expired',
         'd/d in 0 days',
         'b/b in 30 days',
     ]
 
 
-def test_an_agent_takes_the_files_of_its_own_site_only(pair, tmp_path):
+def test_an_agent_rejects_the_certificate_of_another_site(pair, tmp_path):
     paris, rennes = pair
     with pytest.raises(
         errors.ConfigurationInvalid,
@@ -331,14 +330,16 @@ def test_an_agent_takes_the_files_of_its_own_site_only(pair, tmp_path):
         Credentials('paris', *rennes.files)
 
 
-def test_records_go_on_while_certificates_change(pair, tmp_path, authority):
-    """P4: with the sync running by itself."""
+def test_replication_continues_while_certificates_change(
+    pair, tmp_path, authority
+):
+    """P4: with background sync running."""
     paris, rennes = pair
     for site in pair:
         site.run()
     for number in range(5):
         site = pair[number % 2]
-        copy(made_anew(site, tmp_path, authority), site, *FILES)
+        copy(create_new_keys(site, tmp_path, authority), site, *FILES)
         assert site.credentials.reload(immediately=True)
         paris.records.create(
             'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site that leaves hands on what it alone has, and says when it may be
-switched off: nothing is lost by that."""
+"""A draining site hands off the images that only it stores, and reports when
+it can be switched off without data loss.
+"""
 
 import threading
 import time
@@ -37,17 +38,19 @@ DATA = data_of(1_500_000)
 def sites(tmp_path, authority, monkeypatch):
     monkeypatch.setattr(handing_on, '_PAUSE_SECONDS', 0.1)
     monkeypatch.setattr(handing_on, '_ALL_SECONDS', 0.1)
-    made = [
+    all_sites = [
         agents.Site(name, tmp_path, authority)
         for name in ('paris', 'rennes', 'nantes')
     ]
-    for site in made:
+    for site in all_sites:
         site.serve()
-    for site in made:
-        site.connect([peer for peer in made if peer is not site], finds=True)
+    for site in all_sites:
+        site.connect(
+            [peer for peer in all_sites if peer is not site], finds=True
+        )
         site.run()
-    yield made
-    for site in made:
+    yield all_sites
+    for site in all_sites:
         site.stop()
 
 
@@ -59,36 +62,37 @@ def is_safe(site):
     return progress(site) is not None and progress(site).safe
 
 
-def keeps(site, manifest):
-    """Say whether a site has promised to keep an image."""
+def has_lease(site, manifest):
+    """Return True if a site has granted a lease on the image."""
     return any(
         lease[:2] == (IMAGE, manifest) for lease in site.store.refs.leases()
     )
 
 
-def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
+def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA)
     agent = Commands(paris)
-    done = drain.drain(agent, ignore_progress, True)
-    assert (done.images, done.handed_off, done.safe) == (1, 1, True)
-    (heir,) = [
+    result = drain.drain(agent, ignore_progress, True)
+    assert (result.images, result.handed_off, result.safe) == (1, 1, True)
+    (target,) = [
         site
         for site in (rennes, nantes)
         if has_complete_replica(site, manifest)
     ]
-    assert keeps(heir, manifest)
+    assert has_lease(target, manifest)
     assert (
-        resolved_values(heir.records.get('image', IMAGE))['home'] == heir.name
+        resolved_values(target.records.get('image', IMAGE))['home']
+        == target.name
     )
-    # It is said again at once, and still true.
-    assert drain.drain(agent, ignore_progress, True) == done
+    # A second drain returns the same result immediately.
+    assert drain.drain(agent, ignore_progress, True) == result
 
     drained, by = drain.leave(agent, ignore_progress)
     assert drained.safe and by in ('rennes', 'nantes')
     for site in sites:
         wait(lambda s=site: membership.retired(s.records.get('site', 'paris')))
-    wait(lambda: 'paris' not in heir.agent.syncs.members())
+    wait(lambda: 'paris' not in target.agent.syncs.members())
     with pytest.raises(errors.SiteRetired, match='was retired at site'):
         drain.leave(agent, ignore_progress)
     paris.stop()
@@ -96,17 +100,17 @@ def test_p8_what_a_site_alone_has_goes_to_another_before_it_leaves(sites):
         assert read(site, manifest) == DATA
 
 
-def test_p8_a_site_that_leaves_is_relied_on_by_nobody(sites):
+def test_p8_a_draining_site_grants_no_leases(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA)
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest)
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    (copy,) = rennes.agent.storage.evictor.evictable()
-    # It gives its copy up, since paris promises to keep it …
-    rennes.agent.storage.evictor.evict(copy)
+    (replica,) = rennes.agent.storage.evictor.evictable()
+    # Rennes evicts its replica under a lease from paris.
+    rennes.agent.storage.evictor.evict(replica)
     paris.agent.storage.drain.begin()
-    # … and so paris has to find another one, and promises nothing more.
+    # Paris must now hand the image off, and grants no new leases.
     wait(lambda: is_safe(paris), 60)
     assert has_complete_replica(rennes, manifest) or has_complete_replica(
         nantes, manifest
@@ -115,14 +119,12 @@ def test_p8_a_site_that_leaves_is_relied_on_by_nobody(sites):
         rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
 
-def test_p8_a_site_leaves_all_parts_of_a_spread_image_to_others(
-    sites, monkeypatch
-):
+def test_p8_a_leaving_site_hands_off_all_shards(sites, monkeypatch):
     monkeypatch.setattr(handing_on, '_IDLE_SECONDS', 0.5)
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='spread')
-    done, by = drain.leave(Commands(paris), ignore_progress)
-    assert done.safe and by in ('rennes', 'nantes')
+    result, by = drain.leave(Commands(paris), ignore_progress)
+    assert result.safe and by in ('rennes', 'nantes')
     paris.stop()
     assert not has_complete_replica(
         rennes, manifest
@@ -131,23 +133,25 @@ def test_p8_a_site_leaves_all_parts_of_a_spread_image_to_others(
         assert read(site, manifest) == DATA
 
 
-def test_p8_two_that_leave_at_once_do_not_rely_on_each_other(sites):
+def test_p8_two_draining_sites_do_not_rely_on_each_other(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='everywhere')
     for site in (paris, rennes):
         site.agent.storage.drain.begin()
     wait(lambda: is_safe(paris) and is_safe(rennes), 60)
-    assert has_complete_replica(nantes, manifest) and keeps(nantes, manifest)
+    assert has_complete_replica(nantes, manifest) and has_lease(
+        nantes, manifest
+    )
 
 
-def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
+def test_a_partial_replica_needs_no_handoff_if_a_complete_one_exists(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA)
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest, length=1000)
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
     assert not has_complete_replica(rennes, manifest)
-    # Paris is about to leave too, and has not begun to hand it on.
+    # Paris is also leaving, but has not started its handoff.
     membership.set_leaving(paris.records, 'paris', True)
     paris.agent.sync_service.written()
     wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
@@ -157,17 +161,18 @@ def test_a_part_is_nothing_to_hand_on_where_another_site_has_all(sites):
     assert not has_complete_replica(nantes, manifest)
 
 
-def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
+def test_local_placement_blocks_a_drain_until_the_policy_changes(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='local')
-    done, by = drain.leave(Commands(paris), ignore_progress)
-    assert not done.safe and by is None
-    why = (
+    result, by = drain.leave(Commands(paris), ignore_progress)
+    assert not result.safe and by is None
+    reason = (
         'geo_policy=local: the image data stays at paris: give it another '
         'geo_policy, or name another site in geo_sites'
     )
     assert (
-        done.stuck == {IMAGE: why} and done.blocked_reason == f'1 image: {why}'
+        result.stuck == {IMAGE: reason}
+        and result.blocked_reason == f'1 image: {reason}'
     )
     assert not has_complete_replica(
         rennes, manifest
@@ -196,7 +201,7 @@ def test_what_placement_keeps_here_is_an_operators_to_decide(sites):
     )
 
 
-def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
+def test_a_drain_waits_while_disconnected_and_resumes(sites):
     paris, rennes, nantes = sites
     for site in (rennes, nantes):
         site.serving.stop()
@@ -204,8 +209,8 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
         lambda: not any(sync.reachable for sync in paris.agent.syncs.values())
     )
     manifest = paris.create(DATA)
-    done = drain.drain(Commands(paris), ignore_progress, False)
-    assert not done.safe
+    result = drain.drain(Commands(paris), ignore_progress, False)
+    assert not result.safe
     wait(lambda: progress(paris).scanned)
     assert progress(paris).pending[IMAGE] == 'no other site can be reached'
     with pytest.raises(errors.PeerRefused, match='none can be reached'):
@@ -218,15 +223,15 @@ def test_a_site_that_is_cut_off_waits_and_goes_on(sites):
     )
 
 
-def test_a_site_that_is_full_takes_nothing(sites):
+def test_a_full_site_accepts_no_handoff(sites):
     paris, rennes, nantes = sites
     for site in (rennes, nantes):
         site.store.limit = 1_000_000
     manifest = paris.create(DATA)
     paris.agent.storage.drain.begin()
     wait(lambda: progress(paris) is not None and progress(paris).stuck)
-    done = drain.drain(Commands(paris), ignore_progress, True)
-    assert done.stuck == {
+    result = drain.drain(Commands(paris), ignore_progress, True)
+    assert result.stuck == {
         IMAGE: 'not enough free space for the image at site nantes, rennes'
     }
     for site in (rennes, nantes):
@@ -237,7 +242,7 @@ def test_a_site_that_is_full_takes_nothing(sites):
     )
 
 
-def test_a_site_may_stay_after_all(sites):
+def test_a_drain_can_be_cancelled(sites):
     paris, rennes, _ = sites
     manifest = paris.create(DATA)
     agent = Commands(paris)
@@ -250,7 +255,7 @@ def test_a_site_may_stay_after_all(sites):
     rennes.agent.peers['paris'].keep(IMAGE, manifest)
 
 
-def test_p8_many_images_are_promised_together(sites, monkeypatch):
+def test_p8_leases_are_granted_in_batches(sites, monkeypatch):
     paris, rennes, nantes = sites
     monkeypatch.setattr(leases, 'MAX_BATCH_SIZE', 7)
     images = {
@@ -266,32 +271,32 @@ def test_p8_many_images_are_promised_together(sites, monkeypatch):
     paris.agent.sync_service.written()
     paris.agent.storage.drain.begin()
     wait(lambda: is_safe(paris), 60)
-    promised = {
+    leased = {
         lease[:2]
         for site in (rennes, nantes)
         for lease in site.store.refs.leases()
     }
-    assert promised == {*images.items()}
+    assert leased == {*images.items()}
 
 
-def test_p8_what_is_being_read_is_promised_later(sites, monkeypatch):
+def test_p8_a_drain_waits_for_replica_verification(sites, monkeypatch):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='sites', geo_sites='rennes')
     wait(lambda: has_complete_replica(rennes, manifest))
     monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
     verifier = rennes.agent.storage.evictor._verifier
-    reads_well, read_on = verifier._verify, threading.Event()
+    reads_well, resume = verifier._verify, threading.Event()
     monkeypatch.setattr(
         verifier,
         '_verify',
-        lambda *arguments: read_on.wait(20) and reads_well(*arguments),
+        lambda *arguments: resume.wait(20) and reads_well(*arguments),
     )
     paris.agent.storage.drain.begin()
     wait(lambda: 'is still verifying its replica' in str(progress(paris)))
     assert not is_safe(paris)
-    read_on.set()
+    resume.set()
     wait(lambda: is_safe(paris), 60)
-    assert keeps(rennes, manifest)
+    assert has_lease(rennes, manifest)
 
 
 def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
@@ -327,11 +332,11 @@ def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
         reasons.append(reason)
         paris.records.update('image', IMAGE, lambda present: {'updated_at': 1})
 
-    done = drain.drain(
+    result = drain.drain(
         Commands(paris), ignore_progress, True, abandon_the_upload
     )
     assert 'the upload at this site has not finished' in reasons[0]
-    assert 'saving for over an hour' in done.stuck[IMAGE]
+    assert 'saving for over an hour' in result.stuck[IMAGE]
 
 
 def test_a_drain_ends_when_another_command_cancels_it(sites):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images that are like others which both ends have: of what changed, only the
-difference crosses the link."""
+"""Delta transfer: if both sites have a similar image, only the differences
+cross the link.
+"""
 
 import threading
 
@@ -19,7 +20,7 @@ sites = agents.sites
 
 @pytest.fixture
 def slow(monkeypatch):
-    """Have all links seem slow once something came over them."""
+    """Make every link count as slow after its first transfer."""
     monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', float('inf'))
 
 
@@ -27,19 +28,19 @@ def failures(site):
     return site.agent.transfers.traffic.incoming.state()['failures']
 
 
-def test_p5_of_an_updated_image_only_what_changed_comes(sites, slow):
+def test_p5_an_updated_image_is_transferred_as_deltas(sites, slow):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     update.begin(rennes)
-    # Three quarters of it are new: three megabytes, which nothing compresses.
+    # Three quarters of the chunks are new: 3 MB of incompressible data.
     assert update.rest(rennes) < 500_000
-    # What is counted is what crossed the link.
+    # The statistics count the bytes that crossed the link.
     traffic = rennes.agent.transfers.traffic
     assert traffic.tracker.get_stats(update.manifest).moved < 1_500_000
     assert not failures(rennes)
 
 
-def test_where_links_are_fast_all_of_it_comes(sites, monkeypatch):
+def test_fast_links_transfer_full_chunks(sites, monkeypatch):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', 0.5)
@@ -47,45 +48,43 @@ def test_where_links_are_fast_all_of_it_comes(sites, monkeypatch):
     assert update.rest(rennes) > 2_000_000
 
 
-def test_p2_a_base_that_goes_meanwhile_costs_nothing_but_bytes(sites, slow):
+def test_p2_losing_the_base_falls_back_to_full_chunks(sites, slow):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     update.begin(rennes)
     rennes.store.drop_replica(IMAGE, update.base)
     assert update.rest(rennes) > 2_000_000
-    # It was no failure of the other site's.
+    # A missing base does not count as a failure of the peer.
     assert not failures(rennes)
 
 
-def test_who_has_no_base_gives_whole_chunks(sites, slow):
+def test_a_source_without_the_base_sends_full_chunks(sites, slow):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
-    # It was told that it has it a moment ago.
+    # The peer dropped the base just after it reported the replica.
     paris.store.refs.drop(IMAGE, update.base, '0' * 16)
     update.begin(rennes)
     assert update.rest(rennes) > 2_000_000
     assert not failures(rennes)
 
 
-def test_p5_nodes_that_fetch_an_update_tell_each_other_what_changed(
-    sites, slow
-):
+def test_p5_nodes_that_fetch_an_update_exchange_deltas(sites, slow):
     paris, *readers = sites
     update = Update(paris, *readers)
     for site in readers:
         update.begin(site)
-    came = {}
-    reading = [
+    received = {}
+    threads = [
         threading.Thread(
-            target=lambda site=site: came.update(
+            target=lambda site=site: received.update(
                 {site.name: update.rest(site)}
             )
         )
         for site in readers
     ]
-    for each in reading:
-        each.start()
-    for each in reading:
-        each.join()
-    # Three megabytes for each otherwise.
-    assert len(came) == 2 and sum(came.values()) < 3_000_000
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    # Without deltas, each site would receive 3 MB.
+    assert len(received) == 2 and sum(received.values()) < 3_000_000

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites that find each other by their records, with agents that run: nobody
-edits ``peers``, nobody restarts."""
+"""Running agents discover each other through site records, without a change to
+``peers`` or a restart.
+"""
 
 from unittest import mock
 
@@ -24,8 +25,8 @@ authority = agents.authority  # a fixture
 
 @pytest.fixture
 def make(tmp_path, authority):
-    """Return a function that makes a site that runs, with its ``peers``."""
-    made = []
+    """Return a function that starts a site with the given ``peers``."""
+    started = []
 
     def begin(name, *peers, finds=True):
         site = Site(name, tmp_path, authority)
@@ -33,13 +34,13 @@ def make(tmp_path, authority):
         site.connect(peers, finds)
         site.agent.contacts.admission._clock = lambda: float(
             'inf'
-        )  # looks each time
-        made.append(site)
+        )  # disables the cache
+        started.append(site)
         site.run()
         return site
 
     yield begin
-    for site in made:
+    for site in started:
         site.stop()
 
 
@@ -50,8 +51,8 @@ def knows(site, *names):
     )
 
 
-def lets_in(member, *names):
-    """As if a site had these in its ``peers`` too."""
+def trust(member, *names):
+    """Trust these sites, as if they were added to ``peers``."""
     member.agent.contacts.admission.named |= {*names}
     member.agent.contacts.publisher.peers = sorted(
         member.agent.contacts.admission.named - {member.name}
@@ -60,16 +61,16 @@ def lets_in(member, *names):
     member.agent.sync_service.written()
 
 
-def test_p3_a_site_that_one_names_is_found_by_all_without_a_restart(make):
+def test_p3_a_site_trusted_by_one_member_is_discovered_by_all(make):
     paris = make('paris')
     rennes = make('rennes', paris)
-    lets_in(paris, 'rennes', 'lyon')
+    trust(paris, 'rennes', 'lyon')
     wait(knows(paris, 'rennes'))
     lyon = make('lyon', paris)
     for site in (paris, rennes, lyon):
         wait(knows(site, *{'paris', 'rennes', 'lyon'} - {site.name}))
     assert rennes.agent.syncs['lyon'].peer.address == f'127.0.0.1:{lyon.port}'
-    # It is a site as the others: bits go there and come from there.
+    # A discovered site serves image data like any other.
     manifest = lyon.create(data_of(300_000))
     wait(lambda: rennes.records.get('image', IMAGE))
     assert read(rennes, manifest) == data_of(300_000)
@@ -78,7 +79,7 @@ def test_p3_a_site_that_one_names_is_found_by_all_without_a_restart(make):
 def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     paris = make('paris')
     rennes, lyon = make('rennes', paris), make('lyon', paris)
-    lets_in(paris, 'rennes', 'lyon')
+    trust(paris, 'rennes', 'lyon')
     wait(knows(rennes, 'paris', 'lyon'))
     before = rennes.agent.peers['lyon']
     lyon.serving.stop()
@@ -92,7 +93,7 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
         )
     )
     wait(knows(rennes, 'paris', 'lyon'))
-    # Whoever still has the old client is told, as of any other that is away.
+    # The old client raises the same error as for an unreachable site.
     with pytest.raises(errors.Unreachable, match='no longer a peer'):
         before.notify()
     retirement.retire(paris.records, 'lyon', 'paris', True)
@@ -103,16 +104,16 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
 
 def test_a_site_that_advertises_no_address_is_not_contacted(make):
     old = make('old', finds=False)
-    lets_in(old, 'paris')
+    trust(old, 'paris')
     paris = make('paris', old)
     rennes = make('rennes', paris)
-    lets_in(paris, 'rennes', 'old')
+    trust(paris, 'rennes', 'old')
     wait(lambda: rennes.records.get('site', 'old'))
-    looks = rennes.agent.sync_service.discovery.worker.status()['runs']
+    runs = rennes.agent.sync_service.discovery.worker.status()['runs']
     wait(
         lambda: (
             rennes.agent.sync_service.discovery.worker.status()['runs']
-            > looks + 1
+            > runs + 1
         )
     )
     assert (
@@ -124,13 +125,13 @@ def test_a_site_that_advertises_no_address_is_not_contacted(make):
     assert not old.agent.peers
 
 
-def test_a_peer_that_is_dropped_while_it_answers_is_out_of_reach(make):
+def test_a_peer_dropped_during_a_response_is_unreachable(make):
     paris = make('paris')
     peer = make('rennes').client('paris', paris.port)
 
-    def check(answer):
-        """As when another thread comes between the lines of ``ssl``."""
-        socket = answer.extensions['network_stream'].get_extra_info('socket')
+    def check(response):
+        """Simulate another thread closing the client inside ``ssl``."""
+        socket = response.extensions['network_stream'].get_extra_info('socket')
         peer.close()
         socket._sslobj.getpeercert()
 
@@ -139,14 +140,15 @@ def test_a_peer_that_is_dropped_while_it_answers_is_out_of_reach(make):
         peer.notify()
 
 
-def test_p7_a_wrong_address_reaches_nobody_in_the_name_of_a_site(make):
-    """Where the record of a site says that it is where another one is."""
+def test_p7_a_wrong_address_cannot_impersonate_a_site(make):
+    """The record of one site has the address of another site."""
     paris = make('paris')
     rennes, lyon = make('rennes', paris), make('lyon', paris)
-    # It says so when it calls, too: that would count for more than its record.
+    # Lyon's requests advertise the wrong port too, since they override its
+    # record.
     lyon.port = paris.port
     lyon.agent.contacts.publisher.announce()
-    lets_in(paris, 'rennes', 'lyon')
+    trust(paris, 'rennes', 'lyon')
 
     def is_refused():
         sync = rennes.agent.syncs.get('lyon')
@@ -155,20 +157,20 @@ def test_p7_a_wrong_address_reaches_nobody_in_the_name_of_a_site(make):
     wait(is_refused)
     wait(lambda: rennes.agent.syncs['lyon'].reachable is False)
     wait(knows(rennes, 'paris'))
-    # What ``peers`` says wins: paris itself is asked where that has it.
+    # The address in ``peers`` takes precedence.
     assert rennes.agent.peers['paris'].address == f'127.0.0.1:{paris.port}'
 
 
-def test_p6_sites_that_a_member_makes_up_hold_nothing_up(make):
+def test_p6_fake_sites_do_not_delay_replication(make):
     paris = make('paris')
     rennes, lyon = make('rennes', paris), make('lyon', paris)
-    made_up = [f'x{number}' for number in range(200)]
-    for name in made_up:
+    fake_sites = [f'x{number}' for number in range(200)]
+    for name in fake_sites:
         lyon.records.update(
             'site', name, lambda present: {'site': {'address': '127.0.0.1:1'}}
         )
-    lets_in(lyon, *made_up)
-    lets_in(paris, 'rennes', 'lyon')
+    trust(lyon, *fake_sites)
+    trust(paris, 'rennes', 'lyon')
     wait(lambda: 'lyon' in rennes.agent.peers)
     untried = sum(
         sync.reachable is None for sync in rennes.agent.syncs.values()
@@ -179,26 +181,26 @@ def test_p6_sites_that_a_member_makes_up_hold_nothing_up(make):
     assert read(rennes, manifest) == data_of(300_000)
 
 
-def test_p3_a_site_finds_more_others_than_it_tries_at_a_time(monkeypatch):
-    """Also if they answer, and most are none with which it exchanges."""
+def test_p3_discovery_continues_beyond_the_untried_limit(monkeypatch):
+    """The sites respond, and most of them are not gossip peers."""
 
     def answers(sync):
         sync.reachable = True
         return True
 
     monkeypatch.setattr(PeerSync, 'attempt', answers)
-    log = RecordStore(MemoryBackend(), 'paris')
+    records = RecordStore(MemoryBackend(), 'paris')
     others = [f'x{number}' for number in range(4 * discovery._UNTRIED)]
     for name in others:
-        log.merge(
+        records.merge(
             RecordStore(MemoryBackend(), name).create(
                 'site', name, lambda _: {'site': {'address': '10.0.0.1:1'}}
             )
         )
-    syncs = PeerSyncs('paris', log, [], Intervals(), bool, bool)
-    found = discovery.Discovery(
+    syncs = PeerSyncs('paris', records, [], Intervals(), bool, bool)
+    site_discovery = discovery.Discovery(
         'paris',
-        admission.Admission(log, 'paris', others),
+        admission.Admission(records, 'paris', others),
         syncs,
         lambda site, address: mock.Mock(
             site=site, host='10.0.0.1', rtt=None, vector=None
@@ -206,32 +208,32 @@ def test_p3_a_site_finds_more_others_than_it_tries_at_a_time(monkeypatch):
         10.0,
     )
     syncs.start()
-    wait(found.run_once)
+    wait(site_discovery.run_once)
     assert syncs.keys() == {*others}
     syncs.stop()
 
 
-def test_p6_who_makes_up_sites_displaces_its_own_only():
-    let_in = {
+def test_p6_fake_sites_displace_only_sites_of_the_same_member():
+    trusted = {
         'here': 'here',
         'evil': 'here',
         'good': 'here',
         **{f'x{number}': 'evil' for number in range(5000)},
         **{f'y{number}': 'good' for number in range(100)},
     }
-    addresses = dict.fromkeys(let_in, Address('a', 1))
-    found = discovery.select_peers(
-        let_in, addresses, discovery.MAX_DISCOVERED_SITES
+    addresses = dict.fromkeys(trusted, Address('a', 1))
+    selected = discovery.select_peers(
+        trusted, addresses, discovery.MAX_DISCOVERED_SITES
     )
-    assert len(found) == discovery.MAX_DISCOVERED_SITES
-    assert {'evil', 'good', *(f'y{n}' for n in range(100))} <= found.keys()
+    assert len(selected) == discovery.MAX_DISCOVERED_SITES
+    assert {'evil', 'good', *(f'y{n}' for n in range(100))} <= selected.keys()
 
 
 @pytest.mark.parametrize(
     'text',
     ['', 'x', ':1', 'x:0', 'x:65536', 'x:1/a', 'a@b:1', 'x y:1', 'x:1\n', 7],
 )
-def test_p7_what_is_no_address_is_none(text, make):
+def test_p7_an_invalid_address_is_ignored(text, make):
     paris = make('paris')
     paris.agent.contacts.publisher._address = lambda: text
     with forgery.without_validation():

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every way into a site, against every invariant of its records.
+"""Test every write path into a site against every invariant of its records.
 
 ``TABLE`` has one cell for each pair. A cell either generates a test, names the
 existing test that covers it, or says why the pair cannot occur. A generated
-test first lets a valid record in, so that it cannot pass by accident.
+test first writes a valid record, so that it cannot pass by accident.
 """
 
 import contextlib
@@ -95,7 +95,7 @@ class World:
         )
 
 
-# -- entrances ---------------------------------------------------------------
+# -- write paths -------------------------------------------------------------
 def glance_api(world, offer):
     create = getattr(world.data_api, f'{offer.kind}_create')
     create(ADMIN, offer.columns)
@@ -128,9 +128,9 @@ def review_restore(world, offer):
     operations_quarantine.restore(records, entry.id)
 
 
-def sql_database(folder, offer, **more):
+def sql_database(directory, offer, **more):
     """Return the URL of a new Glance database that holds the offer."""
-    url = f'sqlite:///{folder}/{uuid.uuid4()}.db'
+    url = f'sqlite:///{directory}/{uuid.uuid4()}.db'
     engine = sa.create_engine(url)
     models.BASE.metadata.create_all(engine)
     models_metadef.BASE_DICT.metadata.create_all(engine)
@@ -166,24 +166,26 @@ def metadata_import(world, offer):
 
 def backup_restore(world, offer):
     world.forge(offer)
-    folder = world.folder / 'backup'
-    backups.create(folder, 'other', 'node', world.other.records, None)
+    directory = world.folder / 'backup'
+    backups.create(directory, 'other', 'node', world.other.records, None)
     node = restore.RestoreTarget(
         'node', '', '', lambda: world.site.records, None
     )
-    restore.restore(folder, restore.select_backup(folder, True, False), node)
+    restore.restore(
+        directory, restore.select_backup(directory, True, False), node
+    )
 
 
 def bundle_import(world, offer):
     world.forge(offer)
-    folder = world.folder / offer.id
-    bundles.make(world.other, world.site, folder)
-    bundles.import_at(world.site, folder, world.other.name, tell=False)
+    directory = world.folder / offer.id
+    bundles.make(world.other, world.site, directory)
+    bundles.import_at(world.site, directory, world.other.name, tell=False)
 
 
 def replication(world, offer):
-    intake = RecordIngester(world.site.records, world.other.name)
-    intake.take(codec.encode(world.forge(offer)))
+    ingester = RecordIngester(world.site.records, world.other.name)
+    ingester.take(codec.encode(world.forge(offer)))
 
 
 def agent_write(world, offer):
@@ -234,7 +236,7 @@ class Covered(NamedTuple):
 
 
 class Impossible(NamedTuple):
-    """The entrance cannot break the invariant."""
+    """The write path cannot break the invariant."""
 
     reason: str
 
@@ -314,7 +316,7 @@ def world(sites, tmp_path):
     ('entrance', 'invariant'),
     [(entrance, name) for entrance, name, cell in CELLS if cell is GENERATED],
 )
-def test_an_entrance_keeps_an_invariant(world, entrance, invariant):
+def test_a_write_path_keeps_an_invariant(world, entrance, invariant):
     INVARIANTS[invariant](world, entrance)
 
 
@@ -349,17 +351,17 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
     world, monkeypatch
 ):
     frame = codec.encode(world.forge(Offer('task', {'input': float('nan')})))
-    theirs = world.other.records.vector()
+    peer_vector = world.other.records.vector()
 
     def counted_as_seen():
-        intake = RecordIngester(world.site.records, world.other.name)
-        intake.take(frame)
-        return intake.seen(theirs, world.site.name)
+        ingester = RecordIngester(world.site.records, world.other.name)
+        ingester.take(frame)
+        return ingester.seen(peer_vector, world.site.name)
 
-    assert counted_as_seen() != theirs
+    assert counted_as_seen() != peer_vector
     later = quarantine.wall_ms() + quarantine.HOLD_MS
     monkeypatch.setattr(quarantine, 'wall_ms', lambda: later)
-    assert counted_as_seen() == theirs
+    assert counted_as_seen() == peer_vector
     assert len(list(world.site.records.list_quarantine())) == 1
 
 

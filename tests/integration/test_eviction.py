@@ -1,6 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: the last copies of an image are never evicted, also when two nodes try
-at once; only copies that placement does not want go, the oldest first."""
+"""P8: the last replicas of an image are never evicted, even if two nodes try
+concurrently.
+
+Only replicas that placement does not require are evicted, least recently used
+first.
+"""
 
 import threading
 
@@ -24,7 +28,7 @@ sites = agents.sites  # a fixture
 
 
 def fetched(sites, **properties):
-    """An image of paris, whole at rennes and nantes too, as copies."""
+    """Create an image at paris, with cached replicas at rennes and nantes."""
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(1_500_000), **properties)
     for site in (rennes, nantes):
@@ -36,11 +40,11 @@ def fetched(sites, **properties):
 
 
 def evict(site):
-    (copy,) = site.agent.storage.evictor.evictable()
-    return site.agent.storage.evictor.evict(copy)
+    (replica,) = site.agent.storage.evictor.evictable()
+    return site.agent.storage.evictor.evict(replica)
 
 
-def test_p8_a_copy_goes_under_a_lease_that_lasts(sites):
+def test_p8_a_replica_is_evicted_under_a_durable_lease(sites):
     paris, rennes, nantes = sites
     manifest = fetched(sites)
     wait(
@@ -67,13 +71,13 @@ def test_p8_the_home_never_evicts(sites):
     assert paris.agent.storage.evictor.evictable() == []
 
 
-def test_p8_what_placement_wants_here_stays(sites):
+def test_p8_a_required_replica_is_not_evicted(sites):
     fetched(sites, geo_policy='everywhere')
     for site in sites:
         assert site.agent.storage.evictor.evictable() == []
 
 
-def test_p8_cut_off_nothing_is_evicted(sites):
+def test_p8_a_disconnected_site_evicts_nothing(sites):
     paris, rennes, nantes = sites
     manifest = fetched(sites)
     for site in (paris, nantes):
@@ -84,27 +88,27 @@ def test_p8_cut_off_nothing_is_evicted(sites):
     assert has_complete_replica(rennes, manifest)
 
 
-def test_p8_a_copy_stays_while_fewer_are_elsewhere_than_asked_for(sites):
+def test_p8_eviction_needs_a_lease_for_each_required_replica(sites):
     paris = sites[0]
     fetched(sites, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris))
     others = sites[1:]
     for site in others:
         wait(lambda s=site: chosen(s) == chosen(paris))
-    kept, more = sorted(
+    required, surplus = sorted(
         others, key=lambda site: site.name not in chosen(paris).sites
     )
-    kept.serving.stop()
+    required.serving.stop()
     with pytest.raises(
         errors.ImageDataUnavailable,
         match='2 other sites .* only paris promises',
     ):
-        evict(more)
-    kept.serve(kept.port)
-    assert evict(more) > 1_000_000
+        evict(surplus)
+    required.serve(required.port)
+    assert evict(surplus) > 1_000_000
 
 
-def test_what_is_too_many_goes_before_what_was_read(sites):
+def test_surplus_replicas_are_evicted_before_cached_ones(sites):
     rennes = sites[1]
     ids = [f'{number}{IMAGE[1:]}' for number in range(3)]
     for image, policy, days in zip(
@@ -119,25 +123,29 @@ def test_what_is_too_many_goes_before_what_was_read(sites):
                 'UPDATE refs SET used = used - ? WHERE image = ?',
                 (days * 86_400 + 9, image),
             )
-    found = rennes.agent.storage.evictor.evictable()
-    # One that is too many, and was read of late, is of use here.
-    assert [copy.image for copy in found] == [ids[1], ids[0], ids[2]]
+    candidates = rennes.agent.storage.evictor.evictable()
+    # A surplus replica that was read recently is evicted last.
+    assert [replica.image for replica in candidates] == [
+        ids[1],
+        ids[0],
+        ids[2],
+    ]
 
 
-def test_p8_two_that_try_at_once_do_not_both_succeed_on_each_other(sites):
-    """The home is gone: two copies are left, and both want to go."""
+def test_p8_concurrent_evictions_do_not_rely_on_each_other(sites):
+    """The home is down, and both remaining sites try to evict their replica."""
     paris, rennes, nantes = sites
     manifest = fetched(sites)
     paris.serving.stop()
     paris.serving = None
     for _ in range(20):
-        start, gone = threading.Barrier(2), []
+        start, evicted = threading.Barrier(2), []
 
-        def attempt(site, start=start, gone=gone):
+        def attempt(site, start=start, evicted=evicted):
             start.wait()
             try:
                 evict(site)
-                gone.append(site)
+                evicted.append(site)
             except errors.ImageDataUnavailable:
                 pass
 
@@ -149,22 +157,22 @@ def test_p8_two_that_try_at_once_do_not_both_succeed_on_each_other(sites):
             thread.start()
         for thread in threads:
             thread.join()
-        left = [
+        remaining = [
             site
             for site in (rennes, nantes)
             if site.store.find_image_id({IMAGE}, manifest)
         ]
-        assert left, 'both copies went'
-        for site in gone:
-            # The other one is bound by its promise now.
-            (other,) = left
+        assert remaining, 'both copies went'
+        for site in evicted:
+            # The other site is now bound by the lease that it granted.
+            (other,) = remaining
             with pytest.raises(errors.ImageDataUnavailable):
                 evict(other)
             read(site, manifest)
             site.agent.transfers.fetcher.close_idle_sessions(force=True)
 
 
-def test_p8_a_part_promises_nothing(sites):
+def test_p8_a_partial_replica_grants_no_lease(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(9_000_000))
     for site in (rennes, nantes):
@@ -176,7 +184,7 @@ def test_p8_a_part_promises_nothing(sites):
         nantes.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
 
 
-def test_collections_at_once_evict_no_more_than_one_would(sites):
+def test_concurrent_gc_runs_evict_no_more_than_one_run(sites):
     rennes = sites[1]
     fetched(sites)
     rennes.store.limit = 1 << 20
@@ -191,7 +199,7 @@ def test_collections_at_once_evict_no_more_than_one_would(sites):
     assert rennes.agent.storage.evictor.stats.replicas == 1
 
 
-def test_make_room_takes_the_least_recently_read_and_no_more(sites):
+def test_gc_evicts_only_when_the_store_exceeds_its_limit(sites):
     paris, rennes, _ = sites
     manifest = fetched(sites)
     rennes.store.limit = 100 << 20
@@ -202,12 +210,12 @@ def test_make_room_takes_the_least_recently_read_and_no_more(sites):
     assert not rennes.store.replicas()
     assert rennes.agent.storage.evictor.stats.replicas == 1
     assert rennes.agent.status()['evicted']['bytes'] > 1_000_000
-    # What is dead is no reason to evict: compaction frees it.
+    # Unreferenced data causes no eviction, because compaction frees it.
     assert not rennes.store.used_bytes() > rennes.store.limit
     assert paris.store.limit == 0
 
 
-def test_what_is_dead_is_compacted_and_evicts_nothing(sites):
+def test_unreferenced_data_is_compacted_without_eviction(sites):
     _, rennes, _ = sites
     manifest = fetched(sites)
     session = rennes.store.session('red')

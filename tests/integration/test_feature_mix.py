@@ -57,41 +57,41 @@ class Node(Site):
         super().__init__(*arguments)
         self.api = DataAPI(self.records, NoAgent())
 
-    def call(self, path, **document):
-        return self.agent.local_server._dispatch(path, document)
+    def call(self, path, **message):
+        return self.agent.local_server._dispatch(path, message)
 
     def bits(self, image):
         record = self.records.get('image', image)
         return None if record is None else read_image_info(record)
 
-    def has(self, bits):
+    def has(self, image_info):
         here, total, _ = self.store.view(
-            bits.names, *bits.manifests
+            image_info.names, *image_info.manifests
         ).chunk_counts()
         return here == total > 0
 
 
-def read(store, bits, source):
+def read(store, image_info, source):
     reader = ImageReader(
-        store, bits.location_image_id, *bits.manifests, source
+        store, image_info.location_image_id, *image_info.manifests, source
     )
     return b''.join(reader.read()[0])
 
 
 class Cloud:
-    """The nodes, and what their users were told.
+    """The nodes, and the writes that they acknowledged.
 
     :ivar images: id -> data of each active image
     """
 
-    def __init__(self, folder, authority, rng):
-        self.folder, self.rng, self.images = folder, rng, {}
+    def __init__(self, directory, authority, rng):
+        self.folder, self.rng, self.images = directory, rng, {}
         shared = MemoryBackend()
         self.nodes = [
-            Node('paris', folder, authority, 'a', shared),
-            Node('paris', folder, authority, 'b', shared),
-            Node('rennes', folder, authority),
-            Node('nantes', folder, authority),
+            Node('paris', directory, authority, 'a', shared),
+            Node('paris', directory, authority, 'b', shared),
+            Node('rennes', directory, authority),
+            Node('nantes', directory, authority),
         ]
         for node in self.nodes:
             node.serve()
@@ -198,9 +198,10 @@ class Cloud:
         copier = ImageCopier(
             *parts, lambda: ('k1', uploads.KEY), node.api.placement
         )
-        assert not any(each.is_problem for each in copier.run([image]))
+        assert not any(outcome.is_problem for outcome in copier.run([image]))
         assert not any(
-            each.is_problem for each in OldCopyDeleter(*parts).run([image])
+            outcome.is_problem
+            for outcome in OldCopyDeleter(*parts).run([image])
         )
         self.sync(image)
 
@@ -215,10 +216,10 @@ class Cloud:
             node.call('/collect')
 
     def drain(self):
-        """Drain a site, evict what may go elsewhere, and switch it off."""
+        """Drain a site, evict at the other sites, and switch the site off."""
         node = self.rng.choice(self.nodes)
-        leaving = [each for each in self.nodes if each.name == node.name]
-        staying = [each for each in self.nodes if each.name != node.name]
+        leaving = [member for member in self.nodes if member.name == node.name]
+        staying = [member for member in self.nodes if member.name != node.name]
         commands = Commands(node)
         drain.drain(commands, ignore_progress, False)
 
@@ -234,15 +235,15 @@ class Cloud:
             )
 
         wait(is_over, 120)
-        done = drain.drain(commands, ignore_progress, True)
+        result = drain.drain(commands, ignore_progress, True)
         self.evict(staying)
-        handed_on = {
+        handed_off = {
             image: data
             for image, data in self.images.items()
-            if image not in done.stuck and self.readers(image, staying)
+            if image not in result.stuck and self.readers(image, staying)
         }
-        assert not done.safe or handed_on == self.images
-        everything, self.images = self.images, handed_on
+        assert not result.safe or handed_off == self.images
+        everything, self.images = self.images, handed_off
         with self.unreachable(leaving):
             self.check(staying)
         self.images = everything
@@ -277,19 +278,19 @@ class Cloud:
 
     def _has_all_records(self, node):
         return all(
-            node.records.vector() == each.records.vector()
-            for each in self.nodes
+            node.records.vector() == member.records.vector()
+            for member in self.nodes
         )
 
     def backup(self):
         """Back up a node, hide a pack, back up again, and restore."""
         node = self.rng.choice([n for n in self.nodes if n.store.pack_files()])
         name = node.agent.node
-        folder = self.folder / f'backup-{name.replace("/", "-")}'
+        directory = self.folder / f'backup-{name.replace("/", "-")}'
 
         def save():
             return backups.create(
-                folder, node.name, name, node.records, node.store
+                directory, node.name, name, node.records, node.store
             )
 
         first = save()
@@ -299,12 +300,12 @@ class Cloud:
         node.call('/collect')
         second = save()
         covered = self.images.keys() - set(second.not_covered)
-        with self._restored(folder, node) as store:
+        with self._restored(directory, node) as store:
             for image in covered:
                 data = read(store, node.bits(image), NoSource())
                 assert data == self.images[image]
         # The other images of the lost pack must be readable without the node.
-        others = [each for each in self.nodes if each is not node]
+        others = [member for member in self.nodes if member is not node]
         lost = set(second.not_covered) - set(first.not_covered)
         for image in lost & self.images.keys():
             reader = self.rng.choice(self.readers(image, others))
@@ -315,10 +316,10 @@ class Cloud:
         node.call('/collect')
 
     @contextlib.contextmanager
-    def _restored(self, folder, node):
+    def _restored(self, directory, node):
         """Yield a new chunk store that is restored from a backup."""
         path, name = self.folder / self._new_id(), node.agent.node
-        known = referenced_data.ReferencedData(
+        referenced = referenced_data.ReferencedData(
             referenced_data.list_locations(
                 node.records, node.name, name, False
             ),
@@ -326,12 +327,12 @@ class Cloud:
                 node.records, image
             ),
         )
-        chosen = restore.select_backup(folder, False, True)
-        backups.verify(folder, chosen)
+        chosen = restore.select_backup(directory, False, True)
+        backups.verify(directory, chosen)
         target = restore.RestoreTarget(
-            name, str(path), '', None, lambda: known
+            name, str(path), '', None, lambda: referenced
         )
-        restore.restore(folder, chosen, target)
+        restore.restore(directory, chosen, target)
         with contextlib.closing(ChunkStore(path)) as store:
             yield store
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rest of an image comes to where some of it was read, if ``geo_fill``
-says so, and nobody pays for it who reads or keeps something (P5, P6, P8)."""
+"""``geo_fill`` downloads the rest of a partly read image, without delaying
+reads or evicting other replicas (P5, P6, P8).
+"""
 
 import pytest
 
@@ -32,12 +33,12 @@ def _impatient(monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
     monkeypatch.setattr(fill, '_CHECK_SECONDS', 0.05)
-    # Or a reader that goes would leave nothing.
+    # Otherwise read-ahead would fetch the whole image for an aborted read.
     monkeypatch.setattr(schedule, '_READ_AHEAD_MIN', 8)
 
 
-def known(sites, **properties):
-    """An image of paris, of which rennes has heard."""
+def create_image(sites, **properties):
+    """Create an image at paris and wait until rennes has its record."""
     paris, rennes, _ = sites
     manifest = paris.create(data_of(SIZE), **properties)
     wait(lambda: rennes.records.get('image', IMAGE))
@@ -49,7 +50,7 @@ def read_part(site, manifest):
 
 
 def break_off(site, manifest):
-    """Begin to read the whole image, and go."""
+    """Start to read the whole image, then abort."""
     pieces, _ = ImageReader(
         site.store, IMAGE, manifest, site.agent.storage
     ).read()
@@ -57,17 +58,17 @@ def break_off(site, manifest):
     pieces.close()
 
 
-def decided(site):
-    """Return what a site decides when nobody reads any more, as it does."""
-    filler, found = site.agent.chunks.filler, []
+def record_decisions(site):
+    """Return a list that collects the site's fill decisions."""
+    filler, decisions = site.agent.chunks.filler, []
     wanted = filler._fill_mode
 
     def decide(*arguments):
-        found.append(wanted(*arguments))
-        return found[-1]
+        decisions.append(wanted(*arguments))
+        return decisions[-1]
 
     filler._fill_mode = decide
-    return found
+    return decisions
 
 
 def slow(site, rate=500_000):
@@ -76,21 +77,21 @@ def slow(site, rate=500_000):
     )
 
 
-def moved(site):
-    found = site.agent.transfers.traffic.incoming.state()['bytes']
-    return found.get('paris', {}).get('prefetch', 0)
+def filled_bytes(site):
+    by_site = site.agent.transfers.traffic.incoming.state()['bytes']
+    return by_site.get('paris', {}).get('prefetch', 0)
 
 
-def place(site):
-    """Return how the image is at a site, as its own records have it."""
-    bits = read_image_info(site.records.get('image', IMAGE))
-    (found,) = replica_status.list_replicas(
+def replica_at(site):
+    """Return the image's replica status at a site, from that site's records."""
+    image_info = read_image_info(site.records.get('image', IMAGE))
+    (replica,) = replica_status.list_replicas(
         site.records,
-        bits,
+        image_info,
         {site.name: [site.agent.node]},
         site.agent.storage.local_progress.current_reports(IMAGE),
     )
-    return found
+    return replica
 
 
 @pytest.mark.parametrize(
@@ -104,72 +105,72 @@ def place(site):
         (None, read_part, False),
     ],
 )
-def test_p5_the_rest_comes_if_the_image_says_so(sites, fill, do, comes):
+def test_p5_the_fill_follows_the_image_property(sites, fill, do, comes):
     paris, rennes, nantes = sites
-    manifest = known(sites, **({'geo_fill': fill} if fill else {}))
+    manifest = create_image(sites, **({'geo_fill': fill} if fill else {}))
     slow(rennes)
-    found = decided(rennes)
+    decisions = record_decisions(rennes)
     do(rennes, manifest)
-    wait(lambda: found)
-    assert found[0] == (fill if comes else None)
+    wait(lambda: decisions)
+    assert decisions[0] == (fill if comes else None)
     if comes:
         slow(rennes, 50_000_000)
         wait(lambda: has_complete_replica(rennes, manifest))
         wait(lambda: not rennes.agent.chunks.filler.attempts.states())
-        assert moved(rennes) > 0
+        assert filled_bytes(rennes) > 0
     else:
-        assert moved(rennes) == 0
+        assert filled_bytes(rennes) == 0
     assert not nantes.store.replicas()
 
 
-def test_an_image_goes_before_what_is_usual_at_a_site(sites):
+def test_the_site_default_applies_to_an_image_without_geo_fill(sites):
     _, rennes, nantes = sites
-    manifest = known(sites)
+    manifest = create_image(sites)
     wait(lambda: nantes.records.get('image', IMAGE))
     rennes.agent.chunks.filler.default_mode = 'always'
     read_part(rennes, manifest)
-    found = decided(nantes)
+    decisions = record_decisions(nantes)
     read_part(nantes, manifest)
     wait(lambda: has_complete_replica(rennes, manifest))
-    wait(lambda: found)
-    assert found == [None]
-    # It may go like any copy that was read.
+    wait(lambda: decisions)
+    assert decisions == [None]
+    # A filled replica can be evicted like any cached replica.
     wait(lambda: not rennes.agent.chunks.filler.attempts.states())
     assert rennes.agent.storage.evictor.evictable()
 
 
-def test_p9_it_is_said_why_the_rest_comes(sites, caplog):
+def test_p9_the_reason_for_a_fill_is_reported(sites, caplog):
     caplog.set_level('INFO')
     _, rennes, _ = sites
-    manifest = known(sites, geo_fill='always')
+    manifest = create_image(sites, geo_fill='always')
     slow(rennes)
     read_part(rennes, manifest)
-    wait(lambda: place(rennes).progress.state is ReplicaState.PULLING)
-    found = place(rennes)
-    assert found.placement == 'allowed'
-    assert found.reason == (
+    wait(lambda: replica_at(rennes).progress.state is ReplicaState.PULLING)
+    replica = replica_at(rennes)
+    assert replica.placement == 'allowed'
+    assert replica.reason == (
         'geo_fill=always: the rest of the image is downloaded because part '
         'of it was read at this site'
     )
     assert IMAGE in rennes.agent.status()['pulling']
     slow(rennes, 50_000_000)
-    wait(lambda: place(rennes).progress.state is ReplicaState.COMPLETE)
-    assert place(rennes).reason.startswith('geo_policy=on-demand')
+    wait(lambda: replica_at(rennes).progress.state is ReplicaState.COMPLETE)
+    assert replica_at(rennes).reason.startswith('geo_policy=on-demand')
     wait(lambda: any('geo_fill=always wants it' in m for m in caplog.messages))
 
 
 @pytest.mark.parametrize('how', ['policy', 'deletion', 'pause'])
-def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
+def test_p6_a_fill_stops_when_it_is_no_longer_required(sites, how):
     paris, rennes, _ = sites
-    manifest = known(sites, geo_fill='always')
+    manifest = create_image(sites, geo_fill='always')
     slow(rennes, 200_000)
     read_part(rennes, manifest)
-    wait(lambda: moved(rennes) > 0)
+    wait(lambda: filled_bytes(rennes) > 0)
     traffic = rennes.agent.transfers.traffic
     attempts = rennes.agent.chunks.filler.attempts
     if how == 'pause':
         traffic.pause({'kind': 'image', 'name': IMAGE, 'names': [IMAGE]})
-        wait(lambda: place(rennes).progress.state is ReplicaState.FAILED)
+        wait(lambda: replica_at(rennes).progress.state is ReplicaState.FAILED)
         assert 'paused' in attempts.states()[IMAGE].error
         slow(rennes, 50_000_000)
         traffic.resume({})
@@ -182,12 +183,12 @@ def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
     paris.records.update('image', IMAGE, lambda present: change)
     paris.agent.sync_service.written()
     wait(lambda: not attempts.states())
-    # What was asked for before may still come.
+    # Requests in flight may still complete.
     slow(rennes, 50_000_000)
     wait(
         lambda: all(
-            its.is_idle and not its.schedule._requests
-            for its in (
+            transfer.is_idle and not transfer.schedule._requests
+            for transfer in (
                 rennes.agent.transfers.fetcher._streams.transfers.values()
             )
         )
@@ -195,15 +196,19 @@ def test_p6_it_stops_when_it_is_not_wanted_any_more(sites, how):
     assert not has_complete_replica(rennes, manifest)
 
 
-def test_p8_no_copy_goes_for_what_nobody_waits_for(sites, rng):
+def test_p8_a_fill_evicts_no_replica(sites, rng):
     paris, rennes, _ = sites
     other = create(paris, SMALL, rng.randbytes(4_000_000))
     fetch(rennes, SMALL, other)
     rennes.store.limit = 10_000_000
-    manifest = known(sites, geo_fill='always')
+    manifest = create_image(sites, geo_fill='always')
     read_part(rennes, manifest)
-    wait(lambda: place(rennes).progress.state is ReplicaState.DOES_NOT_FIT)
-    assert 'without evicting other replicas' in place(rennes).progress.error
+    wait(
+        lambda: replica_at(rennes).progress.state is ReplicaState.DOES_NOT_FIT
+    )
+    assert (
+        'without evicting other replicas' in replica_at(rennes).progress.error
+    )
     # Nobody is woken for it.
     assert rennes.agent.status()['pulls']['does not fit'] == 0
     rennes.agent.chunks.collector.collect()

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Room is looked at before it is gone: what can't fit is not begun, copies
-leave room for uploads, and the end of the disk is a limit (P8, P9)."""
+"""Capacity checks (P8, P9).
+
+A pull that cannot fit is not started, replicas leave free space for uploads,
+and the size of the disk counts as a limit.
+"""
 
 import math
 from types import SimpleNamespace
@@ -33,52 +36,52 @@ def _impatient(monkeypatch):
     monkeypatch.setattr(capacity, '_CHECK_SECONDS', 0.1)
 
 
-def is_whole(site, image, manifest):
+def is_complete(site, image, manifest):
     here, total, _ = site.store.view([image], manifest).chunk_counts()
     return bool(total) and here == total
 
 
 def state(site, image):
-    found = site.agent.chunks.puller.attempts.states().get(image)
-    return found and found.state
+    attempt = site.agent.chunks.puller.attempts.states().get(image)
+    return attempt and attempt.state
 
 
-def test_p8_what_can_not_fit_is_not_begun_and_drives_nothing_out(sites, rng):
+def test_p8_a_pull_that_cannot_fit_is_not_started_and_evicts_nothing(
+    sites, rng
+):
     paris, rennes, _ = sites
-    copy = create(paris, SMALL, rng.randbytes(3 * MB))
-    fetch(rennes, SMALL, copy)
+    cached_manifest = create(paris, SMALL, rng.randbytes(3 * MB))
+    fetch(rennes, SMALL, cached_manifest)
     rennes.store.limit = 10 * MB
     big = create(paris, BIG, rng.randbytes(20 * MB), geo_policy='everywhere')
     wait(lambda: state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
     rennes.agent.chunks.collector.collect()
     assert rennes.store.used_bytes() < 4 * MB, 'it was not begun'
-    assert is_whole(rennes, SMALL, copy)
+    assert is_complete(rennes, SMALL, cached_manifest)
     create(rennes, OTHER, rng.randbytes(5 * MB))
     text = rennes.agent.chunks.puller.attempts.states()[BIG].error
     assert '19.1 MiB more' in text and '9.5 MiB' in text
     assert rennes.agent.status()['pulls']['does not fit'] == 1
-    # When there is room, it comes.
+    # The pull starts when there is enough free space.
     rennes.store.limit = 60 * MB
-    wait(lambda: is_whole(rennes, BIG, big))
+    wait(lambda: is_complete(rennes, BIG, big))
     wait(lambda: state(rennes, BIG) is None)
 
 
-def test_p8_room_is_made_for_what_fits_once_copies_went_and_no_more(
-    sites, rng
-):
+def test_p8_a_pull_evicts_only_as_much_as_it_needs(sites, rng):
     paris, rennes, _ = sites
-    copies = {}
+    manifests = {}
     for image in (SMALL, OTHER):
-        copies[image] = create(paris, image, rng.randbytes(4 * MB))
-        fetch(rennes, image, copies[image])
+        manifests[image] = create(paris, image, rng.randbytes(4 * MB))
+        fetch(rennes, image, manifests[image])
     rennes.store.limit = 14 * MB
     big = create(paris, BIG, rng.randbytes(7 * MB), geo_policy='everywhere')
-    wait(lambda: is_whole(rennes, BIG, big))
-    assert is_whole(rennes, OTHER, copies[OTHER])
+    wait(lambda: is_complete(rennes, BIG, big))
+    assert is_complete(rennes, OTHER, manifests[OTHER])
     assert rennes.agent.storage.evictor.stats.replicas == 1
 
 
-def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
+def test_p8_a_replica_that_was_just_read_is_evicted_for_an_upload(
     sites, rng, monkeypatch
 ):
     """The write session of the transfer is still open."""
@@ -94,7 +97,7 @@ def test_p8_a_replica_that_was_just_read_makes_room_for_an_upload(
     create(rennes, OTHER, rng.randbytes(2 * MB))
 
 
-def test_p8_copies_leave_room_for_uploads(sites, rng):
+def test_p8_replicas_leave_free_space_for_uploads(sites, rng):
     paris, rennes, _ = sites
     rennes.store._upload_share = 0.5
     rennes.store.limit = 12 * MB
@@ -108,9 +111,12 @@ def test_p8_copies_leave_room_for_uploads(sites, rng):
 
 @pytest.mark.parametrize('writers', [1, 5])
 @pytest.mark.parametrize('before', [0, 3], ids=['at first', 'meanwhile'])
-def test_p8_copies_leave_even_a_small_reserve(tmp_path, rng, writers, before):
-    """It is small on a disk that something else has filled, perhaps while
-    they come."""
+def test_p8_replicas_respect_even_a_small_reserve(
+    tmp_path, rng, writers, before
+):
+    """The reserve is small if other files fill the disk, possibly during the
+    transfer.
+    """
     store, size = ChunkStore(tmp_path, upload_share=0.4), 20_000
     sessions = [store.session(f'project{n}', True) for n in range(writers)]
 
@@ -131,28 +137,30 @@ def test_p8_copies_leave_even_a_small_reserve(tmp_path, rng, writers, before):
     store.close()
 
 
-def test_what_takes_the_room_meanwhile_stops_a_pull(sites, rng, monkeypatch):
+def test_a_pull_stops_when_an_upload_uses_the_free_space(
+    sites, rng, monkeypatch
+):
     paris, rennes, _ = sites
     rennes.store.limit = 20 * MB
     rennes.store._upload_share = 0.25
     check = rennes.agent.chunks.puller.capacity.check
-    took = []
+    uploads = []
 
-    def late(bits, manifest, part):
-        check(bits, manifest, part)
-        if rennes.store.view([BIG], manifest).coverage().size and not took:
-            took.append(create(rennes, OTHER, rng.randbytes(12 * MB)))
+    def late(image_info, manifest, part):
+        check(image_info, manifest, part)
+        if rennes.store.view([BIG], manifest).coverage().size and not uploads:
+            uploads.append(create(rennes, OTHER, rng.randbytes(12 * MB)))
 
     monkeypatch.setattr(rennes.agent.chunks.puller.capacity, 'check', late)
     create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
     wait(lambda: state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
     assert rennes.store.capacity().free_for_uploads > 2 * MB
-    # What came of it is of no use here, and goes since uploads need the room.
+    # The partial replica is useless, and is evicted to free space for uploads.
     wait(lambda: rennes.store.capacity().free_for_uploads > 7 * MB)
-    assert is_whole(rennes, OTHER, took[0])
+    assert is_complete(rennes, OTHER, uploads[0])
 
 
-def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
+def test_p8_the_disk_size_is_a_limit(sites, rng, monkeypatch):
     paris, rennes, _ = sites
     size = 10 * MB
     monkeypatch.setattr(
@@ -160,19 +168,21 @@ def test_p8_the_end_of_the_disk_is_a_limit(sites, rng, monkeypatch):
         'free_bytes',
         lambda: size - sum(rennes.store.directory.pack_sizes().values()),
     )
-    copy = create(paris, SMALL, rng.randbytes(6 * MB))
-    fetch(rennes, SMALL, copy)
+    cached_manifest = create(paris, SMALL, rng.randbytes(6 * MB))
+    fetch(rennes, SMALL, cached_manifest)
     rennes.store.request_space = rennes.agent.chunks.maintenance.free_space
-    kept = create(rennes, OTHER, rng.randbytes(8 * MB))
-    assert is_whole(rennes, OTHER, kept)
-    assert not rennes.store.find_image_id([SMALL], copy), 'it made room'
+    uploaded = create(rennes, OTHER, rng.randbytes(8 * MB))
+    assert is_complete(rennes, OTHER, uploaded)
+    assert not rennes.store.find_image_id([SMALL], cached_manifest), (
+        'it made room'
+    )
     with pytest.raises(errors.StoreFull):
         create(rennes, BIG, rng.randbytes(8 * MB))
-    assert is_whole(rennes, OTHER, kept)
+    assert is_complete(rennes, OTHER, uploaded)
 
 
 def collect(site, monkeypatch):
-    """What ``store gc`` says at a site: (exit code, text, errors)."""
+    """Run ``store gc`` at a site; return (exit status, stdout, stderr)."""
     monkeypatch.setattr(
         commands.local,
         'local_agent',
@@ -184,12 +194,12 @@ def collect(site, monkeypatch):
     return code, app.stdout.getvalue(), app.stderr.getvalue()
 
 
-def test_a_collection_says_what_is_in_its_way(sites, rng, monkeypatch):
+def test_gc_reports_why_it_is_blocked(sites, rng, monkeypatch):
     paris, rennes, nantes = sites
-    copy = create(paris, SMALL, rng.randbytes(3 * MB))
-    fetch(rennes, SMALL, copy)
+    cached_manifest = create(paris, SMALL, rng.randbytes(3 * MB))
+    fetch(rennes, SMALL, cached_manifest)
     assert collect(rennes, monkeypatch)[::2] == (0, '')
-    # A copy that should go, and nobody who would keep his own.
+    # A replica should be evicted, but no site can grant a lease.
     rennes.store.limit = 2 * MB
     for site in (paris, nantes):
         site.serving.stop()
@@ -197,13 +207,13 @@ def test_a_collection_says_what_is_in_its_way(sites, rng, monkeypatch):
     code, _, text = collect(rennes, monkeypatch)
     assert code == 1 and SMALL in text and 'granted a lease' in text
     # A manifest that can't be read.
-    view = paris.store.view([SMALL], copy)
+    view = paris.store.view([SMALL], cached_manifest)
     name = view.manifest().segments[0].name
-    place = view.locate([name])[name]
+    position = view.locate([name])[name]
     flip(
         paris.store.directory.packs
-        / f'{paris.store.index.pack_file(place.pack)}.pack',
-        place.offset + place.stored // 2,
+        / f'{paris.store.index.pack_file(position.pack)}.pack',
+        position.offset + position.stored // 2,
     )
     code, table, text = collect(paris, monkeypatch)
     assert code == 1 and SMALL in text and SMALL in table

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What another thread opens in the moment of a fork is known to the child."""
+"""A child process knows about files that another thread was opening during the
+fork.
+"""
 
 import logging
 import os
@@ -10,7 +12,7 @@ from glance_geo import forks, logs
 from tests.support.labs import wait
 
 
-def test_a_fork_waits_for_what_is_being_opened():
+def test_a_fork_waits_for_an_open_in_progress():
     opened, noted = threading.Event(), []
 
     def open_it():
@@ -24,15 +26,13 @@ def test_a_fork_waits_for_what_is_being_opened():
     opened.wait(10)
     child = os.fork()
     if not child:
-        with forks.FORK_GUARD:  # is not held by who is not there
+        with forks.FORK_GUARD:  # not held by a thread of the parent
             os._exit(noted != ['it'])
     assert os.waitpid(child, 0)[1] == 0
     thread.join()
 
 
-def test_what_hangs_while_it_is_opened_holds_up_a_fork_only_so_long(
-    monkeypatch,
-):
+def test_a_hung_open_delays_a_fork_only_until_the_timeout(monkeypatch):
     monkeypatch.setattr(forks, '_WAIT_SECONDS', 0.1)
     with forks.FORK_GUARD:
         child = os.fork()
@@ -41,9 +41,9 @@ def test_what_hangs_while_it_is_opened_holds_up_a_fork_only_so_long(
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_p3_a_process_that_is_forked_while_it_logs_goes_on():
+def test_p3_a_process_forked_while_logging_does_not_deadlock():
     incidents = logs.Incidents(logging.getLogger(__name__))
-    with incidents._locks.get():  # as another thread does just then
+    with incidents._locks.get():  # as if another thread held the lock
         child = os.fork()
         if not child:
             signal.alarm(20)

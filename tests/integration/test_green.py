@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Under eventlet nothing of ours stops the other requests of its process."""
+"""Under eventlet, glance_geo does not block other requests of the process."""
 
 import importlib.util
 import subprocess
@@ -79,10 +79,10 @@ else:
     ],
 )
 def test_with_green_threads(name, tmp_path):
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, '-c', _BEGIN + globals()[name], tmp_path],
         capture_output=True,
         text=True,
         timeout=300,
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr

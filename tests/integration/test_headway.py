@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands show how far the agent is with long work."""
+"""Commands show the progress of long operations in the agent."""
 
 import os
 import threading
@@ -18,25 +18,27 @@ sites = agents.sites  # a fixture
 @pytest.mark.parametrize(
     'words, what', [('audit', 'sites'), ('store gc', 'chunks')]
 )
-def test_a_command_has_a_bar_while_the_agent_works(
+def test_a_command_shows_a_progress_bar_while_the_agent_works(
     sites, words, what, monkeypatch, tmp_path_factory
 ):
-    folder, seen, tell = (
+    directory, seen, report = (
         tmp_path_factory.mktemp('s'),
         threading.Event(),
         progress_context.report,
     )
 
     def tell_and_wait(*step):
-        tell(*step)
-        if sites[0].agent.actions.act('/headway'):
+        report(*step)
+        if sites[0].agent.actions.act('/command-progress'):
             seen.wait()
 
     monkeypatch.setattr(progress_context, 'report', tell_and_wait)
     sites[0].create(agents.data_of(600_000))
-    conf = folder / 'glance-api.conf'
-    conf.write_text(f'[glance_geo]\nagent_socket = {folder}/agent.sock\n')
-    serving = serve_local(sites[0].agent.local_server, f'{folder}/agent.sock')
+    conf = directory / 'glance-api.conf'
+    conf.write_text(f'[glance_geo]\nagent_socket = {directory}/agent.sock\n')
+    serving = serve_local(
+        sites[0].agent.local_server, f'{directory}/agent.sock'
+    )
     argv = ['glance-geo', '--config-file', str(conf), *words.split()]
     try:
         with Terminal(argv, os.environ) as terminal:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: /healthz, systemd's watchdog, and metrics of what goes wrong."""
+"""P9: /healthz, systemd's watchdog, and failure metrics."""
 
 import re
 import select
@@ -38,10 +38,14 @@ for event in events.SQLEvent:
 
 
 def checked(status):
-    answer = webob.Request.blank('/healthz').get_response(
+    response = webob.Request.blank('/healthz').get_response(
         healthz.with_healthz(None, status)
     )
-    return answer.status_int, answer.json['status'], answer.json['reasons']
+    return (
+        response.status_int,
+        response.json['status'],
+        response.json['reasons'],
+    )
 
 
 def scraped(status):
@@ -58,7 +62,7 @@ def systemd(tmp_path):
         yield listener
 
 
-def test_p3_a_site_that_is_cut_off_stays_in_its_load_balancer(site):
+def test_p3_a_disconnected_site_stays_in_its_load_balancer(site):
     assert checked(site.agent.status) == (200, 'ready', [])
     for sync in site.agent.syncs.values():
         sync.reachable = False
@@ -69,7 +73,7 @@ def test_p3_a_site_that_is_cut_off_stays_in_its_load_balancer(site):
     )
 
 
-def test_a_site_that_is_no_partner_need_not_be_tried(site):
+def test_an_untried_site_matters_only_if_it_is_a_gossip_peer(site):
     sync = site.agent.syncs['rennes']
     sync.reachable, sync.is_gossip_peer = None, True
     assert checked(site.agent.status)[1] == 'degraded'
@@ -85,12 +89,12 @@ def test_a_site_that_is_no_partner_need_not_be_tried(site):
         {'metadata_free_bytes': 0},
     ],
 )
-def test_a_node_that_takes_no_writes_is_failing(site, trouble):
+def test_a_node_that_rejects_writes_is_failing(site, trouble):
     code, state, reasons = checked(lambda: site.agent.status() | trouble)
     assert (code, state, len(reasons)) == (503, 'failing', 1)
 
 
-def test_without_its_engine_an_agent_is_failing_and_not_restarted():
+def test_without_its_backend_an_agent_is_failing_and_not_restarted():
     def status():
         raise errors.BackendUnavailable('redis://secret')
 
@@ -102,9 +106,9 @@ def test_without_its_engine_an_agent_is_failing_and_not_restarted():
     probe.stop()
 
 
-def test_an_agent_that_hangs_says_so_and_starves_the_watchdog(systemd):
-    goes_on, calls = threading.Event(), []
-    probe = Probe(lambda: calls.append(1) or goes_on.wait(120), timeout=0.3)
+def test_a_hung_agent_is_failing_and_starves_the_watchdog(systemd):
+    resume, calls = threading.Event(), []
+    probe = Probe(lambda: calls.append(1) or resume.wait(120), timeout=0.3)
     notifier = Notifier(
         {'NOTIFY_SOCKET': systemd.getsockname(), 'WATCHDOG_USEC': '40000'},
         probe.responds,
@@ -115,19 +119,19 @@ def test_an_agent_that_hangs_says_so_and_starves_the_watchdog(systemd):
         assert checked(probe.status)[:2] == (503, 'failing')
     assert wait(lambda: calls) == [1]
     assert not select.select([systemd], [], [], 0)[0]
-    goes_on.set()
+    resume.set()
     assert systemd.recv(99) == b'WATCHDOG=1'
     notifier.stop()
     probe.stop()
 
 
-def test_conflicts_are_counted_until_they_end(site):
+def test_conflicts_are_counted_until_they_are_resolved(site):
     def counted(number):
         return f'conflicts{{site="paris"}} {number}.0' in scraped(
             site.agent.status
         )
 
-    images = resolved, deleted, unseen = [site.image(each) for each in 'abc']
+    images = resolved, deleted, unseen = [site.image(name) for name in 'abc']
     for image in images:
         site.conflict(image)
     site.follow()
@@ -139,7 +143,7 @@ def test_conflicts_are_counted_until_they_end(site):
     uploads.delete(site.records, deleted)
     site.follow()
     assert counted(1)
-    # The follower does not see this one, as with what an audit brings.
+    # The watcher misses this change, as it misses records merged by an audit.
     conflicts.resolve(
         site.records, 'image', unseen, 'os', conflicts.KeepValue()
     )

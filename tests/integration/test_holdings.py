@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9, P8: a holding says what was looked for; what is lost is withdrawn at
-once, and what is wanted comes back by itself."""
+"""P8, P9: replica reports describe verified data. A lost replica is withdrawn
+immediately, and a required replica is downloaded again.
+"""
 
 import shutil
 import tempfile
@@ -33,19 +34,19 @@ sites = agents.sites  # a fixture
 
 
 def restart(site, peers, *, empty='', older=None):
-    """Stop a site's agent and store, damage its folder, start again."""
-    folder, port = site.store.path, site.port
+    """Stop a site's agent and store, damage the directory, and restart."""
+    directory, port = site.store.path, site.port
     site.stop()
-    # In one step: a thread of the old agent may still open the index, which
-    # makes files.
+    # Rename atomically: a thread of the old agent may still open the index,
+    # which creates files.
     lost = Path(tempfile.mkdtemp(dir=site.folder))
     if empty == 'folder' or older:
-        folder.rename(lost)
+        directory.rename(lost)
     if older:
-        shutil.copytree(older, folder)
+        shutil.copytree(older, directory)
     elif empty == 'packs':
-        (folder / 'packs').rename(lost)
-    site.store = ChunkStore(folder)
+        (directory / 'packs').rename(lost)
+    site.store = ChunkStore(directory)
     site.connect(peers)
     site.serve(port)
     site.run()
@@ -67,7 +68,7 @@ def copied(sites, **properties):
 
 
 @pytest.mark.parametrize('empty', ['folder', 'packs'])
-def test_p9_a_copy_that_is_lost_is_withdrawn_at_the_next_start(sites, empty):
+def test_p9_a_lost_replica_is_withdrawn_at_the_next_start(sites, empty):
     paris, rennes, nantes = sites
     copied(sites)
     restart(rennes, [paris, nantes], empty=empty)
@@ -76,7 +77,7 @@ def test_p9_a_copy_that_is_lost_is_withdrawn_at_the_next_start(sites, empty):
 
 
 @pytest.mark.parametrize('empty', ['folder', 'packs'])
-def test_p9_a_wanted_copy_comes_back_by_itself(sites, empty):
+def test_p9_a_required_replica_is_downloaded_again(sites, empty):
     paris, rennes, nantes = sites
     manifest = copied(sites, geo_policy='everywhere')
     restart(rennes, [paris, nantes], empty=empty)
@@ -84,7 +85,9 @@ def test_p9_a_wanted_copy_comes_back_by_itself(sites, empty):
     assert read(rennes, manifest) == data_of(1_500_000)
 
 
-def test_p9_a_folder_that_is_older_than_metadata(sites, tmp_path):
+def test_p9_a_store_older_than_the_metadata_withdraws_its_reports(
+    sites, tmp_path
+):
     paris, rennes, nantes = sites
     shutil.copytree(rennes.store.path, tmp_path / 'backup')
     copied(sites)
@@ -93,9 +96,7 @@ def test_p9_a_folder_that_is_older_than_metadata(sites, tmp_path):
 
 
 @pytest.mark.parametrize('wanted', [True, False])
-def test_p9_what_is_lost_under_a_running_agent_is_found_by_a_collection(
-    sites, wanted
-):
+def test_p9_gc_detects_data_lost_while_the_agent_runs(sites, wanted):
     paris, rennes, _ = sites
     manifest = copied(
         sites, **({'geo_policy': 'everywhere'} if wanted else {})
@@ -112,7 +113,7 @@ def test_p9_what_is_lost_under_a_running_agent_is_found_by_a_collection(
     assert read(rennes, manifest) == data_of(1_500_000)
 
 
-def test_p9_status_names_what_only_this_site_had(sites):
+def test_p9_status_lists_damaged_images_that_only_this_site_had(sites):
     paris = sites[0]
     paris.create(data_of(1_500_000))
     wait(lambda: reported_chunk_counts(paris, 'paris'))
@@ -120,7 +121,7 @@ def test_p9_status_names_what_only_this_site_had(sites):
         path.unlink()
     paris.agent.chunks.collector.collect()
     assert IMAGE in paris.agent.status()['store']['damaged']
-    # And what stops it.
+    # The status also reports the error that stops garbage collection.
     with paris.store.index.transaction() as connection:
         connection.execute('DELETE FROM packs')
         connection.execute('DELETE FROM chunks')
@@ -134,17 +135,17 @@ def test_p9_status_names_what_only_this_site_had(sites):
 
 
 @pytest.mark.parametrize('part', ['chunk', 'segment'])
-def test_p8_no_promise_is_given_on_rows(sites, part):
+def test_p8_no_lease_is_granted_on_index_rows_alone(sites, part):
     paris, rennes, _ = sites
     manifest = copied(sites)
     view = paris.store.view([IMAGE], manifest)
     names = [name for names, _ in view.walk() for name in names]
     name = names[1 if part == 'segment' else 9]
-    place = view.locate([name])[name]
-    file = paris.store.index.pack_file(place.pack)
+    position = view.locate([name])[name]
+    file = paris.store.index.pack_file(position.pack)
     flip(
         paris.store.directory.packs / f'{file}.pack',
-        place.offset + place.stored // 2,
+        position.offset + position.stored // 2,
     )
     if part == 'chunk':
         assert view.chunk_counts()[0] == view.chunk_counts()[1], (
@@ -155,41 +156,41 @@ def test_p8_no_promise_is_given_on_rows(sites, part):
     assert not paris.store.refs.leases()
 
 
-def test_p8_a_promise_that_takes_long_is_given_later(sites, monkeypatch):
+def test_p8_a_lease_is_granted_after_a_slow_verification(sites, monkeypatch):
     paris = sites[0]
     manifest = copied(sites)
     monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
-    evictor, read_on = paris.agent.storage.evictor, threading.Event()
+    evictor, resume = paris.agent.storage.evictor, threading.Event()
     verifier = evictor._verifier
     reads_well = verifier._verify
     monkeypatch.setattr(
         verifier,
         '_verify',
-        lambda *arguments: read_on.wait(20) and reads_well(*arguments),
+        lambda *arguments: resume.wait(20) and reads_well(*arguments),
     )
     with pytest.raises(errors.PeerRefused, match='still verifying'):
         evictor.grant_lease('rennes', IMAGE, manifest)
-    read_on.set()
+    resume.set()
     wait(
         lambda: (
             verifier._position
-            and all(each.done() for each in verifier._position.values())
+            and all(future.done() for future in verifier._position.values())
         )
     )
     evictor.grant_lease('rennes', IMAGE, manifest)
     assert paris.store.refs.leases()
 
 
-def test_p8_a_damaged_copy_ends_rather_than_stop_collection(sites):
+def test_p8_a_damaged_replica_is_dropped_to_unblock_gc(sites):
     _, rennes, _ = sites
     manifest = copied(sites)
     view = rennes.store.view([IMAGE], manifest)
     name = view.manifest().segments[0].name
-    place = view.locate([name])[name]
+    position = view.locate([name])[name]
     flip(
         rennes.store.directory.packs
-        / f'{rennes.store.index.pack_file(place.pack)}.pack',
-        place.offset + place.stored // 2,
+        / f'{rennes.store.index.pack_file(position.pack)}.pack',
+        position.offset + position.stored // 2,
     )
     assert rennes.agent.chunks.collector.collect().blocked == [IMAGE]
     assert not rennes.store.refs.all(), 'another site keeps its own'
@@ -197,10 +198,10 @@ def test_p8_a_damaged_copy_ends_rather_than_stop_collection(sites):
     assert read(rennes, manifest) == data_of(1_500_000)
 
 
-def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
+def test_p8_chunks_reused_by_a_transfer_are_protected_from_gc(
     sites, monkeypatch
 ):
-    """Another image's chunks, which was just deleted."""
+    """The chunks belong to another image that was just deleted."""
     paris, rennes, _ = sites
     manifest = copied(sites)
     other = IMAGE[:-1] + '6'
@@ -214,11 +215,11 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
         rennes.store.drop_replica(image, manifest)
 
     def begun(store):
-        found = start(store)
-        # The copy begins again, and finds everything here.
+        state = start(store)
+        # The transfer restarts and finds all chunks locally.
         store.add_replica(IMAGE, manifest, '')
         rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, names)
-        return found
+        return state
 
     monkeypatch.setattr(gc, '_begin', begun)
     rennes.store.collect()
@@ -226,8 +227,10 @@ def test_p8_what_a_transfer_finds_here_is_kept_from_a_collection(
     assert has_complete_replica(rennes, manifest)
 
 
-def test_p9_store_check_asks_metadata_what_is_here(sites):
-    """What a folder that was emptied has lost is named, copies and uploads."""
+def test_p9_store_check_takes_expected_replicas_from_metadata(sites):
+    """The check reports the replicas and uploads missing from an emptied
+    store.
+    """
     paris, rennes, _ = sites
     manifest = copied(sites)
     for site in (paris, rennes):
@@ -239,8 +242,8 @@ def test_p9_store_check_asks_metadata_what_is_here(sites):
 
         assert list(check.check(site.store, expected=expected())) == []
         empty = ChunkStore(site.folder / 'empty')
-        (found,) = check.check(empty, expected=expected())
-        assert (found.kind, found.subject, found.manifest) == (
+        (problem,) = check.check(empty, expected=expected())
+        assert (problem.kind, problem.subject, problem.manifest) == (
             'image',
             IMAGE,
             manifest,

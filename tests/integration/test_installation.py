@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is installed and can't serve is named at the start, in one line."""
+"""An unsupported dependency is reported at startup, in one line."""
 
 import pytest
 
@@ -14,17 +14,17 @@ run = glance_programs.run  # a fixture
 COMMAND = 'from glance_geo.cmd import entry; raise SystemExit(entry.command())'
 
 
-def as_if(folder, name, version):
-    """Return what lets a program find a distribution before the real one."""
-    info = folder / 'first' / f'{name}-{version}.dist-info'
+def fake_distribution(directory, name, version):
+    """Return code that puts a fake distribution before the real one."""
+    info = directory / 'first' / f'{name}-{version}.dist-info'
     info.mkdir(parents=True)
     (info / 'METADATA').write_text(f'Name: {name}\nVersion: {version}\n')
     return f'import sys; sys.path.insert(0, "{info.parent}")\n'
 
 
-def the_line(done):
-    assert done.returncode and not done.stdout
-    (line,) = done.stderr.splitlines()
+def error_line(result):
+    assert result.returncode and not result.stdout
+    (line,) = result.stderr.splitlines()
     return line
 
 
@@ -40,8 +40,8 @@ def the_line(done):
 def test_a_library_is_named_with_its_version(
     run, tmp_path, name, version, program
 ):
-    done = run(program=as_if(tmp_path, name, version) + program)
-    assert f'{name} is {version}, and {name}' in the_line(done)
+    result = run(program=fake_distribution(tmp_path, name, version) + program)
+    assert f'{name} is {version}, and {name}' in error_line(result)
 
 
 @pytest.mark.parametrize(
@@ -51,32 +51,34 @@ def test_a_library_is_named_with_its_version(
         ('import sys; sys.version_info = (3, 10, 12)', 'Python is 3.10.12'),
     ],
 )
-def test_python_and_its_sqlite_are_looked_at(run, before, says):
-    assert says in the_line(run(program=f'{before}\n{COMMAND}'))
+def test_python_and_sqlite_versions_are_checked(run, before, says):
+    assert says in error_line(run(program=f'{before}\n{COMMAND}'))
 
 
 def test_a_library_that_does_not_load_never_leaves_glance_on_sql(run):
     broken = 'import sys; sys.modules["blake3"] = None\n'
-    assert 'blake3' in the_line(run(program=broken + glance_programs.PROGRAM))
+    assert 'blake3' in error_line(
+        run(program=broken + glance_programs.PROGRAM)
+    )
 
 
 def test_a_redis_that_runs_no_scripts_is_named(run):
     redis = servers.RedisServer(*servers.RedisServer.DURABLE)
     try:
         redis.client().execute_command('ACL SETUSER default -@scripting')
-        assert 'evalsha' in the_line(run(metadata=redis.url))
+        assert 'evalsha' in error_line(run(metadata=redis.url))
     finally:
         redis.stop()
 
 
-def test_glance_does_without_what_only_the_agent_needs(run, tmp_path):
+def test_glance_starts_without_the_dependencies_of_the_agent(run, tmp_path):
     """Debian's tornado is too old, and is first on Glance's path."""
-    old = as_if(tmp_path, 'tornado', '6.4.2')
-    done = run(program=old + glance_programs.PROGRAM)
-    assert done.returncode == 0, done.stderr
+    old = fake_distribution(tmp_path, 'tornado', '6.4.2')
+    result = run(program=old + glance_programs.PROGRAM)
+    assert result.returncode == 0, result.stderr
 
 
-def test_a_newer_glance_starts_and_what_it_asks_for_is_named(run, tmp_path):
+def test_a_newer_glance_starts_and_missing_calls_are_reported(run, tmp_path):
     program = glance_programs.PROGRAM.replace(
         'config.parse_args',
         'import logging, glance.db.sqlalchemy.api as stock\n'
@@ -84,14 +86,16 @@ def test_a_newer_glance_starts_and_what_it_asks_for_is_named(run, tmp_path):
         'exec("def image_teleport(context): pass", vars(stock))\n'
         'config.parse_args',
     )
-    done = run(program=as_if(tmp_path, 'glance', '99.0.0') + program)
-    assert done.stdout.split() == ['DataAPI']
-    assert 'calls of its data API: image_teleport. ' in done.stderr
+    result = run(
+        program=fake_distribution(tmp_path, 'glance', '99.0.0') + program
+    )
+    assert result.stdout.split() == ['DataAPI']
+    assert 'calls of its data API: image_teleport. ' in result.stderr
     both = f'more than once: 99.0.0 in {tmp_path}/first, 3'
-    assert done.stderr.count(both) == 1
+    assert result.stderr.count(both) == 1
 
 
-def test_nothing_lacks_for_the_installed_glance():
+def test_no_call_is_missing_for_the_installed_glance():
     assert glance.missing_calls(api.load('memory://')) == []
     assert {'image_get', 'image_create', 'metadef_tag_create'} < {
         *glance.missing_calls(object())

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site joins those that run with a token, over TLS: once, in time, and in
-its own name."""
+"""A site joins over TLS with a token, which is valid once, for a limited time
+and for one site name.
+"""
 
 import contextlib
 import datetime
@@ -29,10 +30,10 @@ authority = agents.authority  # a fixture
 
 
 class Member(Site):
-    """A site that runs; others find it."""
+    """A running site that other sites can discover."""
 
-    def __init__(self, name, folder, authority, *peers):
-        super().__init__(name, folder, authority)
+    def __init__(self, name, directory, authority, *peers):
+        super().__init__(name, directory, authority)
         self.begin(*peers)
 
     def begin(self, *peers):
@@ -42,16 +43,16 @@ class Member(Site):
         self.run()
 
     def begin_again(self, *peers):
-        """Start the agent anew, as after a reboot."""
+        """Restart the agent, as after a reboot."""
         self.stop()
         self.store = agents.ChunkStore(self.folder / 'chunks')
         self.begin(*peers)
 
-    def call(self, path, document):
-        """Ask the agent as commands do."""
+    def call(self, path, message):
+        """Call the agent as commands do."""
         if path == '/status':
             return {'certificate': self.credentials.status()}
-        return self.agent.sync_service.invitations.offer(document)
+        return self.agent.sync_service.invitations.offer(message)
 
     def invite(self, name, hours=1, ca_dir=None):
         return join.invite(
@@ -66,12 +67,12 @@ class Member(Site):
         ).token
 
 
-class New(Member):
+class JoiningSite(Member):
     """A site that has no keys yet."""
 
-    def __init__(self, name, folder):
+    def __init__(self, name, directory):
         self.name = name
-        self.folder = folder / f'new-{name}'
+        self.folder = directory / f'new-{name}'
         self.paths = [str(self.folder / each) for each in NodeKeys._fields]
         self.records = RecordStore(MemoryBackend(), name)
 
@@ -79,12 +80,12 @@ class New(Member):
         return join.accept(token, self.name, self.paths)
 
     def join(self, token):
-        by = self.accept(token)
+        invitation = self.accept(token)
         self.files = self.paths[:3]
         self.credentials = Credentials(self.name, *self.files)
         self.finds, self.serving = False, None
         self.store = agents.ChunkStore(self.folder / 'chunks')
-        peer = self.client(by.inviter, by.address.port)
+        peer = self.client(invitation.inviter, invitation.address.port)
         try:
             sites.join(
                 self.records,
@@ -98,22 +99,22 @@ class New(Member):
 
 @pytest.fixture
 def paris(tmp_path, authority):
-    made = Member('paris', tmp_path, authority)
-    yield made
-    made.stop()
+    site = Member('paris', tmp_path, authority)
+    yield site
+    site.stop()
 
 
 @pytest.fixture
 def rennes(tmp_path, authority, paris):
-    made = Member('rennes', tmp_path, authority, paris)
+    site = Member('rennes', tmp_path, authority, paris)
     sites.admit(paris.records, 'rennes', 'paris', is_new=True)
-    yield made
-    made.stop()
+    yield site
+    site.stop()
 
 
 def reaches(site, *names):
     return lambda: (
-        {name for name, its in site.agent.syncs.items() if its.reachable}
+        {name for name, sync in site.agent.syncs.items() if sync.reachable}
         == {*names}
     )
 
@@ -121,7 +122,7 @@ def reaches(site, *names):
 def test_a_site_joins_by_a_token_and_all_know_it(tmp_path, paris, rennes):
     manifest = paris.create(data_of(300_000))
     wait(reaches(paris, 'rennes'))
-    lyon = New('lyon', tmp_path)
+    lyon = JoiningSite('lyon', tmp_path)
     lyon.join(paris.invite('lyon'))
     assert lyon.records.get('image', IMAGE)
     lyon.begin()  # nothing in ``peers``
@@ -133,7 +134,7 @@ def test_a_site_joins_by_a_token_and_all_know_it(tmp_path, paris, rennes):
         ):
             wait(reaches(site, *others))
         assert read(lyon, manifest) == data_of(300_000)
-        # Who let it in leaves, and shuts nobody out by that.
+        # The inviter is retired, and the invited site stays a member.
         _, taken_over = sites.retire(
             rennes.records, 'paris', 'rennes', None, ['paris']
         )
@@ -145,50 +146,52 @@ def test_a_site_joins_by_a_token_and_all_know_it(tmp_path, paris, rennes):
         lyon.stop()
 
 
-def test_who_invited_all_others_may_leave(tmp_path, paris):
-    """Those know nobody but the one that invited them, in what they say."""
-    made = [New(name, tmp_path) for name in ('lyon', 'nice', 'metz')]
-    for site in made:
+def test_the_inviter_of_all_other_sites_can_leave(tmp_path, paris):
+    """The invited sites list only their inviter as trusted."""
+    invited = [
+        JoiningSite(name, tmp_path) for name in ('lyon', 'nice', 'metz')
+    ]
+    for site in invited:
         site.join(paris.invite(site.name))
         site.begin()
     try:
-        for site in made:
+        for site in invited:
             wait(
                 reaches(
                     site,
                     'paris',
-                    *(each.name for each in made if each is not site),
+                    *(member.name for member in invited if member is not site),
                 )
             )
         _, retired_by = drain.leave(agents.Commands(paris), ignore_progress)
         assert retired_by in ('lyon', 'nice', 'metz')
-        for site in made:
+        for site in invited:
             wait(
                 lambda s=site: membership.retired(
                     s.records.get('site', 'paris')
                 )
             )
-            others = [each for each in made if each is not site]
+            others = [member for member in invited if member is not site]
             assert site.agent.contacts.admission.refresh().keys() >= {
-                each.name for each in others
+                member.name for member in others
             }
             for other in others:
                 other.client(site.name, site.port).digest({})
     finally:
-        for site in made:
+        for site in invited:
             site.stop()
 
 
 def test_p7_a_token_is_used_once(tmp_path, paris):
     token = paris.invite('lyon')
-    lyon = New('lyon', tmp_path)
+    lyon = JoiningSite('lyon', tmp_path)
     lyon.accept(token)
     assert (
         lyon.accept(token).inviter == 'paris'
-    )  # its keys are there: it goes on
+    )  # it has its keys, so it resumes
     with pytest.raises(errors.PeerRefused, match='already used'):
-        New('lyon', tmp_path / 'thief').accept(token)
-    # Nor does its key open anything else, there or elsewhere.
+        JoiningSite('lyon', tmp_path / 'thief').accept(token)
+    # The token's key grants no other access.
     stolen = tokens.decode(token)
     files = [str(tmp_path / each) for each in NodeKeys._fields]
     identity.write_keys(stolen.keys, *files)
@@ -199,31 +202,31 @@ def test_p7_a_token_is_used_once(tmp_path, paris):
     peer.close()
 
 
-def test_p7_a_token_outlives_the_agent_and_is_used_once(tmp_path, paris):
+def test_p7_a_token_survives_a_restart_and_is_used_once(tmp_path, paris):
     token = paris.invite('lyon')
     paris.begin_again()
-    # It reaches the agent where that was.
+    # The restarted agent has a new port.
     good = tokens.decode(token)
     token = tokens.encode(
         good._replace(address=good.address._replace(port=paris.port))
     )
-    waits = str(paris.records.local_state.get(invitations.STATE_KEY))
-    assert 'lyon' in waits and 'PRIVATE KEY' not in waits
-    New('lyon', tmp_path).accept(token)
+    stored = str(paris.records.local_state.get(invitations.STATE_KEY))
+    assert 'lyon' in stored and 'PRIVATE KEY' not in stored
+    JoiningSite('lyon', tmp_path).accept(token)
     assert not paris.records.local_state.get(invitations.STATE_KEY)
     with pytest.raises(errors.PeerRefused, match='already used'):
-        New('lyon', tmp_path / 'thief').accept(token)
+        JoiningSite('lyon', tmp_path / 'thief').accept(token)
     paris.begin_again()
     token = tokens.encode(
         good._replace(address=good.address._replace(port=paris.port))
     )
     with pytest.raises(errors.PeerRefused, match='already used'):
-        New('lyon', tmp_path / 'another').accept(token)
+        JoiningSite('lyon', tmp_path / 'another').accept(token)
 
 
-def test_p7_of_two_that_come_with_one_token_one_is_let_in(paris):
-    """They may ask two nodes of the site that invited them."""
-    its = tokens.decode(paris.invite('lyon')).certificate
+def test_p7_concurrent_uses_of_one_token_admit_one_site(paris):
+    """The two requests may reach different nodes of the inviting site."""
+    certificate = tokens.decode(paris.invite('lyon')).certificate
     nodes = [
         invitations.Invitations(
             'paris', paris.records, paris.agent.contacts.admission
@@ -241,20 +244,23 @@ def test_p7_of_two_that_come_with_one_token_one_is_let_in(paris):
 
     def take(node):
         try:
-            return node.take(its)
+            return node.take(certificate)
         except errors.PeerRefused as error:
             return str(error)
 
     with ThreadPoolExecutor() as pool:
-        came = [*pool.map(take, nodes)]
-    assert sorted(isinstance(each, dict) for each in came) == [False, True]
-    assert 'already used' in str(came)
+        results = [*pool.map(take, nodes)]
+    assert sorted(isinstance(result, dict) for result in results) == [
+        False,
+        True,
+    ]
+    assert 'already used' in str(results)
 
 
-def test_p7_a_token_opens_nothing_before_it_is_used(tmp_path, paris):
+def test_p7_an_unused_token_grants_no_access(tmp_path, paris):
     files = [str(tmp_path / each) for each in NodeKeys._fields]
     identity.write_keys(tokens.decode(paris.invite('lyon')).keys, *files)
-    lyon = New('lyon', tmp_path)
+    lyon = JoiningSite('lyon', tmp_path)
     lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
     peer = lyon.client('paris', paris.port)
     with pytest.raises(errors.PeerRefused, match='an invitation'):
@@ -262,20 +268,20 @@ def test_p7_a_token_opens_nothing_before_it_is_used(tmp_path, paris):
     peer.close()
 
 
-def test_p7_a_token_ends(tmp_path, paris, monkeypatch):
-    lyon = New('lyon', tmp_path)
+def test_p7_a_token_expires(tmp_path, paris, monkeypatch):
+    lyon = JoiningSite('lyon', tmp_path)
     with pytest.raises(errors.ConfigurationInvalid, match='token expired'):
         lyon.accept(paris.invite('lyon', hours=0))
-    # Whoever has a clock that is behind is refused there.
+    # The inviter rejects the token even if the joining site's clock is behind.
     token = paris.invite('lyon', hours=1 / 3600)
-    ends = tokens.decode(token).certificate.expires_at
-    wait(lambda: time.time_ns() // 1000 > ends)
+    expires_at = tokens.decode(token).certificate.expires_at
+    wait(lambda: time.time_ns() // 1000 > expires_at)
     monkeypatch.setattr(join.time, 'time_ns', lambda: 0)
     with pytest.raises(errors.GeoError, match='expired'):
         lyon.accept(token)
 
 
-class Later(datetime.datetime):
+class ClockAhead(datetime.datetime):
     """The clock of a machine that is a year ahead."""
 
     @classmethod
@@ -284,9 +290,9 @@ class Later(datetime.datetime):
 
 
 def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
-    lyon = New('lyon', tmp_path)
+    lyon = JoiningSite('lyon', tmp_path)
     with monkeypatch.context() as at_paris:
-        at_paris.setattr(identity.datetime, 'datetime', Later)
+        at_paris.setattr(identity.datetime, 'datetime', ClockAhead)
         token = paris.invite('lyon')
     with pytest.raises(
         errors.Unreachable, match='check the clocks of the peer'
@@ -295,25 +301,27 @@ def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
     token = paris.invite('lyon')
     with monkeypatch.context() as at_lyon:
         at_lyon.setattr(
-            join.time, 'time_ns', lambda: int(Later.now().timestamp() * 1e9)
+            join.time,
+            'time_ns',
+            lambda: int(ClockAhead.now().timestamp() * 1e9),
         )
         with pytest.raises(errors.ConfigurationInvalid, match='the clock'):
             lyon.accept(token)
     lyon.accept(token)
 
 
-def test_p7_a_token_of_somebody_else_is_refused(tmp_path, paris, rennes):
+def test_p7_a_foreign_token_is_rejected(tmp_path, paris, rennes):
     foreign = tmp_path / 'foreign'
     identity.create_authority(foreign)
     with pytest.raises(errors.ConfigurationInvalid, match='paris trusts'):
         paris.invite('lyon', ca_dir=foreign)
-    lyon = New('lyon', tmp_path)
+    lyon = JoiningSite('lyon', tmp_path)
     good = tokens.decode(paris.invite('lyon'))
     entry, _ = identity.invite(foreign, 'lyon', ['127.0.0.1'], 1, 1)
     for keys in (entry, entry._replace(trusted=good.keys.trusted)):
         with pytest.raises(errors.Unreachable, match='certificate'):
             lyon.accept(tokens.encode(good._replace(keys=keys)))
-    # One that another site gave, and one that a newer one replaced.
+    # A token from another inviter, and a token replaced by a newer one.
     at_rennes = good._replace(
         inviter='rennes', address=good.address._replace(port=rennes.port)
     )
@@ -323,7 +331,7 @@ def test_p7_a_token_of_somebody_else_is_refused(tmp_path, paris, rennes):
     with pytest.raises(errors.PeerRefused, match='a newer token'):
         lyon.accept(tokens.encode(good))
     with pytest.raises(errors.ConfigurationInvalid, match='invites site lyon'):
-        New('nice', tmp_path).accept(tokens.encode(good))
+        JoiningSite('nice', tmp_path).accept(tokens.encode(good))
 
 
 def test_p7_two_sites_of_one_name_are_refused(tmp_path, paris, rennes):
@@ -332,11 +340,11 @@ def test_p7_two_sites_of_one_name_are_refused(tmp_path, paris, rennes):
         with pytest.raises(errors.PeerRefused, match=f'site {name} already'):
             paris.invite(name)
     first, second = paris.invite('lyon'), rennes.invite('lyon')
-    New('lyon', tmp_path / 'a').accept(first)
-    # Rennes has not heard of it, or has: two that came are told apart by when
-    # their keys were made, and the earlier ones count no more.
+    JoiningSite('lyon', tmp_path / 'a').accept(first)
+    # If two sites join under one name, the earlier keys are revoked, whether
+    # or not rennes knew about the first site.
     wait(lambda: membership.revoked(rennes.records.get('site', 'lyon')))
-    New('lyon', tmp_path / 'b').accept(second)
+    JoiningSite('lyon', tmp_path / 'b').accept(second)
     revoked = membership.revoked(rennes.records.get('site', 'lyon'))
     keys = tmp_path / 'a' / 'new-lyon'
     assert (
@@ -351,8 +359,8 @@ def test_p7_two_sites_of_one_name_are_refused(tmp_path, paris, rennes):
 
 
 @pytest.mark.parametrize('spoil', [str.upper, lambda t: t[:-9], lambda t: ''])
-def test_what_is_no_token_says_so(tmp_path, paris, spoil):
-    lyon, token = New('lyon', tmp_path), paris.invite('lyon')
+def test_a_malformed_token_is_reported(tmp_path, paris, spoil):
+    lyon, token = JoiningSite('lyon', tmp_path), paris.invite('lyon')
     with pytest.raises(
         errors.ConfigurationInvalid, match='token is invalid or incomplete'
     ):
@@ -362,7 +370,7 @@ def test_what_is_no_token_says_so(tmp_path, paris, spoil):
 
 
 def test_keys_of_another_site_are_not_replaced(tmp_path, paris):
-    lyon = New('lyon', tmp_path)
+    lyon = JoiningSite('lyon', tmp_path)
     keys, _ = identity.invite(paris.authority, 'nice', ['127.0.0.1'], 1, 1)
     identity.write_keys(keys, *lyon.paths)
     token = paris.invite('lyon')
@@ -375,7 +383,7 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
     """The name of the invited site is trusted already."""
     sites.admit(paris.records, 'lyon', 'paris', is_new=True)
     token = paris.invite('lyon')
-    thief = New('lyon', tmp_path / 'thief')
+    thief = JoiningSite('lyon', tmp_path / 'thief')
     identity.write_keys(tokens.decode(token).keys, *thief.paths)
     thief.credentials, thief.finds = (
         Credentials('lyon', *thief.paths[:3]),
@@ -399,4 +407,4 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
             peer.digest({})
     finally:
         serving.stop()
-    New('lyon', tmp_path).accept(token)
+    JoiningSite('lyon', tmp_path).accept(token)

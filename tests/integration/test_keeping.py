@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies are kept: where fewer good ones are left than were asked for, others
-are made without anybody asking, and it is said what is missing (P8, P9)."""
+"""An image with fewer healthy replicas than required is replicated again
+automatically, and the under-replication is reported (P8, P9).
+"""
 
 from types import SimpleNamespace
 
@@ -23,61 +24,60 @@ pytestmark = pytest.mark.system
 authority = agents.authority  # a fixture
 OTHER = '11111111-2222-3333-4444-666666666666'
 DATA = data_of(300_000)
-PATIENCE = 1.5
+DEAD_AFTER_SECONDS = 1.5
 
 
 @pytest.fixture
 def start(tmp_path, authority, monkeypatch):
-    """Return what starts some sites.
+    """Return a function that starts sites.
 
-    :param zones: those that some of them say they are in, and they have room
-        without end
+    :param zones: site name -> zone; these sites report unlimited free space
     """
     monkeypatch.setattr(placement_health, '_CHECK_SECONDS', 0.2)
 
     def prepare(site, zones):
-        standing = site.agent.contacts.publisher
-        standing.zone = zones.get(site.name, 'eu')
+        publisher = site.agent.contacts.publisher
+        publisher.zone = zones.get(site.name, 'eu')
         free = 1 << 60 if site.name in zones else 1 << 40
-        standing.free = lambda: free
+        publisher.free = lambda: free
         site.agent.sync_service.dead_sites.dead_after = 0
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
 
 
-def missing(site):
+def under_replicated(site):
     return site.agent.status()['under_replicated']
 
 
-def why(site):
-    """Return why the image lacks copies."""
-    return missing(site)['oldest'].get(IMAGE, {}).get('reason', '')
+def under_replication_reason(site):
+    """Return the reason why the image is under-replicated."""
+    return under_replicated(site)['oldest'].get(IMAGE, {}).get('reason', '')
 
 
-def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
+def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
     sites = start()
     paris = sites[0]
     for site in sites:
-        site.agent.sync_service.dead_sites.dead_after = PATIENCE
-        # On a busy machine a copy takes longer than that.
+        site.agent.sync_service.dead_sites.dead_after = DEAD_AFTER_SECONDS
+        # On a busy machine, a transfer takes longer than the timeout.
         site.agent.storage.health._release_entry = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = (
         site for site in sites[1:] if has_complete_replica(site, manifest)
     )
-    left = [site for site in sites if site is not lost]
+    remaining = [site for site in sites if site is not lost]
     lost.agent.syncs.stop()
     lost.serving.stop()
-    wait(lambda: len(holders(left, manifest)) == 2)
+    wait(lambda: len(holders(remaining, manifest)) == 2)
     assert lost.name not in chosen(paris).sites
     assert not membership.retired(paris.records.get('site', lost.name))
-    wait(lambda: not missing(paris)['images'])
+    wait(lambda: not under_replicated(paris)['images'])
 
-    # It comes back with one copy too many, and nothing is sent for that: it is
-    # chosen again at most.
-    having = holders(sites, manifest)
+    # The site returns with a surplus replica. It may be chosen again, but no
+    # data is transferred.
+    replica_sites = holders(sites, manifest)
     lost.serve(lost.port)
     wait(lambda: lost.name not in paris.agent.storage.placement.dead_sites)
     paris.agent.storage.placement._replan_all()
@@ -85,25 +85,25 @@ def test_p8_copies_of_a_site_that_stays_silent_are_made_elsewhere(start):
         sync.pull_soon()
         assert sync.attempt()
     wait(lambda: not paris.agent.storage.placement._due)
-    assert {*chosen(paris).sites} < having
-    assert holders(sites, manifest) == having
+    assert {*chosen(paris).sites} < replica_sites
+    assert holders(sites, manifest) == replica_sites
 
 
-def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
-    """It says that it has more room than all others, in a zone of its own."""
+def test_p8_a_chosen_site_that_never_downloads_is_excluded(start):
+    """The site reports the most free space, and a zone of its own."""
     sites = start(lyon='moon')
     paris, lyon = sites[0], sites[3]
     lyon.agent.chunks.puller.enqueue = lambda *image, **more: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
-    wait(lambda: 'lyon: waiting' in why(paris))
-    found = missing(paris)['oldest'][IMAGE]
-    assert (found['healthy_replicas'], found['required_replicas']) == (1, 2)
-    paris.agent.sync_service.dead_sites.dead_after = PATIENCE
+    wait(lambda: 'lyon: waiting' in under_replication_reason(paris))
+    entry = under_replicated(paris)['oldest'][IMAGE]
+    assert (entry['healthy_replicas'], entry['required_replicas']) == (1, 2)
+    paris.agent.sync_service.dead_sites.dead_after = DEAD_AFTER_SECONDS
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
-    wait(lambda: not missing(paris)['images'])
-    # Nor does it get any other image now.
+    wait(lambda: not under_replicated(paris)['images'])
+    # The site is now excluded for other images too.
     uploads.create(
         paris.records,
         paris.store,
@@ -117,7 +117,7 @@ def test_p8_who_takes_all_and_brings_nothing_is_given_up(start):
     assert 'lyon' not in chosen(paris, OTHER).sites
 
 
-def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
+def test_p2_disk_damage_is_detected_and_repaired(start):
     sites = start()
     paris = sites[0]
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
@@ -128,45 +128,51 @@ def test_p2_what_a_disk_damaged_is_found_and_comes_again(start):
             flip_data(site.store.directory.packs, DATA, 200_000)
             assert site.store.scrub(1 << 30).damaged == 1
             assert not has_complete_replica(site, manifest)
-            # As ``Scrubber`` has it done.
+            # ``Scrubber`` does the same.
             site.agent.chunks.maintenance.worker.wake()
             wait(lambda s=site: has_complete_replica(s, manifest))
     wait(lambda: not paris.agent.status()['store']['damaged'])
 
 
-def test_p9_what_lacks_copies_is_told_everywhere(start, monkeypatch):
+def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
     sites = start()
     paris, rennes = sites[:2]
     rennes.agent.chunks.puller.enqueue = lambda *image, **more: None
     paris.create(DATA, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: missing(paris)['images'] == 1)
+    wait(lambda: under_replicated(paris)['images'] == 1)
     for site in sites:
         wait(lambda s=site: s.records.get('image', IMAGE))
-        asked = site.agent.storage.cluster_progress.collect_progress
+        collect = site.agent.storage.cluster_progress.collect_progress
         wait(
-            lambda a=asked: '1 of 2' in (a({'image': IMAGE})['missing'] or '')
+            lambda a=collect: (
+                '1 of 2' in (a({'image': IMAGE})['missing'] or '')
+            )
         )
-        agent = SimpleNamespace(call=lambda path, its, a=asked: a(its))
+        agent = SimpleNamespace(
+            call=lambda path, request, a=collect: a(request)
+        )
         found = operations.find_status(
             site.records, agent, IMAGE, site.name, ()
         )
         first = next(images._format_notes(found))
         assert '1 of 2 replicas are healthy' in first
         assert first.endswith(': rennes: waiting')
-    # One site alone reports it, and not what is on its way.
-    assert [missing(site)['images'] for site in sites] == [1, 0, 0, 0]
-    assert not missing(paris)['overdue']
+    # Only one site reports the image, which is not overdue yet.
+    assert [under_replicated(site)['images'] for site in sites] == [1, 0, 0, 0]
+    assert not under_replicated(paris)['overdue']
     monkeypatch.setattr(placement_health, '_LONG_SECONDS', 0)
     status = paris.agent.status()
     (found,) = (
-        each for each in health.find_problems(status) if IMAGE in each.text
+        problem
+        for problem in health.find_problems(status)
+        if IMAGE in problem.text
     )
     assert found.level is health.Level.WARNING
     assert '1 of 2 replicas, since' in found.text
-    told = {
+    samples = {
         sample.name: sample.value
         for metric in StatusCollector(lambda: status).collect()
         for sample in metric.samples
     }
-    assert told['glance_geo_under_replicated_overdue_images'] == 1
-    assert told['glance_geo_unavailable_images'] == 0
+    assert samples['glance_geo_under_replicated_overdue_images'] == 1
+    assert samples['glance_geo_unavailable_images'] == 0

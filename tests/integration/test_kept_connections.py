@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P3: a kept connection that the other end gave up costs no request.
+"""P3: no request fails because the other end closed a pooled connection.
 
-The clients of databases see to that themselves.
+The database clients handle this case themselves.
 """
 
 import json
@@ -24,14 +24,14 @@ from tests.support.stale_proxy import StaleProxy
 
 pytestmark = pytest.mark.system
 
-KEPT = 3
+POOLED = 3
 PIECE, PIECES = 1 << 20, 20  # more than buffers hold
 
 
 class Application:
-    """Answers everything, and counts.
+    """A WSGI application that counts requests.
 
-    :ivar together: how many requests must be there before one is answered
+    :ivar together: barrier at which requests wait before the response
     """
 
     def __init__(self):
@@ -53,7 +53,7 @@ def application():
 
 @pytest.fixture
 def proxied(tmp_path, application):
-    """A peer behind what forgets connections, and its client."""
+    """A client of a peer, and the connection-dropping proxy between them."""
     identity.create_authority(tmp_path / 'ca')
     identity.create_node(
         tmp_path / 'ca', tmp_path / 'keys', 'paris', 'paris', ['127.0.0.1']
@@ -81,37 +81,39 @@ def proxied(tmp_path, application):
     serving.stop()
 
 
-def test_p3_a_peer_whose_connection_went_stale_answers(proxied, application):
+def test_p3_a_peer_request_survives_a_stale_connection(proxied, application):
     client, proxy = proxied
     for number in range(1, 4):
         assert client.digest({}) == {'asked': number}
         proxy.forget()
     assert client.last_error is None
-    assert application.asked == 3  # no request came twice
+    assert application.asked == 3  # no request was repeated
 
 
-def test_p3_all_kept_connections_to_a_peer_went_stale(proxied, application):
+def test_p3_requests_succeed_when_all_pooled_connections_are_stale(
+    proxied, application
+):
     client, proxy = proxied
-    application.together = threading.Barrier(KEPT)
-    with ThreadPoolExecutor(KEPT) as pool:
-        list(pool.map(client.digest, [{}] * KEPT))
-    assert proxy.connections == KEPT
+    application.together = threading.Barrier(POOLED)
+    with ThreadPoolExecutor(POOLED) as pool:
+        list(pool.map(client.digest, [{}] * POOLED))
+    assert proxy.connections == POOLED
     application.together = threading.Barrier(1)
     proxy.forget()
-    for number in range(1, KEPT + 2):
-        assert client.digest({}) == {'asked': KEPT + number}
+    for number in range(1, POOLED + 2):
+        assert client.digest({}) == {'asked': POOLED + number}
 
 
-def test_p9_a_site_is_not_far_that_took_long_once(
+def test_p9_one_slow_request_does_not_raise_the_rtt(
     proxied, application, monkeypatch
 ):
-    """Nor one to which there was no connection yet."""
+    """Connection setup does not count towards the round-trip time either."""
     client, _ = proxied
     shake_hands = ssl.SSLContext.wrap_socket
 
-    def slowly(*what, **how):
+    def slowly(*arguments, **options):
         time.sleep(0.5)
-        return shake_hands(*what, **how)
+        return shake_hands(*arguments, **options)
 
     monkeypatch.setattr(ssl.SSLContext, 'wrap_socket', slowly)
     client.digest({})
@@ -122,13 +124,13 @@ def test_p9_a_site_is_not_far_that_took_long_once(
     assert client.rtt < 0.4
 
 
-def test_p9_a_site_is_not_near_because_this_one_is_busy(proxied, monkeypatch):
+def test_p9_local_cpu_load_does_not_lower_the_rtt(proxied, monkeypatch):
     client, _ = proxied
     send = ssl.SSLSocket.send
 
-    def and_wait_for_a_processor(*what):
-        sent = send(*what)
-        time.sleep(0.2)  # The answer comes at some time in these.
+    def and_wait_for_a_processor(*arguments):
+        sent = send(*arguments)
+        time.sleep(0.2)  # The response arrives during this sleep.
         return sent
 
     monkeypatch.setattr(ssl.SSLSocket, 'send', and_wait_for_a_processor)
@@ -138,7 +140,7 @@ def test_p9_a_site_is_not_near_because_this_one_is_busy(proxied, monkeypatch):
 
 @pytest.fixture
 def local(tmp_path, application):
-    """An agent, as glance-api sees it, behind the same."""
+    """A local agent client, and its connection-dropping proxy."""
     serving = serve_local(application, str(tmp_path / 'agent.sock'))
     proxy = StaleProxy(tmp_path / 'agent.sock', tmp_path / 'proxy.sock')
     yield LocalAgent(str(tmp_path / 'proxy.sock')), proxy
@@ -146,7 +148,7 @@ def local(tmp_path, application):
     serving.stop()
 
 
-def test_p3_an_agent_that_was_started_again_answers(local):
+def test_p3_a_request_survives_an_agent_restart(local):
     agent, proxy = local
     for number in range(1, 4):
         assert agent.call('/status', {}) == {'asked': number}
@@ -156,8 +158,8 @@ def test_p3_an_agent_that_was_started_again_answers(local):
         agent.call('/status', {})
 
 
-def test_a_connection_that_is_new_is_not_asked_again(local, application):
-    """What breaks everything off is not asked twice each time."""
+def test_a_failure_on_a_new_connection_is_not_retried(local, application):
+    """A server that aborts every connection does not get each request twice."""
     agent, proxy = local
     proxy.broken = True
     with pytest.raises(errors.Unreachable):
@@ -165,22 +167,22 @@ def test_a_connection_that_is_new_is_not_asked_again(local, application):
     assert (proxy.connections, application.asked) == (1, 0)
 
 
-class NodeOfIPFS:
-    """Tells how much it was given, or gives a file."""
+class FakeIPFSNode:
+    """A fake IPFS node that reports the size of an upload or sends a file."""
 
     def __call__(self, environ, start_response):
-        got = len(environ['wsgi.input'].read())
+        size = len(environ['wsgi.input'].read())
         # In chunks, as Kubo does.
         start_response('200 OK', [('Content-Type', 'application/json')])
         if environ['PATH_INFO'].endswith('/cat'):
             return [b'x' * PIECE] * PIECES
-        return [json.dumps({'got': got}).encode()]
+        return [json.dumps({'got': size}).encode()]
 
 
 @pytest.fixture
 def node():
-    """The RPC of a node of IPFS behind the same."""
-    server = wsgi.Server(('127.0.0.1', 0), NodeOfIPFS())
+    """An IPFS RPC client, and its connection-dropping proxy."""
+    server = wsgi.Server(('127.0.0.1', 0), FakeIPFSNode())
     server.prepare()
     serving = threading.Thread(target=server.serve, daemon=True)
     serving.start()
@@ -192,9 +194,9 @@ def node():
 
 
 def upload(rpc):
-    """Give it what can't be given twice."""
+    """Upload from an iterator, which cannot be replayed."""
     (document,) = rpc._upload('/add', iter([b'x' * 100_000] * 3))
-    assert document['got'] > 300_000  # parts have heads
+    assert document['got'] > 300_000  # multipart headers add bytes
 
 
 @pytest.mark.parametrize(
@@ -207,19 +209,19 @@ def upload(rpc):
     ],
     ids=['call', 'pieces', 'documents', 'upload'],
 )
-def test_p3_a_node_of_ipfs_whose_connection_went_stale_answers(node, ask):
+def test_p3_an_ipfs_request_survives_a_stale_connection(node, ask):
     rpc, proxy = node
     for _ in range(3):
         assert rpc._call('/id')  # keeps a connection
-        kept = proxy.connections
+        connections = proxy.connections
         rpc._call('/id')
-        assert proxy.connections == kept
+        assert proxy.connections == connections
         proxy.forget()
         ask(rpc)
-        assert proxy.connections == kept + 1
+        assert proxy.connections == connections + 1
 
 
-def test_a_stream_goes_on_while_another_request_gets_a_new_connection(node):
+def test_a_stream_continues_while_another_request_connects(node):
     rpc, proxy = node
     pieces = rpc._pieces('/cat', 'x')
     first = next(pieces)

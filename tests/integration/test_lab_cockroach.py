@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The lab's CockroachDB: what it would start, and that it says what it
-needs. The commands themselves were never run: there is no program here."""
+"""The lab's CockroachDB commands, and its error when the program is missing.
+
+The commands are only inspected. They have never been run, because no cockroach
+program was available.
+"""
 
 import os
 import subprocess
@@ -23,8 +26,8 @@ SITES = {
 }
 
 
-def test_without_the_program_one_line_says_so(tmp_path):
-    done = subprocess.run(
+def test_a_missing_program_is_reported_in_one_line(tmp_path):
+    result = subprocess.run(
         [
             sys.executable,
             str(ROOT / 'tools/lab'),
@@ -39,21 +42,21 @@ def test_without_the_program_one_line_says_so(tmp_path):
         timeout=60,
         env={**os.environ, 'PATH': str(tmp_path)},
     )
-    assert done.returncode == 1
-    (line,) = done.stderr.strip().splitlines()
+    assert result.returncode == 1
+    (line,) = result.stderr.strip().splitlines()
     assert 'needs a cockroach program' in line
     assert not (tmp_path / 'lab').exists()
 
 
 @pytest.fixture
 def program(tmp_path, monkeypatch):
-    its = tmp_path / 'cockroach'
-    its.touch(0o755)
+    path = tmp_path / 'cockroach'
+    path.touch(0o755)
     monkeypatch.setenv('PATH', str(tmp_path))
-    return str(its)
+    return str(path)
 
 
-def test_a_node_a_site_in_a_region_of_its_name(program):
+def test_each_site_has_a_node_in_a_region_named_after_it(program):
     nodes = cockroach.nodes(SITES)
     command = cockroach.start_command('rennes', '/lab/rennes', nodes)
     assert command[:3] == [program, 'start', '--insecure']

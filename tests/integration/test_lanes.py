@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lanes share their threads out; patience ends for who drips (P6)."""
+"""P6: thread pools are shared fairly, and slow peers time out."""
 
 import threading
 
@@ -16,19 +16,19 @@ from glance_geo.replication.rpc.fair_pool import FairThreadPool
 
 @pytest.fixture
 def lane():
-    made = []
+    pools = []
 
     def one(*arguments):
-        made.append(FairThreadPool('test', *arguments))
-        return made[-1]
+        pools.append(FairThreadPool('test', *arguments))
+        return pools[-1]
 
     yield one
-    for each in made:
-        each.stop()
+    for pool in pools:
+        pool.stop()
 
 
 class Gate:
-    """Work that goes on until it is let go."""
+    """A task that blocks until the gate is opened."""
 
     def __init__(self):
         self.begun, self._open = threading.Event(), threading.Event()
@@ -46,7 +46,7 @@ def test_p6_one_owner_has_no_more_than_its_share(lane):
     shared, gates = lane(4, 2), [Gate() for _ in range(6)]
     greedy = [shared.submit('greedy', gate) for gate in gates]
     assert gates[0].begun.wait(60) and gates[1].begun.wait(60)
-    # Others get through while all of it is waiting, again and again.
+    # Other owners still run while the greedy owner's tasks are blocked.
     for _ in range(20):
         assert shared.submit('other', lambda: 1).result(60) == 1
     assert not any(gate.begun.is_set() for gate in gates[2:])
@@ -70,8 +70,8 @@ def test_p6_owners_take_turns(lane):
     assert order.index('other') <= 1
 
 
-def test_as_much_runs_at_once_as_there_are_threads(lane):
-    """Also when it is submitted before a thread that rests has woken up."""
+def test_all_threads_run_concurrently(lane):
+    """This also holds for tasks submitted before an idle thread wakes up."""
     shared = lane(8)
     for _ in range(20):
         gates = [Gate() for _ in range(8)]
@@ -83,14 +83,14 @@ def test_as_much_runs_at_once_as_there_are_threads(lane):
             future.result(60)
 
 
-def test_what_fails_says_so_and_leaves_the_thread(lane):
+def test_a_failed_task_raises_and_frees_its_thread(lane):
     single = lane(1)
     with pytest.raises(ZeroDivisionError):
         single.submit('', lambda: 1 / 0).result(60)
     assert single.submit('', lambda: 2).result(60) == 2
 
 
-def test_a_lane_that_stops_begins_nothing_more(lane):
+def test_a_stopped_pool_starts_no_more_tasks(lane):
     single, gate = lane(1), Gate()
     first = single.submit('', gate)
     assert gate.begun.wait(60)
@@ -102,7 +102,7 @@ def test_a_lane_that_stops_begins_nothing_more(lane):
     assert single.submit('', lambda: 1).cancelled()
 
 
-_PACES = st.builds(
+_RATE_POLICIES = st.builds(
     MinimumRatePolicy,
     st.floats(1, 60),
     st.floats(10, 1e5),
@@ -110,45 +110,48 @@ _PACES = st.builds(
 )
 
 
-@given(_PACES, st.floats(0.001, 5), st.floats(0, 0.9))
-def test_p6_who_drips_has_an_end(pace, every, share):
-    """Whoever passes less than the least rate is given up after a time that
-    depends on how much less, however small the steps."""
-    patience, waited = TimeAllowance(pace), 0.0
-    most = pace.grace / (1 - share) + every
-    while patience.left:
-        step = min(every, patience.left)
-        patience.record_wait(step, int(share * step * pace.min_rate))
+@given(_RATE_POLICIES, st.floats(0.001, 5), st.floats(0, 0.9))
+def test_p6_a_peer_below_the_minimum_rate_times_out(pace, every, share):
+    """A peer below the minimum rate times out after a period that depends on
+    its rate, however small its steps are.
+    """
+    allowance, waited = TimeAllowance(pace), 0.0
+    max_wait = pace.grace / (1 - share) + every
+    while allowance.left:
+        step = min(every, allowance.left)
+        allowance.record_wait(step, int(share * step * pace.min_rate))
         waited += step
-        assert waited <= most + 1e-3
+        assert waited <= max_wait + 1e-3
 
 
-@given(_PACES, st.integers(1, 1 << 20))
-def test_p5_a_step_at_the_least_rate_does_not_use_up_the_grace(pace, length):
+@given(_RATE_POLICIES, st.integers(1, 1 << 20))
+def test_p5_a_step_at_the_minimum_rate_does_not_use_up_the_grace_period(
+    pace, length
+):
     stepping = pace.in_steps(length)
-    patience = TimeAllowance(stepping)
+    allowance = TimeAllowance(stepping)
     for _ in range(20):
         seconds = min(length / pace.min_rate, pace.limit / 40)
-        patience.record_wait(seconds)
-        assert patience.left
-        patience.record_wait(0, length)
+        allowance.record_wait(seconds)
+        assert allowance.left
+        allowance.record_wait(0, length)
 
 
 @given(
-    _PACES,
+    _RATE_POLICIES,
     st.lists(st.tuples(st.floats(0, 1), st.integers(0, 10**9)), max_size=200),
 )
-def test_p6_no_speed_buys_more_than_the_grace(pace, steps):
-    patience = TimeAllowance(pace)
-    for seconds, passed in steps:
-        patience.record_wait(seconds, passed)
-        assert patience.left <= pace.grace
+def test_p6_the_allowance_never_exceeds_the_grace_period(pace, steps):
+    allowance = TimeAllowance(pace)
+    for seconds, nbytes in steps:
+        allowance.record_wait(seconds, nbytes)
+        assert allowance.left <= pace.grace
 
 
-@given(_PACES, st.floats(0.01, 0.5), st.integers(1, 200))
-def test_p6_who_keeps_the_least_rate_is_waited_for(pace, part, steps):
-    patience = TimeAllowance(pace)
+@given(_RATE_POLICIES, st.floats(0.01, 0.5), st.integers(1, 200))
+def test_p6_a_peer_at_the_minimum_rate_does_not_time_out(pace, part, steps):
+    allowance = TimeAllowance(pace)
     for _ in range(steps):
         seconds = min(part * pace.grace, pace.limit / (2 * steps))
-        patience.record_wait(seconds, int(pace.min_rate * seconds * 1.1) + 1)
-        assert patience.left
+        allowance.record_wait(seconds, int(pace.min_rate * seconds * 1.1) + 1)
+        assert allowance.left

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the processes of a node and its agent say to each other."""
+"""Calls from the processes of a node to its agent."""
 
 import socket
 import threading
@@ -13,17 +13,17 @@ from glance_geo.replication.rpc.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent, LocalServer
 
 
-def kinds(kind=errors.GeoError):
-    """Every kind of error that this package knows."""
+def error_classes(kind=errors.GeoError):
+    """Yield every error class of this package."""
     yield kind
-    for each in kind.__subclasses__():
-        if each.__module__ == errors.__name__:
-            yield from kinds(each)
+    for subclass in kind.__subclasses__():
+        if subclass.__module__ == errors.__name__:
+            yield from error_classes(subclass)
 
 
 @pytest.fixture
 def node(tmp_path):
-    """An agent that raises what it is given, and the way to it."""
+    """A client of an agent that raises the last error in a list, and the list."""
     raised = []
 
     def fail(*_):
@@ -38,38 +38,42 @@ def node(tmp_path):
     serving.stop()
 
 
-@pytest.mark.parametrize('kind', kinds(), ids=lambda kind: kind.__name__)
-def test_an_error_of_the_agent_arrives_as_what_it_is(node, kind):
+@pytest.mark.parametrize(
+    'kind', error_classes(), ids=lambda kind: kind.__name__
+)
+def test_an_agent_error_keeps_its_type_and_messages(node, kind):
     agent, raised = node
     raised.append(kind('for operators', 'for all'))
-    with pytest.raises(errors.GeoError) as found:
+    with pytest.raises(errors.GeoError) as caught:
         agent.call('/status', {})
-    assert type(found.value) is kind
-    assert (str(found.value), found.value.plain) == (
+    assert type(caught.value) is kind
+    assert (str(caught.value), caught.value.plain) == (
         'for operators',
         'for all',
     )
 
 
-@pytest.mark.parametrize('kind', kinds(), ids=lambda kind: kind.__name__)
-def test_a_read_meets_only_what_chunk_sources_may_raise(node, kind):
-    """Not, say, a chunk that the agent misses: it would be asked for again."""
+@pytest.mark.parametrize(
+    'kind', error_classes(), ids=lambda kind: kind.__name__
+)
+def test_a_read_raises_only_chunk_source_errors(node, kind):
+    """For example, ChunkMissing would make the reader repeat the request."""
     agent, raised = node
     raised.append(kind('for operators', 'for all'))
-    with pytest.raises(errors.GeoError) as found:
+    with pytest.raises(errors.GeoError) as caught:
         agent.ensure('i', b'm', [b'c'])
     assert not isinstance(
-        found.value,
+        caught.value,
         errors.ChunkMissing | errors.RecordCorrupt | errors.Unreachable,
     )
 
 
-def test_an_agent_that_has_no_time_runs_all_the_same(tmp_path):
+def test_a_busy_agent_counts_as_running(tmp_path):
     path = str(tmp_path / 'agent.sock')
     assert not LocalAgent(path).runs()
     with socket.socket(socket.AF_UNIX) as busy:
         busy.bind(path)
-        assert not LocalAgent(path).runs()  # left by one that was killed
+        assert not LocalAgent(path).runs()  # socket of a killed agent
         busy.listen(0)
         agents = [LocalAgent(path) for _ in range(2)]
         assert all(agent.runs() for agent in agents)
@@ -94,12 +98,12 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
     reading = ReadPosition('reader', 5, 9, 1, has_begun)
     try:
         if has_begun:
-            found = agent.ensure('i', b'm', [b'c'], reading=reading)
-            assert found == {b'c': b'bytes'}
+            chunks = agent.ensure('i', b'm', [b'c'], reading=reading)
+            assert chunks == {b'c': b'bytes'}
         else:
             with pytest.raises(errors.ImageDataUnavailable, match='agent'):
                 agent.ensure('i', b'm', [b'c'], reading=reading)
-        # Nobody waits only to tell where he reads.
+        # A call that only reports the read position never waits.
         reading = reading._replace(has_begun=True)
         with pytest.raises(errors.ImageDataUnavailable):
             LocalAgent(f'{path}.none').ensure('i', b'm', [], reading=reading)
@@ -108,12 +112,12 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
         serving[0].stop()
 
 
-def test_p2_patience_begins_when_the_agent_ends(tmp_path, monkeypatch):
-    """It may have been fetching for minutes by then, over a slow link."""
+def test_p2_the_timeout_starts_when_the_agent_exits(tmp_path, monkeypatch):
+    """By then, the agent may have been fetching for minutes over a slow link."""
     clock = SimpleNamespace(now=0, monotonic=lambda: clock.now, sleep=float)
     monkeypatch.setattr('glance_geo.replication.rpc.local.time', clock)
 
-    def call(path, document):
+    def call(path, message):
         if not clock.now:
             clock.now = 600
             raise errors.AgentUnavailable('it was killed')

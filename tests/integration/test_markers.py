@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An image's id is never free again: what is left of a deleted image says so
-at every site that has heard of it, for good."""
+"""An image id is never reused: every site that receives a deletion keeps a
+permanent deletion marker.
+"""
 
 import itertools
 import os
@@ -72,7 +73,7 @@ def deleted_everywhere(sites, id=ID):
     [(), ('paris',), ('nantes', 'rennes'), ('paris', 'rennes', 'nantes')],
 )
 def test_p7_a_deleted_images_id_is_taken_at_every_site(sites, forgetful):
-    """Whoever of the sites has forgotten the tombstone, and for good."""
+    """This holds permanently, whichever sites have collected the tombstone."""
     deleted_everywhere(sites)
     if forgetful:
         collect_tombstones(sites, *forgetful)
@@ -92,12 +93,12 @@ def test_p7_a_deleted_images_id_is_taken_at_every_site(sites, forgetful):
         assert ID not in {r.id for r in site.records.list('image')}
 
 
-def test_p7_a_site_that_begins_later_has_heard_of_it(sites, tmp_path):
+def test_p7_a_site_that_joins_later_receives_markers(sites, tmp_path):
     deleted_everywhere(sites)
     collect_tombstones(sites)
     for name, begin in (
         ('lyon', bootstrap.run),
-        ('lille', lambda log, peer: sync_from(log, peer)),
+        ('lille', lambda records, peer: sync_from(records, peer)),
     ):
         new = Site(name, tmp_path, tmp_path / 'ca')
         sites['nantes'].agent.contacts.admission.named.add(name)
@@ -109,14 +110,14 @@ def test_p7_a_site_that_begins_later_has_heard_of_it(sites, tmp_path):
         new.store.close()
 
 
-def sync_from(log, peer):
+def sync_from(records, peer):
     from glance_geo.replication.sync.pull import pull
 
-    pull(log, peer)
+    pull(records, peer)
 
 
-def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
-    """The id's old users must not get other bytes."""
+def test_p7_an_image_that_reuses_a_deleted_id_is_displaced(sites, tmp_path):
+    """Users of the old image must not receive different data."""
     deleted_everywhere(sites)
     collect_tombstones(sites)
     new = Site('lyon', tmp_path, tmp_path / 'ca')
@@ -130,15 +131,17 @@ def test_p7_who_never_heard_of_it_gives_way(sites, tmp_path):
         assert resolved_values(moved)['owner'] == 'another project'
         assert moved.extra['moved_from'] == ID
     marker = next(
-        one for one in sites['paris'].records.markers() if one.id == ID
+        candidate
+        for candidate in sites['paris'].records.markers()
+        if candidate.id == ID
     )
     new.records.merge(marker)
     assert [r.id for r in new.records.list('image')] == [moved.id]
     new.store.close()
 
 
-def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
-    """Also if it was changed since; it is kept for review."""
+def test_p4_a_marker_removes_a_stale_live_record(sites):
+    """This holds even if the record was changed later. It is quarantined."""
     create(sites['paris'], ID, name='x')
     sync_sites(sites)
     rennes = sites['rennes'].records
@@ -152,7 +155,7 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
     assert rennes.is_marked(f'image/{ID}', stale.creation)
     assert not rennes.is_marked(f'image/{ID}', Creation(1, 'x', 'other'))
     assert not rennes.is_marked('image/unknown', stale.creation)
-    # An older copy of rennes, changed before anything was compared.
+    # Roll rennes back to the old record, and change it before any audit.
     rennes.backend.put(
         f'image/{ID}',
         codec.encode(stale),
@@ -165,17 +168,17 @@ def test_p4_a_live_copy_goes_by_the_evidence_of_a_marker(sites):
         assert sites[name].records.get('image', ID) is None
     assert compare(sites, 'rennes', 'paris')[0] == 1
     assert rennes.get('image', ID) is None
-    (kept,) = rennes.list_quarantine()
-    assert (kept.kind, kept.key) == ('dropped', f'image/{ID}')
+    (quarantined,) = rennes.list_quarantine()
+    assert (quarantined.kind, quarantined.key) == ('dropped', f'image/{ID}')
     assert len({site.records.digests() for site in sites.values()}) == 1
-    # No audit takes a marker for something to be dropped.
+    # An audit never drops a marker.
     for name in sites:
         assert compare(
             sites, name, *(other for other in sites if other != name)
         ) == (0, 0)
 
 
-def test_p7_of_an_id_taken_twice_both_are_remembered(sites):
+def test_p7_both_images_of_an_id_collision_leave_markers(sites):
     create(sites['paris'], ID, name='x', owner='p')
     create(sites['rennes'], ID, name='y', owner='q')
     sync_sites(sites)
@@ -191,9 +194,10 @@ def test_p7_of_an_id_taken_twice_both_are_remembered(sites):
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
 
 
-def test_a_namespaces_name_is_free_again_but_not_its_past(sites):
-    """A name is no secret that somebody trusts: it can be used again. What
-    was under it before does not come back into it."""
+def test_a_namespace_name_is_reusable_without_its_old_contents(sites):
+    """Users do not trust a name as they trust an image id, so a name can be
+    reused. The old contents do not return.
+    """
     paris = data_api(sites['paris'])
     values = {
         'namespace': 'OS::X',
@@ -215,12 +219,12 @@ def test_a_namespaces_name_is_free_again_but_not_its_past(sites):
     sites['nantes'].records.merge(stale)
     sync_sites(sites)
     for site in sites.values():
-        (found,) = site.records.list('namespace')
-        assert resolved_values(found)['display_name'] == 'second'
+        (record,) = site.records.list('namespace')
+        assert resolved_values(record)['display_name'] == 'second'
 
 
-# -- carried everywhere -------------------------------------------------------
-def buried(store, id=ID, owner='p'):
+# -- export, migration and backends -------------------------------------------
+def create_marker(store, id=ID, owner='p'):
     store.update(
         'image',
         id,
@@ -242,13 +246,13 @@ def buried(store, id=ID, owner='p'):
 
 def test_exports_and_migrations_carry_markers(tmp_path):
     origin = RecordStore(MemoryBackend(), 'paris')
-    buried(origin)
+    create_marker(origin)
     origin.update('image', 'other', lambda present: {'name': 'y'})
     path = str(tmp_path / 'file')
     record_files.write(path, origin.everything(), 2)
-    total, found, _ = record_files.read(path)
+    total, exported, _ = record_files.read(path)
     imported = RecordStore(MemoryBackend(), 'rennes')
-    for record in found:
+    for record in exported:
         imported.merge(record)
     migrated = RecordStore(open_backend(f'sqlite:///{tmp_path}/m.db'), 'paris')
     source = copy.RecordSource(origin)
@@ -262,14 +266,14 @@ def test_exports_and_migrations_carry_markers(tmp_path):
 
 
 @pytest.mark.parametrize('name', metadata_backends.NAMES)
-def test_every_engine_keeps_markers(name, tmp_path):
+def test_every_backend_keeps_markers(name, tmp_path):
     store = RecordStore(
         open_backend(metadata_backends.url(name, tmp_path)), 'paris'
     )
     ids = [str(uuid.UUID(int=number)) for number in range(450)]
     store.update('image', 'live', lambda present: {'name': 'x'})
     for id in ids[:3]:
-        buried(store, id)
+        create_marker(store, id)
     for id in ids[3:]:
         store.merge(
             Record(
@@ -288,8 +292,8 @@ def test_every_engine_keeps_markers(name, tmp_path):
     assert store.update('image', ids[1], lambda present: None) is None
     assert store.get('image', ids[1]) is None
     assert list(store.get_keys([f'image/{id}' for id in ids])) == []
-    (found,) = store.states([f'image/{ids[1]}'])
-    assert store.is_marked(found.key, found.creation)
+    (marker,) = store.states([f'image/{ids[1]}'])
+    assert store.is_marked(marker.key, marker.creation)
     store.backend.close()
 
 
@@ -302,7 +306,7 @@ def test_a_marker_is_small(tmp_path):
         store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
         calls = api.DataAPI(store, api.NoAgent())
         for number in range(0 if kind == 'nothing' else 1000):
-            made = calls.image_create(
+            created = calls.image_create(
                 ADMIN,
                 {
                     **image(number),
@@ -311,7 +315,7 @@ def test_a_marker_is_small(tmp_path):
                     'properties': {f'p{n}': 'value' for n in range(8)},
                 },
             )
-            calls.image_destroy(ADMIN, made['id'])
+            calls.image_destroy(ADMIN, created['id'])
         if kind == 'markers':
             assert all(
                 store.compact_tombstone(*each)
@@ -332,7 +336,7 @@ def test_a_marker_is_small(tmp_path):
     assert sizes['markers'] * 3 < sizes['tombstones']
 
 
-def test_a_marker_tells_no_owner():
+def test_a_marker_does_not_reveal_the_owner():
     record = write(
         Record('image', ID, Creation(1, 'paris', 'n')),
         'paris.1',
@@ -340,14 +344,14 @@ def test_a_marker_tells_no_owner():
         {'owner': 'project', 'name': 'x'},
         1,
     )
-    left = deletion_markers.make_marker(record)
-    assert left.extra == {GONE: deletion_markers.owner_hash('project')}
-    assert b'project' not in codec.encode(left)
-    assert codec.decode(codec.encode(left)) == left
-    assert not codec.unknown_parts(left)
+    marker = deletion_markers.make_marker(record)
+    assert marker.extra == {GONE: deletion_markers.owner_hash('project')}
+    assert b'project' not in codec.encode(marker)
+    assert codec.decode(codec.encode(marker)) == marker
+    assert not codec.unknown_parts(marker)
 
 
-# -- the rule -----------------------------------------------------------------
+# -- merge rule ---------------------------------------------------------------
 def state(kind, hlc, site, dead, counter, replaces=()):
     record = Record(
         kind,
@@ -361,10 +365,10 @@ def state(kind, hlc, site, dead, counter, replaces=()):
     return deletion_markers.make_marker(record) if dead else record
 
 
-def absorbed(found):
-    """Return what a store holds after these came in this order."""
+def merge_all(records):
+    """Return the contents of a store after merging records in this order."""
     held = {}
-    for incoming in found:
+    for incoming in records:
         held.update(collisions.resolve(incoming, held.get))
     return held
 
@@ -384,7 +388,7 @@ def absorbed(found):
 def test_p4_images_and_markers_merge_in_any_order(found):
     states = [state('image', *each) for each in found]
     outcomes = [
-        absorbed([*order, *order]) for order in itertools.permutations(states)
+        merge_all([*order, *order]) for order in itertools.permutations(states)
     ]
     dead = {record.creation for record in states if record.is_marker}
     living = [
@@ -392,15 +396,15 @@ def test_p4_images_and_markers_merge_in_any_order(found):
         for held in outcomes
     ]
     for held, lives in zip(outcomes, living, strict=True):
-        # What is dead under its creation lives nowhere.
+        # A record with the creation of a marker is never live.
         assert lives == living[0]
         assert not {record.creation for record in lives.values()} & dead
         assert held['image/i'].creation == min(
             record.creation for record in states
         )
-    # Sites that went different ways are equal once they have met.
+    # Sites that merged in different orders converge.
     together = [record for held in outcomes for record in held.values()]
-    assert absorbed(together) == absorbed(together[::-1])
+    assert merge_all(together) == merge_all(together[::-1])
 
 
 def test_p7_a_503_and_not_a_409_where_the_marker_can_not_be_read():
@@ -415,7 +419,7 @@ def test_p7_a_503_and_not_a_409_where_the_marker_can_not_be_read():
         calls.image_create(ADMIN, image(1))
 
 
-def test_tombstones_of_images_become_markers_by_themselves():
+def test_tombstone_gc_turns_image_tombstones_into_markers():
     store = RecordStore(MemoryBackend(), 'paris')
     store.update(
         'image',
@@ -430,11 +434,11 @@ def test_tombstones_of_images_become_markers_by_themselves():
         },
     )
     store.join_round(None, begin=True)
-    found = tombstone_gc.TombstoneStats()
+    stats = tombstone_gc.TombstoneStats()
     store.join_round(None, begin=True)
-    tombstone_gc.collect(store, ['paris'], 0, found)
-    assert found.collected == 1
-    tombstone_gc.collect(store, ['paris'], 0, found)
-    assert found.collected == 1  # a marker is no tombstone
+    tombstone_gc.collect(store, ['paris'], 0, stats)
+    assert stats.collected == 1
+    tombstone_gc.collect(store, ['paris'], 0, stats)
+    assert stats.collected == 1  # a marker is no tombstone
     assert [m.id for m in store.markers()] == [ID]
     assert anti_entropy.digests.of(store.everything()) == store.digests()

@@ -36,20 +36,20 @@ sites = manual_sync.sites  # a fixture
 def test_p4_an_audit_of_equal_sites_finds_nothing(sites):
     create(sites['paris'], 'i', name='x')
     sync_sites(sites)
-    found = anti_entropy.audit(
+    result = anti_entropy.audit(
         sites['rennes'].records, client(sites, 'rennes', 'paris')
     )
-    assert found.compared == 4  # three sites and an image
-    assert (found.merged, found.dropped) == (0, 0)
+    assert result.compared == 4  # three sites and an image
+    assert (result.merged, result.dropped) == (0, 0)
 
 
-def test_p4_an_audit_heals_a_damaged_database(sites):
+def test_p4_an_audit_repairs_a_damaged_database(sites):
     for number in range(50):
         create(sites['paris'], f'i{number}', name='x')
     sync_sites(sites)
-    engine = sites['rennes'].records.backend
-    engine.delete('image/i7')
-    engine.put('image/i9', b'\1broken', engine.get('image/i9').token, ())
+    backend = sites['rennes'].records.backend
+    backend.delete('image/i7')
+    backend.put('image/i9', b'\1broken', backend.get('image/i9').token, ())
     assert sync(sites, 'rennes', 'paris') == 0  # vectors agree
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
     assert compare(sites, 'rennes', 'paris', 'nantes') == (2, 0)
@@ -58,15 +58,15 @@ def test_p4_an_audit_heals_a_damaged_database(sites):
     )
 
 
-def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
+def test_p4_tombstone_gc_waits_for_every_site_and_reports_blockers(sites):
     create(sites['paris'], 'i', name='x')
     sync_sites(sites)
     delete(sites['paris'], 'i')
     sync_sites(sites, 'paris', 'rennes')
     collect_tombstones(sites, 'paris')
-    found = sites['paris'].agent.sync_service.tombstones
-    assert (found.waiting, found.collected) == (1, 0)
-    assert found.blocked_by == {'nantes': 1}
+    stats = sites['paris'].agent.sync_service.tombstones
+    assert (stats.waiting, stats.collected) == (1, 0)
+    assert stats.blocked_by == {'nantes': 1}
     registry = CollectorRegistry()
     registry.register(StatusCollector(sites['paris'].agent.status))
     assert (
@@ -81,7 +81,7 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     for site in sites.values():
         assert site.records.get('image', 'i') is None
         assert site.agent.sync_service.tombstones.collected == 1
-    # Nothing comes back, however often they meet and compare.
+    # Further syncs and audits do not resurrect the record.
     sync_sites(sites)
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
     assert all(
@@ -89,8 +89,10 @@ def test_p4_tombstones_wait_for_every_site_and_say_for_which(sites):
     )
 
 
-def test_p4_tombstones_of_what_moved_aside_are_forgotten_too(sites):
-    """No vector covers the dots that moving made: no site wrote them."""
+def test_p4_tombstones_of_displaced_images_are_collected(sites):
+    """No vector covers the dots that displacement creates, because no site
+    wrote them.
+    """
     create(sites['paris'], 'i', name='x')
     create(sites['rennes'], 'i', name='y')
     sync_sites(sites)
@@ -104,7 +106,7 @@ def test_p4_tombstones_of_what_moved_aside_are_forgotten_too(sites):
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
 
 
-def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
+def test_p4_a_restored_backup_does_not_resurrect_a_purged_record(sites):
     create(sites['paris'], 'i', name='x')
     create(sites['paris'], 'k', name='stays')
     sync_sites(sites)
@@ -134,7 +136,8 @@ def test_p4_a_restored_backup_does_not_bring_back_what_was_forgotten(sites):
     assert sites['paris'].records.get('image', 'i') is None
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
     assert sites['paris'].records.get('image', 'i') is None
-    # Only what is marked, though all others lack another one too.
+    # The audit drops only the record with a marker, although the other sites
+    # also lack a second record.
     create(sites['rennes'], 'other', name='x')
     other = rennes.get('image', 'other')
     for name in ('paris', 'nantes'):
@@ -154,7 +157,7 @@ def test_p4_an_audit_does_not_take_an_unsynced_record_for_a_deletion(sites):
     assert sites['rennes'].records.get('image', 'new')
 
 
-def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
+def test_p4_a_retired_site_blocks_nothing_and_is_rejected(sites):
     create(sites['paris'], 'i', name='x')
     sync_sites(sites)
     create(sites['nantes'], 'alone', name='only-here')
@@ -166,30 +169,32 @@ def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
     collect_tombstones(sites, 'paris', 'rennes')
     assert paris.get('image', 'i') is None
     assert sites['paris'].agent.syncs.members() == ['paris', 'rennes']
-    # It comes back: it is told what to do, and nobody takes from it.
+    # The retired site returns: it gets instructions, and no site pulls from
+    # it.
     with pytest.raises(errors.SiteRetired, match='admit nantes.*bootstrap'):
         sync(sites, 'nantes', 'paris')
     with pytest.raises(errors.SiteRetired):
         sites['paris'].agent.syncs['nantes'].run_once()
-    # It is admitted, and begins anew; what it alone had is put aside first.
+    # The site is admitted and bootstraps, after exporting its unreplicated
+    # records.
     membership.admit(paris, 'nantes', 'paris')
     sites['nantes'].renew_keys()
     nantes = sites['nantes'].records
-    told = []
+    steps = []
 
     def begin(seen):
-        aside = bootstrap.unseen(nantes, seen)
-        assert [record.id for record in aside] == ['alone']
+        unreplicated = bootstrap.unseen(nantes, seen)
+        assert [record.id for record in unreplicated] == ['alone']
         quarantine.reset_metadata(nantes)
 
     bootstrap.run(
         nantes,
         client(sites, 'nantes', 'paris'),
         begin,
-        lambda *progress: told.append(progress),
+        lambda *progress: steps.append(progress),
     )
-    for what in ('fetch', 'load'):
-        (first, *_, last) = [told_ for told_ in told if told_[0] == what]
+    for phase in ('fetch', 'load'):
+        (first, *_, last) = [step for step in steps if step[0] == phase]
         assert first[1] in (0, 1) and last[1] == last[2] > 0
     assert nantes.get('image', 'i') is None
     assert nantes.get('image', 'alone') is None
@@ -198,7 +203,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_not_heard(sites):
     assert 'nantes' in sites['paris'].agent.syncs.members()
 
 
-def test_expired_tasks_are_forgotten_like_deleted_ones(sites):
+def test_expired_tasks_are_purged_like_deleted_ones(sites):
     for id, at in (('old', 1), ('new', 1 << 57)):
         sites['paris'].records.create(
             'task',
@@ -210,13 +215,13 @@ def test_expired_tasks_are_forgotten_like_deleted_ones(sites):
     assert [r.id for r in sites['rennes'].records.list('task')] == ['new']
 
 
-def test_p4_a_site_is_not_retired_while_it_may_have_more(sites):
+def test_p4_a_site_with_unreplicated_writes_is_not_retired(sites):
     sync_sites(sites)
     create(sites['nantes'], 'alone', name='x')
-    has = client(sites, 'paris', 'nantes').digest({})['vector']
+    vector = client(sites, 'paris', 'nantes').digest({})['vector']
     with pytest.raises(errors.PeerRefused, match='--force'):
         retirement.retire(
-            sites['paris'].records, 'nantes', 'paris', False, has
+            sites['paris'].records, 'nantes', 'paris', False, vector
         )
     sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
@@ -239,22 +244,23 @@ def test_a_thousand_records_cross_in_one_request(sites, monkeypatch):
     assert len(requests) == 1
 
 
-def test_hints_and_pulls_use_one_connection(sites, monkeypatch):
-    """Found on a slow link: each hint left its connection unusable, and so
-    cost three round trips."""
+def test_notifications_and_pulls_use_one_connection(sites, monkeypatch):
+    """Regression: each change notification left its connection unusable, which
+    cost three round trips.
+    """
     peer = client(sites, 'rennes', 'paris')
     ports = set()
     check = peer._check
     monkeypatch.setattr(
         peer,
         '_check',
-        lambda answer: (
+        lambda response: (
             ports.add(
-                answer.extensions['network_stream'].get_extra_info(
+                response.extensions['network_stream'].get_extra_info(
                     'client_addr'
                 )
             ),
-            check(answer),
+            check(response),
         ),
     )
     for _ in range(3):
@@ -263,7 +269,7 @@ def test_hints_and_pulls_use_one_connection(sites, monkeypatch):
     assert len(ports) == 1
 
 
-def test_a_new_site_begins_from_any_one(sites, tmp_path):
+def test_a_new_site_can_bootstrap_from_any_member(sites, tmp_path):
     for number in range(30):
         create(sites['paris'], f'i{number}', name='x')
     sync_sites(sites)
@@ -272,14 +278,14 @@ def test_a_new_site_begins_from_any_one(sites, tmp_path):
     with pytest.raises(errors.PeerRefused, match='peers'):
         bootstrap.run(lyon.records, peer)
     sites['nantes'].agent.contacts.admission.named.add('lyon')
-    found = bootstrap.run(lyon.records, peer)
-    assert (found.merged, found.dropped) == (0, 0)
+    result = bootstrap.run(lyon.records, peer)
+    assert (result.merged, result.dropped) == (0, 0)
     assert lyon.records.digests() == sites['nantes'].records.digests()
     peer.close()
     lyon.store.close()
 
 
-def test_agents_audit_and_forget_by_themselves(sites):
+def test_agents_audit_and_collect_tombstones_automatically(sites):
     create(sites['paris'], 'i', name='x')
     for site in sites.values():
         site.run()
@@ -306,15 +312,15 @@ def test_bucket_digests_do_not_depend_on_order():
     store = RecordStore(MemoryBackend(), 'paris')
     for number in range(40):
         store.create('image', f'i{number}', lambda present: {'name': 'x'})
-    found = list(store.list('image'))
-    assert digests.summarize(found) == digests.summarize(found[::-1])
+    records = list(store.list('image'))
+    assert digests.summarize(records) == digests.summarize(records[::-1])
     store.update('image', 'i3', lambda present: {'name': REMOVED})
-    assert digests.summarize(found).differing(
+    assert digests.summarize(records).differing(
         digests.summarize(store.list('image'))
     ) == [digests.bucket('image/i3')]
 
 
-def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
+def test_p4_a_damaged_record_is_reported_and_repaired_from_a_peer(sites):
     create(sites['paris'], 'i', name='x')
     sync_sites(sites, 'paris', 'rennes')
     paris, nantes = sites['paris'].records, sites['nantes'].records
@@ -330,13 +336,13 @@ def test_p4_over_the_wire_a_damaged_record_is_named_and_healed(sites):
     assert compare(sites, 'paris', 'nantes', 'rennes')[1] == 0
     status = sites['paris'].agent.status()
     assert not status['unreadable'] and paris.get('image', 'i') == good
-    (aside,) = status['quarantined']
-    assert (aside['kind'], aside['key']) == ('damaged', 'image/i')
-    assert 'checksum' in aside['reason'] or 'cannot decode' in aside['reason']
+    (entry,) = status['quarantined']
+    assert (entry['kind'], entry['key']) == ('damaged', 'image/i')
+    assert 'checksum' in entry['reason'] or 'cannot decode' in entry['reason']
 
 
-def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
-    """With two sites nobody else could bring it back."""
+def test_p4_a_damaged_site_record_is_repaired_from_that_site(sites):
+    """With two sites, no other site could restore the record."""
     sync_sites(sites)
     paris = sites['paris']
     damage(paris.records, 'site/rennes', 'cut short')
@@ -349,7 +355,7 @@ def test_p4_a_site_whose_record_is_damaged_is_the_one_that_has_it(sites):
 
 
 def test_p4_tombstones_wait_while_a_sites_record_is_damaged(sites):
-    """Whose record could not be read took no part, and was not waited for."""
+    """Regression: a site with an unreadable record did not count as a member."""
     create(sites['paris'], 'i', name='x')
     sync_sites(sites)
     delete(sites['paris'], 'i')

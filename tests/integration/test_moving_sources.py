@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sources of a migration are found out by what they hold, and only read;
-what of them can't be read is named, and holds up nothing else."""
+"""A migration source is identified by its contents and is never modified.
+Unreadable entries are reported and do not block the other entries.
+"""
 
 import hashlib
 import sqlite3
@@ -27,25 +28,25 @@ documents = metadef_documents.documents  # a fixture
 sql = migrations.sql  # a fixture
 
 
-def state(folder):
-    """Return what files a folder holds, and what is in them."""
+def file_digests(directory):
+    """Return the SHA-256 of each file in a directory, keyed by name."""
     return {
         path.name: hashlib.sha256(path.read_bytes()).hexdigest()
-        for path in Path(folder).iterdir()
+        for path in Path(directory).iterdir()
     }
 
 
 @pytest.fixture
 def glance(sql):
-    """The file of a Glance's database."""
+    """The file of a Glance database."""
     return Path(sql.removeprefix('sql+sqlite:///'))
 
 
-def copy(url, folder):
-    """Copy a source into a new store; return both and how many it took."""
+def copy(url, directory):
+    """Copy a source into a new store; return both and the record count."""
     source = sources.open_source(url, SITE)
     target = RecordStore(
-        open_backend(metadata_backends.url('sqlite', folder)), SITE
+        open_backend(metadata_backends.url('sqlite', directory)), SITE
     )
     copied = source.copy_to(target, lambda: None)
     return source, target, copied
@@ -54,8 +55,10 @@ def copy(url, folder):
 @pytest.mark.parametrize(
     'prefix', ['sqlite:///', 'sql+sqlite:///', 'sqlite+pysqlite:///']
 )
-def test_a_glances_database_is_known_by_its_tables(glance, prefix, tmp_path):
-    before = state(glance.parent)
+def test_a_glance_database_is_recognized_by_its_tables(
+    glance, prefix, tmp_path
+):
+    before = file_digests(glance.parent)
     source = sources.open_source(f'{prefix}{glance}', SITE)
     assert (
         isinstance(source, migration_copy.GlanceSource) and source.count() == 5
@@ -64,12 +67,12 @@ def test_a_glances_database_is_known_by_its_tables(glance, prefix, tmp_path):
     assert source.copy_to(target, lambda: None) == 5
     assert not list(source.find_differences(target, lambda: None))
     source.close()
-    assert state(glance.parent) == before
+    assert file_digests(glance.parent) == before
 
 
-def test_one_of_ours_is_known_by_its_tables(tmp_path):
+def test_a_geo_database_is_recognized_by_its_tables(tmp_path):
     fill(f'sqlite:///{tmp_path}/ours.db')
-    before = state(tmp_path)
+    before = file_digests(tmp_path)
     source = sources.open_source(f'sql+sqlite:///{tmp_path}/ours.db', SITE)
     assert (
         isinstance(source, migration_copy.RecordSource)
@@ -79,10 +82,10 @@ def test_one_of_ours_is_known_by_its_tables(tmp_path):
     assert source.copy_to(target, lambda: None) == 30
     assert not list(source.find_differences(target, lambda: None))
     source.close()
-    assert state(tmp_path) == before
+    assert file_digests(tmp_path) == before
 
 
-def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
+def test_records_in_the_default_riak_bucket_type_can_be_copied(monkeypatch):
     with RiakCluster() as riak:
         # A wrongly configured bucket type: siblings, and no version vectors.
         riak.ring.properties[b'default', b'glance_geo'] = {'allow_mult': True}
@@ -100,20 +103,20 @@ def test_what_is_in_riaks_default_type_can_still_be_copied(monkeypatch):
 
 
 @pytest.mark.parametrize('name', ['redis', 'riak'])
-def test_an_engine_is_only_read(name, tmp_path):
+def test_a_source_backend_is_not_modified(name, tmp_path):
     url = metadata_backends.url(name, tmp_path)
     with pytest.raises(
         errors.ConfigurationInvalid, match='no glance_geo metadata'
     ):
         sources.open_source(url, SITE)
-    engine = open_backend(url, read_only=True)
-    assert engine.get(f'local/{SITE}/identity') is None
+    backend = open_backend(url, read_only=True)
+    assert backend.get(f'local/{SITE}/identity') is None
     if name == 'redis':
-        assert engine.last_number() == 0
+        assert backend.last_number() == 0
     fill(url)
     source = sources.open_source(url, 'another-site')
     assert source.count() == 30
-    assert engine.get('local/another-site/identity') is None
+    assert backend.get('local/another-site/identity') is None
     with pytest.raises(AttributeError):
         source._source.update('image', 'i1', lambda present: {'name': 'z'})
 
@@ -144,7 +147,7 @@ def test_a_file_with_both_schemas_is_ambiguous(glance, tmp_path):
         ('newer Glance', '2099_expand01'),
     ],
 )
-def test_what_is_no_source_is_one_error_and_stays_as_it_is(
+def test_an_invalid_source_gives_one_error_and_is_unchanged(
     what, says, tmp_path, glance
 ):
     path = tmp_path / 'x.db'
@@ -161,49 +164,51 @@ def test_what_is_no_source_is_one_error_and_stays_as_it_is(
         sqlite3.connect(path).execute('CREATE TABLE t (x)').connection.close()
     elif what == 'newer':
         fill(f'sqlite:///{path}')
-        with sqlite3.connect(path) as made:
-            made.execute('PRAGMA user_version=99')
-        made.close()
+        with sqlite3.connect(path) as connection:
+            connection.execute('PRAGMA user_version=99')
+        connection.close()
     elif what == 'newer Glance':
         path = glance
-        with sqlite3.connect(path) as made:
-            made.execute('CREATE TABLE alembic_version (version_num)')
-            made.execute(
+        with sqlite3.connect(path) as connection:
+            connection.execute('CREATE TABLE alembic_version (version_num)')
+            connection.execute(
                 "INSERT INTO alembic_version VALUES ('2099_expand01')"
             )
-        made.close()
-    before = None if what in ('nothing', 'folder') else state(path.parent)
+        connection.close()
+    before = (
+        None if what in ('nothing', 'folder') else file_digests(path.parent)
+    )
     with pytest.raises(errors.ConfigurationInvalid, match=says):
         sources.open_source(f'sqlite:///{path}', SITE)
     assert path.exists() == (what != 'nothing')
     if before is not None:
-        assert state(path.parent) == before
+        assert file_digests(path.parent) == before
 
 
-def test_no_engine_makes_tables_in_anothers_database(glance):
-    before = state(glance.parent)
+def test_a_backend_creates_no_tables_in_a_foreign_database(glance):
+    before = file_digests(glance.parent)
     with pytest.raises(errors.ConfigurationInvalid, match='something else'):
         open_backend(f'sqlite:///{glance}')
-    assert state(glance.parent) == before
+    assert file_digests(glance.parent) == before
 
 
 @pytest.mark.parametrize(
     'damage', [b'', b'\0', b'\x01', b'\x01\xc1', b'\xffnewer']
 )
-def test_p1_a_record_that_cant_be_read_is_named_and_the_rest_is_copied(
+def test_p1_an_unreadable_record_is_reported_and_the_rest_is_copied(
     damage, tmp_path
 ):
     url = f'sqlite:///{tmp_path}/ours.db'
     fill(url)
-    with sqlite3.connect(tmp_path / 'ours.db') as made:
-        made.execute(
+    with sqlite3.connect(tmp_path / 'ours.db') as connection:
+        connection.execute(
             "UPDATE entries SET value = ? WHERE key = 'image/i4'", (damage,)
         )
-    made.close()
+    connection.close()
     source, target, copied = copy(url, tmp_path)
     assert copied == 29 and list(source.unreadable) == ['image/i4']
     assert not list(source.find_differences(target, lambda: None))
-    # What was not brought must not count as here, or no peer sends it.
+    # The vector must not cover the skipped record, or no peer would send it.
     assert set(target.vector()) == {target.incarnation}
 
 
@@ -229,18 +234,18 @@ def test_p1_a_record_that_cant_be_read_is_named_and_the_rest_is_copied(
         ("UPDATE metadef_namespaces SET created_at = 'x'", 'namespace/1'),
     ],
 )
-def test_p1_a_row_that_cant_be_read_is_named_and_the_rest_is_copied(
+def test_p1_an_unreadable_row_is_reported_and_the_rest_is_copied(
     statement, key, glance, tmp_path
 ):
-    with sqlite3.connect(glance) as made:
-        made.execute(statement)
-    made.close()
+    with sqlite3.connect(glance) as connection:
+        connection.execute(statement)
+    connection.close()
     source, target, copied = copy(f'sqlite:///{glance}', tmp_path)
     assert copied == 4 and list(source.unreadable) == [key]
     assert not list(source.find_differences(target, lambda: None))
 
 
-def test_an_exported_record_that_cant_be_read_is_named(tmp_path):
+def test_an_unreadable_exported_record_is_reported(tmp_path):
     records = RecordStore(open_backend('memory://'), SITE)
     for number in range(5):
         records.create('image', f'i{number}', lambda present: {'name': 'x'})
@@ -252,33 +257,31 @@ def test_an_exported_record_that_cant_be_read_is_named(tmp_path):
         def __init__(self, value):
             self.value = value
 
-    usual, codec.encode = codec.encode, lambda record: record.value
+    original, codec.encode = codec.encode, lambda record: record.value
     try:
         record_files.write(path, map(Encoded, encoded), 5)
     finally:
-        codec.encode = usual
-    total, found, unreadable = record_files.read(path)
-    assert total == 5 and len(list(found)) == 4
+        codec.encode = original
+    total, exported, unreadable = record_files.read(path)
+    assert total == 5 and len(list(exported)) == 4
     assert list(unreadable) == ['record 3']
 
 
-def test_definitions_that_are_there_already_are_no_difference(
-    documents, tmp_path
-):
-    """The guide's order: the same files were loaded into both."""
+def test_existing_equal_definitions_are_not_differences(documents, tmp_path):
+    """Follows the guide: the same files were loaded into both databases."""
     url = f'sqlite:///{tmp_path}/glance.db'
     engine = sa.create_engine(url)
     models.BASE.metadata.create_all(engine)
     models_metadef.BASE_DICT.metadata.create_all(engine)
     from glance.db.sqlalchemy import metadata
 
-    folder = tmp_path / 'metadefs'
-    folder.mkdir()
+    directory = tmp_path / 'metadefs'
+    directory.mkdir()
     import json
 
     for number, document in enumerate(documents):
-        (folder / f'{number:02}.json').write_text(json.dumps(document))
-    metadata.db_load_metadefs(engine, str(folder))
+        (directory / f'{number:02}.json').write_text(json.dumps(document))
+    metadata.db_load_metadefs(engine, str(directory))
     engine.dispose()
     data_api = api.load('memory://', site=SITE)
     from glance_geo.db.migration import metadef_files
@@ -288,15 +291,15 @@ def test_definitions_that_are_there_already_are_no_difference(
     assert source.count() > len(documents)
     assert source.copy_to(data_api.records, lambda: None) == 0
     assert not list(source.find_differences(data_api.records, lambda: None))
-    # Others than these are one.
+    # A changed definition is reported as a difference.
     name = next(d['namespace'] for d in documents if d.get('properties'))
-    with sqlite3.connect(tmp_path / 'glance.db') as made:
-        made.execute(
+    with sqlite3.connect(tmp_path / 'glance.db') as connection:
+        connection.execute(
             'UPDATE metadef_namespaces SET description = "another" '
             'WHERE namespace = ?',
             (name,),
         )
-    made.close()
+    connection.close()
     assert list(source.find_differences(data_api.records, lambda: None)) == [
         f'namespace/{name}'
     ]
