@@ -25,7 +25,10 @@ def conformance(run):
 def data_api(run):
     cases = 'tests/glance/test_glance_data_api.py'
     _passes(run, f"{_PYTEST} {cases} -m 'not long' -k 'OnSQLite or OnRedis'")
-    _passes(run, f'{_PYTEST} tests/integration/test_choosing.py -m "not long"')
+    _passes(
+        run,
+        f'{_PYTEST} tests/integration/test_data_api_selection.py -m "not long"',
+    )
 
 
 def _failed(done):

@@ -281,7 +281,7 @@ TABLE = {
     bundle_import: (
         *_RECORDS,
         Covered(
-            'integration/test_entrances.py',
+            'integration/test_write_paths.py',
             'test_p7_a_bundle_brings_no_data_outside_its_zones',
         ),
         _OPERATOR,
