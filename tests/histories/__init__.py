@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Histories of several sites: random operations of users, faults between and
-under the sites, and a judge that knows only what users were told.
+"""Randomized multi-site histories of user operations and faults, verified by a
+checker that knows only which writes were acknowledged.
 
-``generate`` makes steps, ``operations`` and ``faults`` carry them out in a
-``world`` of real engines, data APIs and peers' calls; ``model`` notes what was
-acknowledged and what each site was sent, ``views`` what users see, and
-``checker`` compares the two. ``history`` runs one and shrinks what failed.
+``generate`` produces steps. ``operations`` and ``faults`` execute them in a
+``world`` of real backends, data APIs and peer RPCs. ``model`` tracks the
+acknowledged writes and which site received them, ``views`` reads the state
+that users see, and ``checker`` compares the two. ``history`` runs a history
+and shrinks it if it fails.
 """

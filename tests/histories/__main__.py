@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs histories: ``python -m tests.histories FAMILY SEED``, or many with
-``--count``; what fails is shrunk and printed as a script."""
+"""Run histories: ``python -m tests.histories FAMILY SEED``, or many with
+``--count``. A failing history is shrunk and printed as a script.
+"""
 
 import argparse
 import collections
@@ -20,35 +21,38 @@ def main() -> None:
         '--count',
         type=int,
         default=1,
-        help='histories with this and the next seeds',
+        help='number of histories to run, with consecutive seeds',
     )
     parser.add_argument(
         '--whole',
         action='store_true',
-        help='print what fails without shrinking it',
+        help='print a failing history without shrinking it',
     )
-    given = parser.parse_args()
+    args = parser.parse_args()
     logging.disable()
-    for family in (
-        history.FAMILIES if given.family == 'all' else [given.family]
-    ):
-        began, found = time.monotonic(), collections.defaultdict(list)
-        for seed in range(given.seed, given.seed + given.count):
+    for family in history.FAMILIES if args.family == 'all' else [args.family]:
+        start_time, failures_by_kind = (
+            time.monotonic(),
+            collections.defaultdict(list),
+        )
+        for seed in range(args.seed, args.seed + args.count):
             failure = history.run(family, seed)
             if failure is not None:
-                found[failure.problem.kind].append(failure)
-        each = (time.monotonic() - began) / given.count
+                failures_by_kind[failure.problem.kind].append(failure)
+        seconds_each = (time.monotonic() - start_time) / args.count
         print(
-            f'{family}: {given.count} histories, {each * 1000:.0f} ms each;'
-            f' failed: {sum(map(len, found.values()))}',
+            f'{family}: {args.count} histories, {seconds_each * 1000:.0f} ms each;'
+            f' failed: {sum(map(len, failures_by_kind.values()))}',
             flush=True,
         )
-        for kind, failures in sorted(found.items()):
-            # The first of a kind; the others are likely the same.
+        for kind, failures in sorted(failures_by_kind.items()):
+            # Print only the shortest. The others probably have the same cause.
             print(f'-- {kind}: seeds {[f.seed for f in failures][:10]}')
-            first = min(failures, key=lambda failure: len(failure.steps))
+            shortest = min(failures, key=lambda failure: len(failure.steps))
             print(
-                (first if given.whole else history.shrink(first)).script(),
+                (
+                    shortest if args.whole else history.shrink(shortest)
+                ).script(),
                 flush=True,
             )
 

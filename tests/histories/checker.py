@@ -1,24 +1,24 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What must hold, by what was acknowledged and by the documented rules.
+"""Checks the sites against the acknowledged writes and the documented rules.
 
-The rules are those of ``doc/source/merging.rst``, written down here once more
-and never by the code that merges: an oracle that asked it would agree.
+The rules of ``doc/source/merging.rst`` are implemented again here. An oracle
+that called the merge code would share its bugs.
 """
 
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from tests.histories import views
-from tests.histories.model import Model, Thing
-from tests.histories.views import Seen
+from tests.histories.model import Entity, Model
+from tests.histories.views import EntityView
 
-_NARROW = ('public', 'community', 'shared', 'private')
+_WIDEST_TO_NARROWEST = ('public', 'community', 'shared', 'private')
 
 
 class Problem(AssertionError):
-    """A promise that does not hold.
+    """A violated guarantee.
 
-    :ivar kind: what sort of it, by which shrinking knows it again
+    :ivar kind: category, by which shrinking recognizes the same failure
     """
 
     def __init__(self, kind: str, text: str):
@@ -27,48 +27,59 @@ class Problem(AssertionError):
 
 
 def expect(problems: Iterable[Problem]) -> None:
-    """Raise the first problem, with what else there is."""
-    found = list(problems)
-    if found:
-        others = ''.join(f'\n  also {each}' for each in found[1:6])
-        raise Problem(found[0].kind, str(found[0]).partition(': ')[2] + others)
+    """Raise the first problem, if any, and list the next five in its message."""
+    all_problems = list(problems)
+    if all_problems:
+        others = ''.join(
+            f'\n  also {problem}' for problem in all_problems[1:6]
+        )
+        raise Problem(
+            all_problems[0].kind,
+            str(all_problems[0]).partition(': ')[2] + others,
+        )
 
 
-# -- one thing at one site --------------------------------------------------
-def wrong(
-    where: str, model: Model, known: dict[int, int], thing: Thing, seen: Seen
+# -- one entity at one site -------------------------------------------------
+def entity_problems(
+    where: str,
+    model: Model,
+    known: dict[int, int],
+    entity: Entity,
+    seen: EntityView,
 ) -> Iterator[Problem]:
-    """Yield what is wrong with a thing that a site shows.
+    """Yield the problems in a site's view of one entity.
 
-    :param known: thing -> the acts that must be seen in it
+    :param known: entity number -> bit set of the writes that must be visible
     """
-    acts = known.get(thing.number, 0)
-    if not acts:
-        yield Problem('nobody has it', f'{where}: {thing} is shown')
+    writes = known.get(entity.number, 0)
+    if not writes:
+        yield Problem('nobody has it', f'{where}: {entity} is shown')
         return
-    if model.gone(thing.number, known):
+    if model.gone(entity.number, known):
         yield Problem(
-            'came back', f'{where}: {thing}, deleted, is shown as {seen.id}'
+            'came back', f'{where}: {entity}, deleted, is shown as {seen.id}'
         )
         return
-    if seen.owner != thing.owner:
-        yield Problem('mixed', f'{where}: {thing} belongs to {seen.owner}')
-    aside = seen.id != thing.key
+    if seen.owner != entity.owner:
+        yield Problem('mixed', f'{where}: {entity} belongs to {seen.owner}')
+    displaced = seen.id != entity.key
     if (
-        aside
-        and thing.kind == 'namespace'
-        and not seen.id.startswith(f'{thing.key}@')
+        displaced
+        and entity.kind == 'namespace'
+        and not seen.id.startswith(f'{entity.key}@')
     ):
-        yield Problem('mixed', f'{where}: {thing} is named {seen.id}')
-    if aside and thing.kind == 'image' and 'id' not in seen.conflicts:
+        yield Problem('mixed', f'{where}: {entity} is named {seen.id}')
+    if displaced and entity.kind == 'image' and 'id' not in seen.conflicts:
         yield Problem(
             'not shown',
-            f'{where}: {thing} moved to {seen.id}, and nothing says so',
+            f'{where}: {entity} moved to {seen.id}, and nothing says so',
         )
-    for field in thing.fields(acts):
-        for kind, text in _field_problems(thing, field, acts, seen, aside):
-            yield Problem(kind, f'{where}: {thing}: {field}: {text}')
-    yield from _strangers(where, thing, acts, seen)
+    for field in entity.fields(writes):
+        for kind, text in _field_problems(
+            entity, field, writes, seen, displaced
+        ):
+            yield Problem(kind, f'{where}: {entity}: {field}: {text}')
+    yield from _unwritten_values(where, entity, writes, seen)
     for field, values in seen.conflicts.items():
         if (
             model.judges_equals
@@ -76,55 +87,55 @@ def wrong(
             and len(set(map(repr, values))) < 2
         ):
             yield Problem(
-                'conflict of equals', f'{where}: {thing}: {field}: {values}'
+                'conflict of equals', f'{where}: {entity}: {field}: {values}'
             )
 
 
-Found = Iterator[tuple[str, str]]
+Findings = Iterator[tuple[str, str]]
 
 
 def _field_problems(
-    thing: Thing, field: str, acts: int, seen: Seen, aside: bool
-) -> Found:
-    live = thing.live(field, acts)
+    entity: Entity, field: str, writes: int, seen: EntityView, displaced: bool
+) -> Findings:
+    live = entity.live(field, writes)
     if field.startswith(('tag:', 'label:')):
-        # Add wins over a removal that had not seen it.
+        # An addition wins over a concurrent removal.
         yield from _present(any(live), field, seen)
     elif field.startswith('member:'):
         # A removal wins.
         yield from _present(bool(live) and None not in live, field, seen)
     elif field.startswith('answer:'):
-        yield from _answer(thing, field, acts, live, seen)
+        yield from _answer(entity, field, writes, live, seen)
     elif field == 'visibility':
-        narrowest = max(live, key=_NARROW.index, default=None)
+        narrowest = max(live, key=_WIDEST_TO_NARROWEST.index, default=None)
         if seen.fields[field] != narrowest and not (
-            aside and seen.fields[field] == 'private'
+            displaced and seen.fields[field] == 'private'
         ):
             yield 'rule', f'{seen.fields[field]} is shown of {live}'
-        if not aside:
+        if not displaced:
             yield from _all_listed(set(live), field, seen)
     elif field.startswith('loc:'):
         if not field.startswith('loc:file:'):
             yield from _present(any(live), field, seen)
     elif field in ('data', 'deactivated'):
-        yield from _status(thing, acts, live, field, seen)
-    elif thing.kind == 'task':
-        # Only the latest stays of what several sites wrote at once.
+        yield from _status(entity, writes, live, field, seen)
+    elif entity.kind == 'task':
+        # Of concurrent writes to a task, only the latest is kept.
         if seen.fields[field] not in live:
             yield 'lost', f'{seen.fields[field]} is shown of {live}'
     else:
         yield from _values({v for v in live if v is not None}, field, seen)
 
 
-def _present(wanted: bool, field: str, seen: Seen) -> Found:
-    if wanted and field not in seen.fields:
+def _present(expected: bool, field: str, seen: EntityView) -> Findings:
+    if expected and field not in seen.fields:
         yield 'lost', 'is not there'
-    if not wanted and field in seen.fields:
+    if not expected and field in seen.fields:
         yield 'value came back', 'is there, though it was removed'
 
 
-def _values(live: set[Any], field: str, seen: Seen) -> Found:
-    """A value wins over a removal; all that nobody replaced are listed."""
+def _values(live: set[Any], field: str, seen: EntityView) -> Findings:
+    """Check that a value wins over a removal, and all live values are listed."""
     shown = seen.fields.get(field)
     listed = {
         value for value in seen.conflicts.get(field, ()) if value is not None
@@ -137,17 +148,17 @@ def _values(live: set[Any], field: str, seen: Seen) -> Found:
         yield 'rule', 'a removal is shown over a value'
 
 
-def _all_listed(live: set[Any], field: str, seen: Seen) -> Found:
+def _all_listed(live: set[Any], field: str, seen: EntityView) -> Findings:
     listed = {*seen.conflicts.get(field, ()), seen.fields[field]}
     if live - listed:
         yield 'lost', f'{live - listed} (listed: {listed})'
 
 
 def _answer(
-    thing: Thing, field: str, acts: int, live: list[Any], seen: Seen
-) -> Found:
+    entity: Entity, field: str, writes: int, live: list[Any], seen: EntityView
+) -> Findings:
     member = f'member:{field.partition(":")[2]}'
-    shares = thing.live(member, acts)
+    shares = entity.live(member, writes)
     if not shares or None in shares or member not in seen.fields:
         return
     # An answer belongs to the membership that it answered.
@@ -159,20 +170,20 @@ def _answer(
 
 
 def _status(
-    thing: Thing, acts: int, live: list[Any], field: str, seen: Seen
-) -> Found:
+    entity: Entity, writes: int, live: list[Any], field: str, seen: EntityView
+) -> Findings:
     bound = {
         value
-        for value in thing.live('data', acts)
+        for value in entity.live('data', writes)
         if value not in ('queued', 'saving')
     }
     status = seen.fields['status']
-    if any(thing.live('deactivated', acts)):
-        wanted = {'deactivated'}
+    if any(entity.live('deactivated', writes)):
+        expected = {'deactivated'}
     else:
-        wanted = {'active'} if bound else {'queued', 'saving'}
-    if status not in wanted:
-        yield 'lost', f'status {status} is shown, of {wanted}'
+        expected = {'active'} if bound else {'queued', 'saving'}
+    if status not in expected:
+        yield 'lost', f'status {status} is shown, of {expected}'
     if field == 'data' and bound:
         if seen.fields['checksum'] not in bound:
             yield 'lost', f'{seen.fields["checksum"]} is shown of {bound}'
@@ -184,28 +195,28 @@ def _status(
                 yield 'lost', f'data {value}'
 
 
-def _strangers(
-    where: str, thing: Thing, acts: int, seen: Seen
+def _unwritten_values(
+    where: str, entity: Entity, writes: int, seen: EntityView
 ) -> Iterator[Problem]:
-    """Yield what is shown in a thing that nobody wrote into it."""
-    written = thing.fields(acts)
+    """Yield a problem for each visible value that was never written."""
+    written = entity.fields(writes)
     for field, value in seen.fields.items():
         if field in ('status', 'visibility'):
             continue
         if field == 'checksum':
-            if value is not None and value not in thing.live('data', acts):
-                yield Problem('mixed', f'{where}: {thing} serves {value}')
+            if value is not None and value not in entity.live('data', writes):
+                yield Problem('mixed', f'{where}: {entity} serves {value}')
         elif field not in written:
-            yield Problem('mixed', f'{where}: {thing} has {field}={value}')
+            yield Problem('mixed', f'{where}: {entity} has {field}={value}')
 
 
-# -- all things at all sites ------------------------------------------------
+# -- all entities at all sites ----------------------------------------------
 def site_problems(
-    when: str, model: Model, site: str, shown: list[Seen]
+    when: str, model: Model, site: str, shown: list[EntityView]
 ) -> Iterator[Problem]:
-    """Yield what is wrong with all that a site shows."""
+    """Yield the problems in all entities that a site shows."""
     where, known = f'{site}, {when}', model.surviving()
-    by_number: dict[int | None, Seen] = {}
+    by_number: dict[int | None, EntityView] = {}
     for seen in shown:
         if seen.number in by_number:
             yield Problem(
@@ -215,18 +226,18 @@ def site_problems(
                 f'{by_number[seen.number].id}',
             )
         by_number[seen.number] = seen
-        thing = model.things.get(seen.number or -1)
-        if thing is None:
+        entity = model.things.get(seen.number or -1)
+        if entity is None:
             yield Problem(
                 'mixed', f'{where}: {seen.kind} {seen.id} is of no creation'
             )
             continue
-        yield from wrong(where, model, known, thing, seen)
+        yield from entity_problems(where, model, known, entity, seen)
         if not model.scrambled:
-            yield from _ids(where, model, known, thing, seen)
-    for number, acts in known.items():
+            yield from _ids(where, model, known, entity, seen)
+    for number, writes in known.items():
         if (
-            acts
+            writes
             and not model.gone(number, known)
             and (number not in by_number)
         ):
@@ -236,43 +247,49 @@ def site_problems(
 
 
 def _ids(
-    where: str, model: Model, known: dict[int, int], thing: Thing, seen: Seen
+    where: str,
+    model: Model,
+    known: dict[int, int],
+    entity: Entity,
+    seen: EntityView,
 ) -> Iterator[Problem]:
-    """The first to be created under an id keeps it, also when deleted."""
-    if thing.kind != 'image' or seen.id != thing.key:
+    """Check that the first image created with an id keeps it, even if deleted."""
+    if entity.kind != 'image' or seen.id != entity.key:
         return
     for other in model.things.values():
         if (
             other.kind == 'image'
             and other.key == seen.id
-            and other.at < thing.at
+            and other.at < entity.at
             and known.get(other.number)
         ):
             yield Problem(
                 'id taken over',
-                f'{where}: {seen.id} was of {other}, and is of {thing}',
+                f'{where}: {seen.id} was of {other}, and is of {entity}',
             )
 
 
-def unequal(when: str, shown: dict[str, list[Seen]]) -> Iterator[Problem]:
-    """Yield where two sites do not show the same."""
+def divergences(
+    when: str, shown: dict[str, list[EntityView]]
+) -> Iterator[Problem]:
+    """Yield a problem for each entity that differs between two sites."""
     first, *others = shown
-    mine = {(seen.kind, seen.id): seen.all for seen in shown[first]}
+    first_view = {(seen.kind, seen.id): seen.all for seen in shown[first]}
     for other in others:
-        theirs = {(seen.kind, seen.id): seen.all for seen in shown[other]}
-        for key in sorted(mine.keys() | theirs.keys()):
-            if mine.get(key) != theirs.get(key):
+        other_view = {(seen.kind, seen.id): seen.all for seen in shown[other]}
+        for key in sorted(first_view.keys() | other_view.keys()):
+            if first_view.get(key) != other_view.get(key):
                 yield Problem(
                     'unequal',
                     f'{when}: {" ".join(key)} at {first} is '
-                    f'{mine.get(key)}, at {other} {theirs.get(key)}',
+                    f'{first_view.get(key)}, at {other} {other_view.get(key)}',
                 )
 
 
 def check(when: str, world: Any) -> None:
-    """Check all sites.
+    """Check all sites against the model and against each other.
 
-    :raises Problem: the first, with others
+    :raises Problem: the first problem, with further ones in its message
     """
     shown = {name: views.everything(world.at(name)) for name in world.names}
     problems = [
@@ -280,4 +297,4 @@ def check(when: str, world: Any) -> None:
         for name in world.names
         for problem in site_problems(when, world.model, name, shown[name])
     ]
-    expect([*problems, *unequal(when, shown)])
+    expect([*problems, *divergences(when, shown)])

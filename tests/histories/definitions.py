@@ -1,17 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What users do with metadata definitions and tasks, through the data API."""
+"""User operations on metadata definitions and tasks, through the data API."""
 
 from glance.common import exception
 
-from tests.histories.model import DELETION, Thing
-from tests.histories.operations import REFUSALS, born, found, image_id, note
+from tests.histories.model import DELETION, Entity
+from tests.histories.operations import (
+    REFUSALS,
+    born,
+    checked_view,
+    image_id,
+    record_writes,
+)
 from tests.histories.steps import Step, action
 from tests.histories.world import World, user
 
 
 @action
 def create_namespace(world: World, step: Step, name: str, owner: str) -> None:
-    """Create a namespace; a deleted one of the name is replaced by it."""
+    """Create a namespace, which replaces a deleted one of the same name."""
     site, model = world.at(step.at), world.model
     before = model.deleted_at(step.at, 'namespace', name)
     description = f'text-{step.number}'
@@ -31,7 +37,7 @@ def create_namespace(world: World, step: Step, name: str, owner: str) -> None:
         return
     model.created(
         step.at,
-        Thing(
+        Entity(
             step.number,
             'namespace',
             name,
@@ -41,12 +47,12 @@ def create_namespace(world: World, step: Step, name: str, owner: str) -> None:
             before,
         ),
     )
-    note(world, step, step.number, [('description', description)])
+    record_writes(world, step, step.number, [('description', description)])
 
 
 @action
 def describe(world: World, step: Step, namespace: int) -> None:
-    seen = found(world, step, 'namespace', namespace)
+    seen = checked_view(world, step, 'namespace', namespace)
     if seen is None:
         return
     api, context = world.at(step.at).api, user(seen.owner or '')
@@ -56,15 +62,15 @@ def describe(world: World, step: Step, namespace: int) -> None:
         api.metadef_namespace_update(context, row['id'], {'description': text})
     except REFUSALS:
         return
-    note(world, step, namespace, [('description', text)])
+    record_writes(world, step, namespace, [('description', text)])
 
 
 @action
 def define(
     world: World, step: Step, namespace: int, content: str, name: str
 ) -> None:
-    """Create, or change, an object or a property; create a tag."""
-    seen = found(world, step, 'namespace', namespace)
+    """Create or update an object or a property, or create a tag."""
+    seen = checked_view(world, step, 'namespace', namespace)
     if seen is None:
         return
     api, context = world.at(step.at).api, user(seen.owner or '')
@@ -79,19 +85,19 @@ def define(
         'property': {'name': name, 'json_schema': {'title': text}},
         'label': {'name': name},
     }[content]
-    there = f'{content}:{name}' in seen.fields
+    exists = f'{content}:{name}' in seen.fields
     call = f'metadef_{"tag" if content == "label" else content}'
-    if there and content == 'label':
+    if exists and content == 'label':
         return
     try:
-        if there:
+        if exists:
             row = getattr(api, f'{call}_get')(context, seen.id, name)
             getattr(api, f'{call}_update')(context, seen.id, row['id'], values)
         else:
             getattr(api, f'{call}_create')(context, seen.id, values)
     except REFUSALS:
         return
-    note(
+    record_writes(
         world,
         step,
         namespace,
@@ -103,7 +109,7 @@ def define(
 def undefine(
     world: World, step: Step, namespace: int, content: str, name: str
 ) -> None:
-    seen = found(world, step, 'namespace', namespace)
+    seen = checked_view(world, step, 'namespace', namespace)
     if seen is None:
         return
     call = f'metadef_{"tag" if content == "label" else content}_delete'
@@ -113,12 +119,12 @@ def undefine(
         )
     except REFUSALS:
         return
-    note(world, step, namespace, [(f'{content}:{name}', None)])
+    record_writes(world, step, namespace, [(f'{content}:{name}', None)])
 
 
 @action
 def delete_namespace(world: World, step: Step, namespace: int) -> None:
-    seen = found(world, step, 'namespace', namespace)
+    seen = checked_view(world, step, 'namespace', namespace)
     if seen is None:
         return
     try:
@@ -127,7 +133,7 @@ def delete_namespace(world: World, step: Step, namespace: int) -> None:
         )
     except REFUSALS:
         return
-    note(world, step, namespace, [(DELETION, seen.id)])
+    record_writes(world, step, namespace, [(DELETION, seen.id)])
 
 
 # -- tasks ------------------------------------------------------------------
@@ -153,14 +159,16 @@ def create_task(world: World, step: Step, owner: str) -> None:
         return
     world.model.created(
         step.at,
-        Thing(step.number, 'task', id, owner, step.at, world.wall + site.skew),
+        Entity(
+            step.number, 'task', id, owner, step.at, world.wall + site.skew
+        ),
     )
-    note(world, step, step.number, [('message', text)])
+    record_writes(world, step, step.number, [('message', text)])
 
 
 @action
 def update_task(world: World, step: Step, task: int) -> None:
-    seen = found(world, step, 'task', task)
+    seen = checked_view(world, step, 'task', task)
     if seen is None:
         return
     text = f'text-{step.number}'
@@ -170,16 +178,16 @@ def update_task(world: World, step: Step, task: int) -> None:
         )
     except REFUSALS:
         return
-    note(world, step, task, [('message', text)])
+    record_writes(world, step, task, [('message', text)])
 
 
 @action
 def delete_task(world: World, step: Step, task: int) -> None:
-    seen = found(world, step, 'task', task)
+    seen = checked_view(world, step, 'task', task)
     if seen is None:
         return
     try:
         world.at(step.at).api.task_delete(user(seen.owner or ''), seen.id)
     except REFUSALS:
         return
-    note(world, step, task, [(DELETION, seen.id)])
+    record_writes(world, step, task, [(DELETION, seen.id)])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What happens between and under the sites."""
+"""Replication steps and injected faults."""
 
 import contextlib
 from unittest import mock
@@ -16,14 +16,13 @@ from tests.histories.world import World
 def pull(
     world: World, step: Step, source: str, torn: int | None = None
 ) -> None:
-    """Pull from another site; ``torn``: the link breaks before that
-    record."""
+    """Pull from another site. The link breaks before record number ``torn``."""
     world.pull(step.at, source, torn)
 
 
 @action
 def meet(world: World, step: Step) -> None:
-    """All sites exchange what they have, as far as links allow."""
+    """Sync all sites with each other, as far as the links allow."""
     world.meet()
 
 
@@ -39,8 +38,10 @@ def forget(world: World, step: Step) -> None:
 
 @action
 def cut(world: World, step: Step, other: str, one_way: bool = False) -> None:
-    """Cut the link between two sites; ``one_way``: only what the first asks
-    of the other."""
+    """Cut the link between two sites.
+
+    :param one_way: block only the requests from the step's site to ``other``
+    """
     world.cuts.add((step.at, other))
     if not one_way:
         world.cuts.add((other, step.at))
@@ -70,20 +71,22 @@ def restore(world: World, step: Step, how: str = 'file') -> None:
 
 @action
 def retire(world: World, step: Step, site: str) -> None:
-    """Retire a site by force; one at a time."""
+    """Force the retirement of a site, unless one is already retired."""
     if site != step.at and not any(
-        each.retires(name)
-        for each in world.sites.values()
+        member.retires(name)
+        for member in world.sites.values()
         for name in world.names
     ):
-        # One that must sync in first refuses.
+        # A site that must catch up first refuses.
         with contextlib.suppress(errors.BackendUnavailable):
             world.retire(step.at, site)
 
 
 @action
 def begin_anew(world: World, step: Step, source: str) -> None:
-    """Bootstrap a retired site; what only it had is put aside first."""
+    """Bootstrap a retired site, and check that its unreplicated writes are
+    exported first.
+    """
     if (
         not world.sites[source].retires(step.at)
         or (step.at, source) in world.cuts
@@ -91,24 +94,25 @@ def begin_anew(world: World, step: Step, source: str) -> None:
     ):
         return
     model, recorded = world.model, world.recorded(step.at)
-    # No record is left to put aside of what was deleted, and then forgotten or
-    # replaced by another thing of its name.
-    alone = {
+    # A deleted entity has no record to export once its tombstone is collected
+    # or another entity has taken its name.
+    unreplicated = {
         number
         for number in model.alone_at(step.at)
         if number in recorded or not model.gone(number, model.known[step.at])
     }
-    put_aside = world.begin_anew(step.at, source)
+    exported = world.begin_anew(step.at, source)
     expect(
         Problem('not exported', f'{step}: {world.model.things[number]}')
-        for number in sorted(alone - put_aside)
+        for number in sorted(unreplicated - exported)
     )
 
 
 @action
 def rename_while_renewed(world: World, step: Step, image: int) -> None:
-    """Rename an image; between the building of the write and its put, the
-    agent finds that the data needs a new incarnation."""
+    """Rename an image, and renew the incarnation between building the write
+    and storing it.
+    """
     records = world.at(step.at).records
     encode, renewed = codec.encode, []
 

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes the steps of a history, one at a time: each may depend on what is
-there. A family says which faults may happen."""
+"""Generates the steps of a history one at a time, based on the current state.
+
+A family defines which faults can occur.
+"""
 
 import dataclasses
 import random
@@ -11,7 +13,7 @@ from tests.histories.steps import Step, step
 from tests.histories.world import World
 
 DAY = 86_400
-_ECHOES, _PLANS = 0.3, 0.5
+_ECHO_PROBABILITY, _PLAN_PROBABILITY = 0.3, 0.5
 _DELETIONS = ('delete', 'delete_namespace', 'delete_task')
 _WRITES = (
     'create',
@@ -27,14 +29,14 @@ _WRITES = (
 
 @dataclasses.dataclass(frozen=True)
 class Family:
-    """A kind of histories.
+    """The parameters of one class of histories.
 
-    :ivar sites: how many
-    :ivar faults: weights of steps beside those of ``PLAIN``
-    :ivar files: on SQLite, whose files are restored as given here
-    :ivar reuse: whether ids are used again
-    :ivar away: whether images are uploaded away from their home too
-    :ivar equals: whether a conflict of equal values counts as a fault
+    :ivar sites: possible numbers of sites
+    :ivar faults: weights of steps, in addition to those of ``PLAIN``
+    :ivar files: ways to restore SQLite files; if empty, sites run in memory
+    :ivar reuse: whether ids are reused
+    :ivar away: whether images are also uploaded outside their home site
+    :ivar equals: whether a conflict between equal values is an error
     """
 
     sites: tuple[int, ...] = (2, 3)
@@ -85,7 +87,7 @@ NAMESPACES = {
     'pull': 22,
     'meet': 1,
 }
-FORGETTING = (
+TOMBSTONE_GC = (
     ('delete', 3),
     ('delete_task', 1),
     ('forget', 6),
@@ -99,7 +101,7 @@ EVERYTHING = (
     *DELETION,
     *RESTORES,
     *RETIREMENT,
-    *FORGETTING,
+    *TOMBSTONE_GC,
     ('cut', 2),
     ('mend', 2),
     ('torn', 5),
@@ -117,16 +119,16 @@ FAMILIES = {
     'torn': Family((3,), (('torn', 15),)),
     'clocks': Family((3,), (('set_clock', 4),)),
     'reuse': Family((2, 3), (('delete', 2),), reuse=True),
-    'forgetting': Family((2, 3), FORGETTING),
-    'forgetting and reuse': Family((2, 3), FORGETTING, reuse=True),
+    'forgetting': Family((2, 3), TOMBSTONE_GC),
+    'forgetting and reuse': Family((2, 3), TOMBSTONE_GC, reuse=True),
     'restores': Family((2, 3), RESTORES),
-    'restores and forgetting': Family((2, 3), RESTORES + FORGETTING),
+    'restores and forgetting': Family((2, 3), RESTORES + TOMBSTONE_GC),
     'rollbacks': Family((2, 3), RESTORES, files=('file', 'in place', 'disk')),
     'renewals': Family(
         (2, 3), (('rename_while_renewed', 3), ('forget', 2), ('meet', 2))
     ),
     'retirement': Family((3, 4), RETIREMENT),
-    'retirement and forgetting': Family((3, 4), RETIREMENT + FORGETTING),
+    'retirement and forgetting': Family((3, 4), RETIREMENT + TOMBSTONE_GC),
     'retirement and restores': Family((3,), RETIREMENT + RESTORES),
     'namespaces': Family((2, 3), DELETION),
     'namespaces at 4 and 5': Family(
@@ -149,7 +151,7 @@ PROJECTS, MEMBERS, TAGS = ('p1', 'p2'), ('m1', 'm2'), ('red', 'blue')
 
 
 class Generator:
-    """Makes steps of a family."""
+    """Generates the steps for a family."""
 
     def __init__(self, family: Family, rng: random.Random):
         self._family, self._rng = family, rng
@@ -159,28 +161,33 @@ class Generator:
         self._whats, self._weights = list(weights), list(weights.values())
         self.count = rng.randint(*family.steps)
         self._last: Step | None = None
-        #: (what, at) of steps that are to come next
+        #: (action, site) of the steps that come next
         self._planned: list[tuple[str, str]] = []
 
     def next(self, world: World, number: int) -> Step | None:
-        """Return a step that may do something now; None: try again."""
+        """Return a step that is applicable now, or None if the caller must
+        retry.
+        """
         if self._planned:
             return self._make(world, number, *self._planned.pop(0))
-        if self._last is not None and self._rng.random() < _ECHOES:
+        if self._last is not None and self._rng.random() < _ECHO_PROBABILITY:
             return self._echo(world, number, self._last)
         (what,) = self._rng.choices(self._whats, self._weights)
         self._last = self._make(
             world, number, what, self._rng.choice(world.names)
         )
-        if self._last is not None and self._rng.random() < _PLANS:
+        if self._last is not None and self._rng.random() < _PLAN_PROBABILITY:
             self._plan(world, self._last)
         return self._last
 
     def _plan(self, world: World, last: Step) -> None:
-        """Plan what makes the last step matter: chance alone seldom does all
-        of it before something heals the sites."""
-        forgets = 'forget' in self._whats
-        forgotten = [
+        """Plan follow-up steps that expose the effect of the last step.
+
+        Random choice rarely produces the whole sequence before a sync repairs
+        the sites.
+        """
+        collects_tombstones = 'forget' in self._whats
+        gc_steps = [
             ('meet', last.at),
             *(
                 ('forget', name)
@@ -192,20 +199,21 @@ class Generator:
             (self._rng.choice(_WRITES), last.at)
             for _ in range(self._rng.randint(1, 3))
         ]
-        if last.what in _DELETIONS and forgets:
-            self._planned = forgotten
+        if last.what in _DELETIONS and collects_tombstones:
+            self._planned = gc_steps
             if self._family.reuse:
                 self._planned.append(('create', self._rng.choice(world.names)))
-        elif last.what == 'back_up' and forgets:
+        elif last.what == 'back_up' and collects_tombstones:
             self._planned = [
                 ('delete', self._rng.choice(world.names)),
-                *forgotten,
+                *gc_steps,
                 ('restore', last.at),
                 *writes,
             ]
         elif last.what == 'back_up':
-            # What others have seen, and the backup lacks; then as many
-            # writes, under the same numbers if the site does not notice.
+            # Replicate writes that the backup lacks. After the restore, write
+            # as many again: they reuse sequence numbers unless the site
+            # detects the restore.
             self._planned = [
                 *writes,
                 (self._rng.choice(('pull', 'meet')), last.at),
@@ -221,8 +229,10 @@ class Generator:
             ]
 
     def _echo(self, world: World, number: int, last: Step) -> Step | None:
-        """Do at another site what was just done: chance alone seldom makes
-        two sites write one field at once."""
+        """Repeat the last step at another site.
+
+        Random choice rarely makes two sites write the same field concurrently.
+        """
         self._last = None
         at = self._other(world, last.at)
         family = self._family
@@ -237,12 +247,12 @@ class Generator:
         options = getattr(self, f'_{last.what}')(world, at)
         if options is None:
             return None
-        again = {
+        repeated = {
             name: value
             for name, value in last.options
             if name not in ('to', 'owner', 'status')
         }
-        return step(number, last.what, at, **{**options, **again})
+        return step(number, last.what, at, **{**options, **repeated})
 
     def _make(
         self, world: World, number: int, what: str, at: str
@@ -264,16 +274,16 @@ class Generator:
     ) -> dict[str, Any] | None:
         model: Model = world.model
         known = model.known[at]
-        here = [
+        candidates = [
             number
-            for number, acts in known.items()
-            if acts
+            for number, writes in known.items()
+            if writes
             and model.things[number].kind == kind
             and not model.gone(number, known)
         ]
-        if not here:
+        if not candidates:
             return None
-        return {kind: self._rng.choice(here[-3:]), **options}
+        return {kind: self._rng.choice(candidates[-3:]), **options}
 
     # -- images -------------------------------------------------------------
     def _create(self, world: World, at: str) -> dict[str, Any]:
@@ -288,14 +298,14 @@ class Generator:
         return self._thing(world, at, 'image')
 
     def _upload(self, world: World, at: str) -> dict[str, Any] | None:
-        found = self._on_image(world, at)
+        options = self._on_image(world, at)
         if (
-            found
+            options
             and not self._family.away
-            and (world.model.things[found['image']].site != at)
+            and (world.model.things[options['image']].site != at)
         ):
             return None
-        return found
+        return options
 
     _rename = _set_ram = _copy_image = _delete = _on_image
     _deactivate = _reactivate = _remove_location = _on_image

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs a history, and shrinks one that failed to a script that can be read
-and pasted into a test."""
+"""Runs a history, and shrinks a failing one to a readable script that can be
+pasted into a test.
+"""
 
 import contextlib
 import dataclasses
@@ -20,13 +21,13 @@ from tests.histories.steps import Step, perform, step
 from tests.histories.world import SITES, World
 
 _SHRINK_SECONDS = 30.0
-# After so many exchanges all sites have all: more than the longest way.
+# Sync rounds after which all sites have converged: more than the longest path.
 _ROUNDS = 3
 
 
 @dataclasses.dataclass
 class Failure:
-    """What went wrong, and by which steps."""
+    """A problem, and the steps that caused it."""
 
     family: str
     seed: int
@@ -35,8 +36,8 @@ class Failure:
     steps: list[Step]
 
     def script(self) -> str:
-        """Return what a test needs to see it again."""
-        lines = ''.join(f'    {each!r},\n' for each in self.steps)
+        """Return a ``replay`` call that reproduces the failure."""
+        lines = ''.join(f'    {entry!r},\n' for entry in self.steps)
         return (
             f'{self.problem}\nreplay({self.family!r}, {self.seed}, '
             f'{self.sites!r}, [\n{lines}])'
@@ -44,23 +45,23 @@ class Failure:
 
 
 @contextlib.contextmanager
-def _folder(family: Family) -> Iterator[Path | None]:
+def _data_directory(family: Family) -> Iterator[Path | None]:
     if not family.files:
         yield None
         return
-    # In memory where there is such a place: SQLite waits for its disk.
+    # Prefer a RAM disk, because SQLite waits for fsync.
     shm = Path('/dev/shm')
-    made = tempfile.mkdtemp(
+    path = tempfile.mkdtemp(
         prefix='geo-history-', dir=shm if shm.is_dir() else None
     )
     try:
-        yield Path(made)
+        yield Path(path)
     finally:
-        shutil.rmtree(made, ignore_errors=True)
+        shutil.rmtree(path, ignore_errors=True)
 
 
-def _seriously(call: Callable[[], None]) -> Problem | None:
-    """Return what a part of a history finds wrong; crashes are, too."""
+def _catch_problem(call: Callable[[], None]) -> Problem | None:
+    """Run ``call`` and return its problem, if any. A crash is a problem too."""
     try:
         call()
     except Problem as problem:
@@ -77,25 +78,25 @@ def _seriously(call: Callable[[], None]) -> Problem | None:
 
 
 def heal(world: World) -> None:
-    """End all faults, and let the sites exchange what they have."""
+    """End all faults and let the sites converge."""
     world.cuts.clear()
-    # Who has an older copy syncs in before it takes a site back.
+    # A site restored from a backup must catch up before it readmits a site.
     world.meet(_ROUNDS)
-    # Those that stay get along, should no other one come back.
-    agree(world)
+    # The remaining sites must converge even if no retired site returns.
+    run_stability_rounds(world)
     if _resends_a_forgotten_record(world):
         for name in world.names:
             world.audit(name)
-    quiet(world)
+    check_quiescent(world)
     for name, source in itertools.permutations(world.names, 2):
         if world.sites[source].retires(name):
             faults.begin_anew(
                 world, step(0, 'begin_anew', name), source=source
             )
     world.meet(_ROUNDS)
-    agree(world)
+    run_stability_rounds(world)
     if not world.restored:
-        revoked(world)
+        check_revoked(world)
 
 
 def _resends_a_forgotten_record(world: World) -> bool:
@@ -117,18 +118,18 @@ def _resends_a_forgotten_record(world: World) -> bool:
     )
 
 
-def agree(world: World) -> None:
-    """Let the sites find out what all have: by a round in which all hear of a
-    retirement, and one in which they say what they have."""
+def run_stability_rounds(world: World) -> None:
+    """Run stability rounds: one spreads a retirement, and the next collects
+    the version vectors of the sites.
+    """
     for _ in range(_ROUNDS):
         for name in world.names:
             world.gossip(name)
         world.meet()
 
 
-def revoked(world: World) -> None:
-    """Check that no site takes a key from before its site was retired,
-    though the site has come back."""
+def check_revoked(world: World) -> None:
+    """Check that keys from before a retirement stay revoked after readmission."""
     for name, at in itertools.product(sorted(world.retired), world.names):
         if at != name and world.takes_old_key(at, name):
             raise Problem(
@@ -136,33 +137,33 @@ def revoked(world: World) -> None:
             )
 
 
-def quiet(world: World) -> None:
-    """Check that sites which have all go on sending nothing."""
-    came = world.meet()
-    if came:
+def check_quiescent(world: World) -> None:
+    """Check that converged sites send no more records."""
+    transferred = world.meet()
+    if transferred:
         raise Problem(
             'sent for ever',
-            f'{came} records go over the links though nothing is new',
+            f'{transferred} records go over the links though nothing is new',
         )
 
 
-def judge(world: World, forgets: bool) -> None:
-    """Check that the sites agree, and lost nothing, in three stages.
+def check_final_state(world: World, collects_tombstones: bool) -> None:
+    """Check in three stages that the sites converged and lost no write.
 
-    :param forgets: in the end, also forget all tombstones everywhere
+    :param collects_tombstones: finally collect all tombstones at all sites
     """
     heal(world)
     if not (world.restored and world.forgot):
-        # A backup that is older than what was forgotten is found by audits.
+        # Only an audit repairs a backup that predates a collected tombstone.
         checker.check('before audits', world)
     for _ in range(2):
         for name in world.names:
             world.audit(name)
         world.meet()
-    agree(world)
+    run_stability_rounds(world)
     checker.check('after audits', world)
-    quiet(world)
-    if not forgets:
+    check_quiescent(world)
+    if not collects_tombstones:
         return
     for name in world.names:
         world.free(name)
@@ -179,40 +180,40 @@ def judge(world: World, forgets: bool) -> None:
 def replay(
     family: str, seed: int, sites: tuple[str, ...], steps: Sequence[Step]
 ) -> Problem | None:
-    """Run given steps; return what is wrong in the end, or on the way.
+    """Run the given steps and return the first problem, or None.
 
-    :param family: says what the sites keep their data in, and whether in the
-        end all tombstones are forgotten
-    :param seed: of the random names that sites give
+    :param family: determines the backend, and whether all tombstones are
+        collected at the end
+    :param seed: seed for the random names that sites generate
     """
     kind = FAMILIES[family]
     with (
-        _folder(kind) as folder,
-        World(sites, seed, folder, kind.equals).running() as world,
+        _data_directory(kind) as directory,
+        World(sites, seed, directory, kind.equals).running() as world,
     ):
 
         def run() -> None:
-            for each in steps:
+            for entry in steps:
                 world.tick()
-                perform(world, each)
-            judge(world, _forgets(kind))
+                perform(world, entry)
+            check_final_state(world, _collects_tombstones(kind))
 
-        return _seriously(run)
+        return _catch_problem(run)
 
 
-def _forgets(family: Family) -> bool:
+def _collects_tombstones(family: Family) -> bool:
     return any(what == 'forget' for what, _ in family.faults)
 
 
 def run(family: str, seed: int) -> Failure | None:
-    """Run one random history; return how it failed."""
+    """Run one random history and return its failure, or None."""
     kind, rng = FAMILIES[family], random.Random(seed)
     sites = SITES[: rng.choice(kind.sites)]
     generator = Generator(kind, rng)
     steps: list[Step] = []
     with (
-        _folder(kind) as folder,
-        World(sites, seed, folder, kind.equals).running() as world,
+        _data_directory(kind) as directory,
+        World(sites, seed, directory, kind.equals).running() as world,
     ):
 
         def run() -> None:
@@ -222,17 +223,16 @@ def run(family: str, seed: int) -> Failure | None:
                     steps.append(made)
                     world.tick()
                     perform(world, made)
-            judge(world, _forgets(kind))
+            check_final_state(world, _collects_tombstones(kind))
 
-        problem = _seriously(run)
+        problem = _catch_problem(run)
     return problem and Failure(family, seed, problem, sites, steps)
 
 
 def shrink(failure: Failure, seconds: float = _SHRINK_SECONDS) -> Failure:
-    """Leave out steps, and sites, as long as the same kind of problem
-    remains.
+    """Remove steps and sites for as long as the same kind of problem occurs.
 
-    :param seconds: give up then, with what was found
+    :param seconds: time limit, after which the best result so far is returned
     """
     deadline = time.monotonic() + seconds
     best = failure
@@ -262,7 +262,7 @@ def shrink(failure: Failure, seconds: float = _SHRINK_SECONDS) -> Failure:
         size = max(1, size // 2)
     for site in best.sites[::-1]:
         if len(best.sites) > 2 and not any(
-            site in repr(each) for each in best.steps
+            site in repr(entry) for entry in best.steps
         ):
             fails(tuple(s for s in best.sites if s != site), best.steps)
     return best

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What was acknowledged, and which site was sent what of it.
+"""Tracks the acknowledged writes, and which site has received each of them.
 
-It knows nothing of how records are kept or merged. A *thing* (an image, a
-namespace, a task) is known by the step that created it, whatever its id or
-name becomes. An *act* is one acknowledged write of one field; it replaces the
-acts of that field that its site had been sent. Since whole records travel,
-whoever is sent a thing knows all that the sender knew of it.
+The model does not know how records are stored or merged. An *entity* (an
+image, a namespace or a task) is identified by the step that created it, even
+if its id or name changes. A *write* sets one field, and replaces the writes of
+that field that its site had received. Records are sent whole, so the receiver
+of an entity learns all writes to it that the sender knew.
 """
 
 import copy
@@ -16,11 +16,11 @@ DELETION = 'deletion'
 
 
 @dataclasses.dataclass(frozen=True)
-class Act:
+class FieldWrite:
     """One acknowledged write of one field.
 
-    :ivar bit: its place in the sets of acts of its thing
-    :ivar replaces: the acts that it replaced, as such a set
+    :ivar bit: the bit for this write in the bit sets of its entity
+    :ivar replaces: bit set of the writes that this write replaced
     """
 
     bit: int
@@ -30,14 +30,14 @@ class Act:
 
 
 @dataclasses.dataclass
-class Thing:
-    """What one acknowledged creation made.
+class Entity:
+    """An image, namespace or task whose creation was acknowledged.
 
-    :ivar number: of the step that created it
-    :ivar key: the id or name that it was created under
-    :ivar site: where it was created
-    :ivar at: that site's wall clock then, in ms
-    :ivar instead_of: the things, deleted, in whose place it was created
+    :ivar number: number of the step that created it
+    :ivar key: id or name under which it was created
+    :ivar site: site that created it
+    :ivar at: wall clock of that site at creation, in ms
+    :ivar instead_of: numbers of the deleted entities that it replaced
     """
 
     number: int
@@ -47,60 +47,67 @@ class Thing:
     site: str
     at: int
     instead_of: frozenset[int] = frozenset()
-    acts: list[Act] = dataclasses.field(default_factory=list)
+    acts: list[FieldWrite] = dataclasses.field(default_factory=list)
 
     def __str__(self) -> str:
         return f'{self.kind} {self.number} ({self.key}, of {self.owner})'
 
     def fields(self, known: int) -> dict[str, None]:
-        """Return the fields that known acts wrote."""
-        return dict.fromkeys(act.field for act in self.acts if act.bit & known)
+        """Return the fields set by the writes in the bit set ``known``."""
+        return dict.fromkeys(
+            write.field for write in self.acts if write.bit & known
+        )
 
     def live(self, field: str, known: int) -> list[Any]:
-        """Return the values of a field that no later known act replaced."""
-        acts = [
-            act for act in self.acts if act.field == field and act.bit & known
+        """Return the values of a field that no write in ``known`` replaced."""
+        writes = [
+            write
+            for write in self.acts
+            if write.field == field and write.bit & known
         ]
         replaced = 0
-        for act in acts:
-            replaced |= act.replaces
-        return [act.value for act in acts if not act.bit & replaced]
+        for write in writes:
+            replaced |= write.replaces
+        return [write.value for write in writes if not write.bit & replaced]
 
     def deleted(self, known: int) -> bool:
         return any(
-            act.field == DELETION and act.bit & known for act in self.acts
+            write.field == DELETION and write.bit & known
+            for write in self.acts
         )
 
 
 class Model:
-    """The judge's memory of one history."""
+    """The checker's record of one history."""
 
     def __init__(self, sites: tuple[str, ...], judges_equals: bool = False):
-        self.things: dict[int, Thing] = {}
-        #: site -> thing -> the acts that the site made or was sent
+        self.things: dict[int, Entity] = {}
+        #: site -> entity -> bit set of the writes that the site made or
+        #: received
         self.known: dict[str, dict[int, int]] = {site: {} for site in sites}
-        #: a clock was moved: which of two creations was first is not known
+        #: whether a clock was changed, so that the order of creations is
+        #: unknown
         self.scrambled = False
-        #: whether a conflict of equal values counts as a fault
+        #: whether a conflict between equal values is an error
         self.judges_equals = judges_equals
 
-    def created(self, site: str, thing: Thing) -> None:
-        self.things[thing.number] = thing
-        self.known[site][thing.number] = 0
+    def created(self, site: str, entity: Entity) -> None:
+        self.things[entity.number] = entity
+        self.known[site][entity.number] = 0
 
     def wrote(self, site: str, number: int, field: str, value: Any) -> None:
-        """Note an acknowledged write."""
-        thing, known = self.things[number], self.known[site]
+        """Record an acknowledged write."""
+        entity, known = self.things[number], self.known[site]
         replaces = 0
-        for act in thing.acts:
-            if act.field == field:
-                replaces |= act.bit & known.get(number, 0)
-        act = Act(1 << len(thing.acts), field, value, replaces)
-        thing.acts.append(act)
-        known[number] = known.get(number, 0) | act.bit
+        for write in entity.acts:
+            if write.field == field:
+                replaces |= write.bit & known.get(number, 0)
+        write = FieldWrite(1 << len(entity.acts), field, value, replaces)
+        entity.acts.append(write)
+        known[number] = known.get(number, 0) | write.bit
 
     def sent(self, source: str, to: str, number: int) -> None:
-        """Note that a site took in a thing as another one had it."""
+        """Record that site ``to`` merged an entity as ``source`` had it."""
         known = self.known[to]
         known[number] = known.get(number, 0) | self.known[source].get(
             number, 0
@@ -110,63 +117,69 @@ class Model:
         return copy.copy(self.known[site])
 
     def restored(self, site: str, copied: dict[int, int]) -> None:
-        """Note that a site has a backup's state again.
+        """Record that a site was restored from a backup.
 
-        What no site knows any longer is lost by the rule for restores.
+        Writes that no site knows any longer are lost, as documented for
+        restores.
         """
         self.known[site] = copy.copy(copied)
 
     def surviving(self) -> dict[int, int]:
-        """Return, for each thing, the acts that some site still knows."""
-        found: dict[int, int] = {}
+        """Return, for each entity, the writes that some site still knows."""
+        result: dict[int, int] = {}
         for known in self.known.values():
-            for number, acts in known.items():
-                found[number] = found.get(number, 0) | acts
-        return found
+            for number, writes in known.items():
+                result[number] = result.get(number, 0) | writes
+        return result
 
     def alone_at(self, site: str) -> set[int]:
-        """Return the things of which only this site knows all."""
+        """Return the entities with a write that only this site knows."""
         return {
             number
-            for number, acts in self.known[site].items()
+            for number, writes in self.known[site].items()
             if any(
-                acts & act.bit
+                writes & write.bit
                 and not any(
-                    known.get(number, 0) & act.bit
+                    known.get(number, 0) & write.bit
                     for other, known in self.known.items()
                     if other != site
                 )
-                for act in self.things[number].acts
+                for write in self.things[number].acts
             )
         }
 
     def gone(self, number: int, known: dict[int, int]) -> bool:
-        """Say whether a thing was deleted, or another made in its place."""
+        """Return whether an entity was deleted, or replaced by another."""
         return self.things[number].deleted(known.get(number, 0)) or any(
             number in self.things[other].instead_of
-            for other, acts in known.items()
-            if acts
+            for other, writes in known.items()
+            if writes
         )
 
     def heard_of(self, site: str, kind: str, key: str) -> list[int]:
-        """Return the things created under a key that a site knows."""
+        """Return the entities created under a key that a site knows."""
         return [
             number
-            for number, acts in self.known[site].items()
-            if acts
+            for number, writes in self.known[site].items()
+            if writes
             and self.things[number].kind == kind
             and self.things[number].key == key
         ]
 
     def deleted_at(self, site: str, kind: str, key: str) -> frozenset[int]:
-        """Return the things that a new one under this key replaces here:
-        those that were deleted under it, and those that they replaced."""
-        known, found = self.known[site], set()
-        for number, acts in known.items():
-            thing = self.things[number]
-            if thing.kind == kind and any(
-                act.field == DELETION and act.bit & acts and act.value == key
-                for act in thing.acts
+        """Return the entities that a new one with this key replaces at a site.
+
+        These are the entities deleted under the key, and those that they
+        replaced.
+        """
+        known, result = self.known[site], set()
+        for number, writes in known.items():
+            entity = self.things[number]
+            if entity.kind == kind and any(
+                write.field == DELETION
+                and write.bit & writes
+                and write.value == key
+                for write in entity.acts
             ):
-                found |= {number, *thing.instead_of}
-        return frozenset(found)
+                result |= {number, *entity.instead_of}
+        return frozenset(result)

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What users do with images, through Glance's own repositories over the data
-API. What was acknowledged is noted in the model; what was refused is not."""
+"""User operations on images, through Glance's repositories and the data API.
+
+Acknowledged writes are recorded in the model. Rejected ones are not.
+"""
 
 import uuid
 from collections.abc import Callable, Iterable
@@ -13,11 +15,11 @@ from glance.common import exception
 
 from glance_geo.core.records import site_properties
 from tests.histories import checker, views
-from tests.histories.model import DELETION, Thing
+from tests.histories.model import DELETION, Entity
 from tests.histories.steps import Step, action
 from tests.histories.world import ADMIN, World, user
 
-# What a user may be told instead of an acknowledgement. All else is a fault.
+# Errors that a user may get instead of an acknowledgement. Others are bugs.
 REFUSALS = (
     exception.Duplicate,
     exception.NotFound,
@@ -27,11 +29,11 @@ REFUSALS = (
     webob.exc.HTTPClientError,
     webob.exc.HTTPServiceUnavailable,
 )
-Notes = Iterable[tuple[str, Any]]
+FieldValues = Iterable[tuple[str, Any]]
 
 
 def image_id(name: str) -> str:
-    """Return the UUID that stands for an id's short name."""
+    """Return the UUID for the short name of an id."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, name))
 
 
@@ -39,35 +41,39 @@ def born(step: Step) -> str:
     return f'{views.BORN}{step.number}'
 
 
-def found(
+def checked_view(
     world: World, step: Step, kind: str, number: int
-) -> views.Seen | None:
-    """Return what the site shows of a thing that somebody works on; None:
-    not there, or the site does not answer now.
+) -> views.EntityView | None:
+    """Return the site's view of an entity, after checking it against the
+    model.
 
-    It must be right by what the site was sent: a value that is missing now
-    would be overwritten unseen.
+    The check is needed now because the step could overwrite a missing value
+    unnoticed.
+
+    :returns: None if the entity is absent or the site is unavailable
     """
     site = world.at(step.at)
-    thing = world.model.things.get(number)
+    entity = world.model.things.get(number)
     try:
-        seen = None if thing is None else views.find(site, kind, number)
+        seen = None if entity is None else views.find(site, kind, number)
     except REFUSALS:
         return None
-    if thing is not None and seen is not None:
+    if entity is not None and seen is not None:
         checker.expect(
-            checker.wrong(
+            checker.entity_problems(
                 f'{step.at} before {step}',
                 world.model,
                 world.model.known[step.at],
-                thing,
+                entity,
                 seen,
             )
         )
     return seen
 
 
-def note(world: World, step: Step, number: int, notes: Notes) -> None:
+def record_writes(
+    world: World, step: Step, number: int, notes: FieldValues
+) -> None:
     for field, value in notes:
         world.model.wrote(step.at, number, field, value)
 
@@ -76,17 +82,17 @@ def patch(
     world: World,
     step: Step,
     number: int,
-    edit: Callable[[Any, views.Seen], Notes],
+    edit: Callable[[Any, views.EntityView], FieldValues],
     admin: bool = False,
     from_state: str | None = None,
 ) -> bool:
     """Read an image, change it and save it, as a PATCH does.
 
-    :param edit: changes the image; returns the fields that it wrote, none to
-        leave it
-    :returns: whether it was acknowledged
+    :param edit: changes the image and returns the written fields; if there are
+        none, the image is not saved
+    :returns: whether a write was acknowledged
     """
-    seen = found(world, step, 'image', number)
+    seen = checked_view(world, step, 'image', number)
     if seen is None:
         return False
     repository = repositories.ImageRepo(
@@ -99,7 +105,7 @@ def patch(
             repository.save(image, from_state)
     except REFUSALS:
         return False
-    note(world, step, number, notes)
+    record_writes(world, step, number, notes)
     return bool(notes)
 
 
@@ -109,7 +115,7 @@ def create(
 ) -> None:
     """Create an image under an id of the user's choice."""
     site, model = world.at(step.at), world.model
-    made = domain.ImageFactory().new_image(
+    new_image = domain.ImageFactory().new_image(
         image_id=image_id(id),
         name=f'name-{step.number}',
         owner=owner,
@@ -118,10 +124,12 @@ def create(
         container_format='bare',
         extra_properties={'born': born(step)},
     )
-    heard = model.heard_of(step.at, 'image', made.image_id)
-    used = any(thing.key == made.image_id for thing in model.things.values())
+    heard = model.heard_of(step.at, 'image', new_image.image_id)
+    used = any(
+        entity.key == new_image.image_id for entity in model.things.values()
+    )
     try:
-        repositories.ImageRepo(user(owner), site.api).add(made)
+        repositories.ImageRepo(user(owner), site.api).add(new_image)
     except exception.Duplicate as refusal:
         if used:
             return
@@ -132,21 +140,21 @@ def create(
         return
     model.created(
         step.at,
-        Thing(
+        Entity(
             step.number,
             'image',
-            made.image_id,
+            new_image.image_id,
             owner,
             step.at,
             world.wall + site.skew,
         ),
     )
-    note(
+    record_writes(
         world,
         step,
         step.number,
         (
-            ('name', made.name),
+            ('name', new_image.name),
             ('min_ram', 0),
             ('visibility', visibility),
             ('data', 'queued'),
@@ -164,26 +172,26 @@ def create(
 
 @action
 def rename(world: World, step: Step, image: int) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        it.name = f'name-{step.number}'
-        return [('name', it.name)]
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        domain_image.name = f'name-{step.number}'
+        return [('name', domain_image.name)]
 
     patch(world, step, image, edit)
 
 
 @action
 def set_ram(world: World, step: Step, image: int) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        it.min_ram = step.number
-        return [('min_ram', it.min_ram)]
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        domain_image.min_ram = step.number
+        return [('min_ram', domain_image.min_ram)]
 
     patch(world, step, image, edit)
 
 
 @action
 def set_property(world: World, step: Step, image: int, name: str) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        it.extra_properties[name] = f'value-{step.number}'
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        domain_image.extra_properties[name] = f'value-{step.number}'
         return [(f'prop:{name}', f'value-{step.number}')]
 
     patch(world, step, image, edit)
@@ -191,8 +199,8 @@ def set_property(world: World, step: Step, image: int, name: str) -> None:
 
 @action
 def remove_property(world: World, step: Step, image: int, name: str) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        if it.extra_properties.pop(name, None) is None:
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        if domain_image.extra_properties.pop(name, None) is None:
             return []
         return [(f'prop:{name}', None)]
 
@@ -201,10 +209,10 @@ def remove_property(world: World, step: Step, image: int, name: str) -> None:
 
 @action
 def tag(world: World, step: Step, image: int, tag: str) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        # A tag that is there is not written again.
-        fresh = tag not in it.tags
-        it.tags = {*it.tags, tag}
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        # An existing tag is not written again.
+        fresh = tag not in domain_image.tags
+        domain_image.tags = {*domain_image.tags, tag}
         return [(f'tag:{tag}', True)] if fresh else []
 
     patch(world, step, image, edit)
@@ -212,20 +220,20 @@ def tag(world: World, step: Step, image: int, tag: str) -> None:
 
 @action
 def untag(world: World, step: Step, image: int, tag: str) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        there = tag in it.tags
-        it.tags = set(it.tags) - {tag}
-        return [(f'tag:{tag}', None)] if there else []
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        present = tag in domain_image.tags
+        domain_image.tags = set(domain_image.tags) - {tag}
+        return [(f'tag:{tag}', None)] if present else []
 
     patch(world, step, image, edit)
 
 
 @action
 def set_visibility(world: World, step: Step, image: int, to: str) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        if it.visibility == to:
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        if domain_image.visibility == to:
             return []
-        it.visibility = to
+        domain_image.visibility = to
         return [('visibility', to)]
 
     patch(world, step, image, edit)
@@ -233,10 +241,10 @@ def set_visibility(world: World, step: Step, image: int, to: str) -> None:
 
 @action
 def deactivate(world: World, step: Step, image: int) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        if it.status != 'active':
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        if domain_image.status != 'active':
             return []
-        it.deactivate()
+        domain_image.deactivate()
         return [('deactivated', True)]
 
     patch(world, step, image, edit, admin=True)
@@ -244,10 +252,10 @@ def deactivate(world: World, step: Step, image: int) -> None:
 
 @action
 def reactivate(world: World, step: Step, image: int) -> None:
-    def edit(it: Any, seen: views.Seen) -> Notes:
-        if it.status != 'deactivated':
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        if domain_image.status != 'deactivated':
             return []
-        it.reactivate()
+        domain_image.reactivate()
         return [('deactivated', False)]
 
     patch(world, step, image, edit, admin=True)
@@ -257,22 +265,28 @@ def reactivate(world: World, step: Step, image: int) -> None:
 def upload(world: World, step: Step, image: int) -> None:
     """Bind data, as an upload to a geo store does."""
 
-    def begin(it: Any, seen: views.Seen) -> Notes:
-        if it.status != 'queued':
+    def begin(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        if domain_image.status != 'queued':
             return []
-        it.status = 'saving'
+        domain_image.status = 'saving'
         return [('data', 'saving')]
 
-    def bind(it: Any, seen: views.Seen) -> Notes:
-        it.size, it.checksum = step.number, f'{step.number:032x}'
-        # Of one that moved aside, the store still issues by its present id.
+    def bind(domain_image: Any, seen: views.EntityView) -> FieldValues:
+        domain_image.size, domain_image.checksum = (
+            step.number,
+            f'{step.number:032x}',
+        )
+        # The store signs the location of a displaced image with its current
+        # id.
         url = (
             f'geo://geo/{seen.id}/{step.number:064x}/{step.number:016x}/'
             f'k1.{"0" * 40}'
         )
-        it.locations = [{'url': url, 'metadata': {}, 'status': 'active'}]
-        it.status = 'active'
-        return [('data', it.checksum), (f'loc:{url}', True)]
+        domain_image.locations = [
+            {'url': url, 'metadata': {}, 'status': 'active'}
+        ]
+        domain_image.status = 'active'
+        return [('data', domain_image.checksum), (f'loc:{url}', True)]
 
     if patch(world, step, image, begin, from_state='queued'):
         patch(world, step, image, bind, from_state='saving')
@@ -282,7 +296,7 @@ def upload(world: World, step: Step, image: int) -> None:
 def copy_image(world: World, step: Step, image: int) -> None:
     """Take and release the import lock of an active image, as copy-image
     to another store does."""
-    seen = found(world, step, 'image', image)
+    seen = checked_view(world, step, 'image', image)
     if seen is None or seen.fields['status'] != 'active':
         return
     site, name, task = (
@@ -299,7 +313,7 @@ def copy_image(world: World, step: Step, image: int) -> None:
 
 @action
 def add_location(world: World, step: Step, image: int, scheme: str) -> None:
-    seen = found(world, step, 'image', image)
+    seen = checked_view(world, step, 'image', image)
     if seen is None or seen.fields['status'] != 'active':
         return
     url = f'{scheme}://{step.at}/{step.number}'
@@ -309,24 +323,31 @@ def add_location(world: World, step: Step, image: int, scheme: str) -> None:
         )
     except REFUSALS:
         return
-    note(world, step, image, [(f'loc:{url}', True)])
+    record_writes(world, step, image, [(f'loc:{url}', True)])
 
 
 @action
 def remove_location(world: World, step: Step, image: int) -> None:
-    """Remove the last location of a web server, if there is one, by the two
-    calls that Glance makes: the second may refuse what the first left."""
+    """Remove the last HTTP location, if any, with the two calls that Glance
+    makes. The second call may reject the state that the first left.
+    """
 
-    def edit(it: Any, seen: views.Seen) -> Notes:
+    def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         web = [
-            each for each in it.locations if each['url'].startswith('http:')
+            location
+            for location in domain_image.locations
+            if location['url'].startswith('http:')
         ]
         if not web:
             return []
         world.at(step.at).api.image_location_delete(
             ADMIN, seen.id, web[-1]['id'], 'deleted'
         )
-        it.locations = [each for each in it.locations if each != web[-1]]
+        domain_image.locations = [
+            location
+            for location in domain_image.locations
+            if location != web[-1]
+        ]
         return [(f'loc:{web[-1]["url"]}', None)]
 
     patch(world, step, image, edit)
@@ -334,40 +355,40 @@ def remove_location(world: World, step: Step, image: int) -> None:
 
 @action
 def delete(world: World, step: Step, image: int) -> None:
-    seen = found(world, step, 'image', image)
+    seen = checked_view(world, step, 'image', image)
     if seen is None:
         return
     site = world.at(step.at)
     repository = repositories.ImageRepo(user(seen.owner or ''), site.api)
     try:
-        it = repository.get(seen.id)
-        it.delete()
-        for location in it.locations:
+        domain_image = repository.get(seen.id)
+        domain_image.delete()
+        for location in domain_image.locations:
             site.api.image_location_delete(
                 ADMIN, seen.id, location['id'], 'deleted'
             )
-        repository.remove(it)
+        repository.remove(domain_image)
     except REFUSALS:
         return
-    note(world, step, image, [(DELETION, seen.id)])
+    record_writes(world, step, image, [(DELETION, seen.id)])
 
 
 # -- members ----------------------------------------------------------------
 def _members(
     world: World, step: Step, image: int, context: Any
-) -> tuple[Any, views.Seen] | None:
-    seen = found(world, step, 'image', image)
+) -> tuple[Any, views.EntityView] | None:
+    seen = checked_view(world, step, 'image', image)
     if seen is None or seen.fields['visibility'] != 'shared':
         return None
     api = world.at(step.at).api
     try:
-        it = repositories.ImageRepo(
+        domain_image = repositories.ImageRepo(
             context or user(seen.owner or ''), api
         ).get(seen.id)
     except REFUSALS:
         return None
     return repositories.ImageMemberRepo(
-        context or user(seen.owner or ''), api, it
+        context or user(seen.owner or ''), api, domain_image
     ), seen
 
 
@@ -382,7 +403,7 @@ def share(world: World, step: Step, image: int, member: str) -> None:
         )
     except REFUSALS:
         return
-    note(
+    record_writes(
         world,
         step,
         image,
@@ -402,7 +423,7 @@ def unshare(world: World, step: Step, image: int, member: str) -> None:
         work[0].remove(work[0].get(member))
     except REFUSALS:
         return
-    note(world, step, image, [(f'member:{member}', None)])
+    record_writes(world, step, image, [(f'member:{member}', None)])
 
 
 @action
@@ -418,13 +439,13 @@ def answer(
         f'member:{member}', model.known[step.at].get(image, 0)
     )
     try:
-        it = work[0].get(member)
-        it.status = status
-        work[0].save(it)
+        membership = work[0].get(member)
+        membership.status = status
+        work[0].save(membership)
     except REFUSALS:
         return
-    # Of two memberships made at once, users do not see which it answers.
-    note(
+    # With two concurrent memberships, users cannot see which one is answered.
+    record_writes(
         world,
         step,
         image,

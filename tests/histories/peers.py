@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Peers in one process: the agents' own client and server, without a network
-between them. Bodies and frames are packed and unpacked as on a link."""
+"""In-process peers: the real RPC client and server, without a network.
+
+Bodies and frames are encoded and decoded as on a real link.
+"""
 
 import contextlib
 import types
@@ -17,13 +19,13 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.peer_server import PEER_ENVIRON
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 
-Took = Callable[[str, bytes], None]
+FrameCallback = Callable[[str, bytes], None]
 
 
 def certificate(site: str, issued: int = 1) -> dict[str, Any]:
-    """Return what TLS tells of a site's certificate.
+    """Return a site's certificate as ``getpeercert`` would.
 
-    :param issued: in microseconds since 1970
+    :param issued: issue time in microseconds since 1970
     """
     return {
         'subjectAltName': (('URI', certificates.uri(site, site, issued)),),
@@ -32,8 +34,8 @@ def certificate(site: str, issued: int = 1) -> dict[str, Any]:
     }
 
 
-class Answer:
-    """A server's answer, as ``PeerClient`` reads it."""
+class FakeResponse:
+    """A server response with the interface that ``PeerClient`` reads."""
 
     def __init__(self, shown: dict[str, Any], response: webob.Response):
         self.status_code = response.status_int
@@ -43,7 +45,7 @@ class Answer:
                 get_extra_info=lambda name: tls
             )
         }
-        # As HTTP has it: an empty piece would be the end.
+        # As in HTTP, where an empty chunk would end the body.
         self._pieces = filter(None, response.app_iter)
 
     def read(self) -> bytes:
@@ -53,11 +55,12 @@ class Answer:
         return self._pieces
 
 
-class Watched:
-    """The frames of an answer; the link may break before one of them.
+class ObservedFrames:
+    """The frames of a response, with an optional link failure.
 
-    :param took: called with each frame that was taken in
-    :param torn: break before this frame, or before the last one
+    :param took: called with each frame that the receiver has processed
+    :param torn: index of the frame before which the link breaks; if there are
+        fewer frames, it breaks before the final one
     """
 
     def __init__(
@@ -85,14 +88,14 @@ class Watched:
 
 
 class InProcessPeer(PeerClient):
-    """One site's agent, as another's sees it.
+    """A client that calls another site's agent in the same process.
 
-    :param server: returns the WebOb application that answers
-    :param linked: says whether a call gets through
-    :param took: called with the path and each record that was taken in
-    :param passed: the store's own
-    :param shows: returns the certificate that a site has now
-    :ivar torn: the next answer's link breaks before this frame
+    :param server: returns the WebOb application of the peer
+    :param linked: returns whether the link is up
+    :param took: called with the path and each record that was merged
+    :param passed: the local store's ``replicated_position``
+    :param shows: returns the current certificate of a site
+    :ivar torn: index of the frame before which the next response breaks
     """
 
     def __init__(
@@ -101,11 +104,11 @@ class InProcessPeer(PeerClient):
         site: str,
         server: Callable[[], Any],
         linked: Callable[[], bool],
-        took: Took,
+        took: FrameCallback,
         passed: Callable[[], tuple[str, int]],
         shows: Callable[[str], dict[str, Any]] = certificate,
     ):
-        # Not PeerClient's: it opens a connection pool.
+        # Skip PeerClient.__init__, which opens a connection pool.
         self.site, self.address, self.label = site, site, f'site {site}'
         self.rtt = self.rate = self.last_error = None
         self.bytes_received = self.frames_received = 0
@@ -131,7 +134,7 @@ class InProcessPeer(PeerClient):
             path, method='POST', body=framing.pack(document)
         )
         request.environ[PEER_ENVIRON] = self._shows(self._here)
-        answer = Answer(
+        answer = FakeResponse(
             self._shows(self.site), request.get_response(self._server())
         )
         self._check(answer)
@@ -151,14 +154,15 @@ class InProcessPeer(PeerClient):
         own, number = self._passed()
 
         def took(frame: bytes) -> None:
-            # What may have been numbered twice is taken in at the end.
+            # Records whose sequence numbers may have been reused are merged
+            # last.
             if path == '/v1/records' and _seen(frame, own) > number:
                 waiting.append(frame)
             else:
                 self._rtt_samples(path, frame)
 
         with super()._frames(path, document, maximum, passes, most) as reader:
-            watched = Watched(reader, took, torn)
+            watched = ObservedFrames(reader, took, torn)
             try:
                 yield watched
             finally:
@@ -173,11 +177,11 @@ class InProcessPeer(PeerClient):
 
 
 def born(frame: bytes) -> int | None:
-    """Return the number of the step that created what a frame brings.
+    """Return the number of the step that created the record in a frame.
 
-    It is in the property ``born`` of images, the display name of namespaces
-    and the input of tasks, which nobody changes. Read from the wire's own
-    form (doc/source/formats.rst), not by the code that merges it.
+    The number is in the ``born`` property of an image, the display name of a
+    namespace or the request id of a task, which never change. The wire format
+    (doc/source/formats.rst) is decoded here, independently of the merge code.
     """
     document = msgpack.unpackb(frame[1:], raw=False, strict_map_key=False)
     fields = document.get('f') or {}
@@ -191,12 +195,12 @@ def born(frame: bytes) -> int | None:
 
 
 def _seen(frame: bytes, incarnation: str) -> int:
-    """Return up to where what a frame brings has seen an incarnation."""
+    """Return the highest sequence number of an incarnation that a record saw."""
     document = msgpack.unpackb(frame[1:], raw=False, strict_map_key=False)
     return dict(document.get('c') or ()).get(incarnation, 0)
 
 
 def key(frame: bytes) -> str:
-    """Return the key of the record that a frame brings."""
+    """Return the key of the record in a frame."""
     document = msgpack.unpackb(frame[1:], raw=False, strict_map_key=False)
     return f'{document["k"]}/{document.get("i")}'

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Steps: what a history is made of, as text that can be read and run."""
+"""The steps of a history, whose ``repr`` is readable and executable."""
 
 import dataclasses
 from collections.abc import Callable
@@ -11,12 +11,12 @@ ACTIONS: dict[str, Action] = {}
 
 @dataclasses.dataclass(frozen=True)
 class Step:
-    """One thing that happens.
+    """One operation or fault.
 
-    :ivar number: names the step, and what it creates, for good: steps that
-        are left out change no other's number
-    :ivar what: which action
-    :ivar at: the site that it happens at
+    :ivar number: permanent id of the step and of the entity that it creates;
+        removing steps does not renumber the others
+    :ivar what: name of the action
+    :ivar at: site at which the step runs
     """
 
     number: int
@@ -36,11 +36,11 @@ def step(number: int, what: str, at: str, **options: Any) -> Step:
 
 
 def action(function: Action) -> Action:
-    """Register what steps of this function's name do.
+    """Register a function as the action for the steps of its name.
 
-    It gets the world, the step and the step's options. Where it makes no
-    sense (the image is not there any more), it does nothing, so that a
-    history still runs with steps left out.
+    The function receives the world, the step and the step's options. If the
+    step does not apply (for example, the image is gone), the function must do
+    nothing, so that a history still runs after steps are removed.
     """
     ACTIONS[function.__name__.strip('_')] = function
     return function

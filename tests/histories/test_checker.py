@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The judge of histories sees what is broken on purpose: a test that can't
-fail proves nothing. Each fault is put into the code under the sites, and must
-be seen in a short history."""
+"""The history checker detects deliberately injected bugs.
+
+Each bug is patched into the product code, and must be found by a short
+history.
+"""
 
 import contextlib
 
@@ -28,11 +30,11 @@ def drop_a_sibling(monkeypatch):
     merge = record.merge
 
     def merged(a, b):
-        found = merge(a, b)
-        for name, siblings in found.fields.items():
+        result = merge(a, b)
+        for name, siblings in result.fields.items():
             if name.startswith('prop:') and len(siblings) > 1:
-                found.fields[name] = dict([max(siblings.items())])
-        return found
+                result.fields[name] = dict([max(siblings.items())])
+        return result
 
     for user in (collisions, sibling_writer):
         monkeypatch.setattr(user, 'merge', merged)
@@ -43,29 +45,29 @@ def drop_a_tag(monkeypatch):
     merge = record.merge
 
     def merged(a, b):
-        found = merge(a, b)
-        for name in list(found.fields):
+        result = merge(a, b)
+        for name in list(result.fields):
             if name.startswith('tag:') and (
                 name not in a.fields or name not in b.fields
             ):
-                del found.fields[name]
-        return found
+                del result.fields[name]
+        return result
 
     for user in (collisions, sibling_writer):
         monkeypatch.setattr(user, 'merge', merged)
 
 
 def bring_a_tag_back(monkeypatch):
-    """Merging unites tags without asking what a side has seen."""
+    """Merging takes the union of tags and ignores the version vectors."""
     merge = record.merge
 
     def merged(a, b):
-        found = merge(a, b)
+        result = merge(a, b)
         for side in (a, b):
             for name, siblings in side.fields.items():
                 if name.startswith('tag:'):
-                    found.fields.setdefault(name, siblings)
-        return found
+                    result.fields.setdefault(name, siblings)
+        return result
 
     for user in (collisions, sibling_writer):
         monkeypatch.setattr(user, 'merge', merged)
@@ -83,8 +85,8 @@ def show_the_wider(monkeypatch):
     )
 
 
-def drop_what_moves_aside(monkeypatch):
-    """Of two creations of one id, the later one is thrown away."""
+def drop_a_displaced_record(monkeypatch):
+    """Of two creations with the same id, the later one is discarded."""
     reconcile = collisions.reconcile
     monkeypatch.setattr(
         collisions,
@@ -98,10 +100,10 @@ def keep_the_first_seen(monkeypatch):
     reconcile = collisions.reconcile
 
     def reconciled(local, incoming):
-        found = reconcile(local, incoming)
+        result = reconcile(local, incoming)
         return (
-            found[:1]
-            if len(found) == 1
+            result[:1]
+            if len(result) == 1
             else [local, collisions.displace(incoming)]
         )
 
@@ -109,7 +111,7 @@ def keep_the_first_seen(monkeypatch):
 
 
 def forget_early(monkeypatch):
-    """A tombstone goes before all sites have passed it."""
+    """A tombstone is collected before all sites have seen it."""
     monkeypatch.setattr(
         stability_rounds,
         'stable_vector',
@@ -117,8 +119,8 @@ def forget_early(monkeypatch):
     )
 
 
-def advance_past_what_was_torn(monkeypatch):
-    """A pull that broke counts as whole."""
+def advance_past_a_torn_pull(monkeypatch):
+    """An interrupted pull counts as complete."""
 
     def pull(log, peer, **options):
         with contextlib.suppress(errors.Unreachable):
@@ -131,12 +133,12 @@ def advance_past_what_was_torn(monkeypatch):
 
 
 def restore_unnoticed(monkeypatch):
-    """A site goes on numbering where its backup ends."""
+    """A restored site reuses the sequence numbers after its backup."""
     monkeypatch.setattr(MemoryBackend, 'renew_generation', lambda self: None)
 
 
 def close_early(monkeypatch):
-    """A site closes what it has of a name before all said what they have."""
+    """A site seals an incarnation before all sites reported their vectors."""
     meet = RecordStore.join_round
 
     def hasty(self, *arguments, **options):
@@ -190,7 +192,7 @@ SHORT = [
         ],
     ),
     (
-        drop_what_moves_aside,
+        drop_a_displaced_record,
         'reuse',
         'lost',
         [*IMAGE[:1], step(2, 'create', B, id='A', owner='p2')],
@@ -208,7 +210,7 @@ SHORT = [
         [*IMAGE, step(3, 'delete', A, image=1), step(4, 'forget', A)],
     ),
     (
-        advance_past_what_was_torn,
+        advance_past_a_torn_pull,
         'torn',
         'lost',
         [*IMAGE[:1], step(2, 'pull', B, source=A, torn=0)],
@@ -248,7 +250,9 @@ SHORT = [
     SHORT,
     ids=[fault.__name__ for fault, *_ in SHORT],
 )
-def test_the_judge_sees(fault, family, kind, steps, monkeypatch):
+def test_the_checker_detects_an_injected_bug(
+    fault, family, kind, steps, monkeypatch
+):
     sites = (A, B, C) if C in [each.at for each in steps] else (A, B)
     assert history.replay(family, 0, sites, steps) is None
     fault(monkeypatch)
@@ -261,10 +265,10 @@ def test_the_judge_sees(fault, family, kind, steps, monkeypatch):
     [
         pytest.param(drop_a_sibling, 'plain', 'lost', marks=pytest.mark.long),
         pytest.param(drop_a_tag, 'plain', 'lost', marks=pytest.mark.long),
-        (drop_what_moves_aside, 'reuse', 'lost'),
+        (drop_a_displaced_record, 'reuse', 'lost'),
     ],
 )
-def test_random_histories_reach_it_and_shrink(
+def test_random_histories_find_an_injected_bug_and_shrink(
     fault, family, kind, monkeypatch, rng
 ):
     fault(monkeypatch)
@@ -277,7 +281,7 @@ def test_random_histories_reach_it_and_shrink(
     short = history.shrink(failure, seconds=20)
     print(short.script())
     assert len(short.steps) <= 8, short.script()
-    # The script as printed fails alike.
+    # The printed script fails in the same way.
     scope = {'replay': history.replay, 'step': step}
     script = short.script()
     assert eval(script[script.index('replay(') :], scope).kind == kind

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: whatever users and faults do at several sites, all sites come to show
-the same; no write that was acknowledged is lost but by a later one that saw
-it, or by a documented rule; nothing that was deleted comes back; and no id
-ever names another project's image.
+"""P4: guarantees that hold for any operations and faults at several sites.
 
-How to run one again: ``doc/source/histories.rst``.
+All sites converge. An acknowledged write is lost only to a later write that
+saw it, or by a documented rule. Nothing that was deleted returns. An id never
+refers to another project's image.
+
+``doc/source/histories.rst`` explains how to reproduce a failure.
 """
 
 import pytest
@@ -12,7 +13,7 @@ import pytest
 from tests.histories import history
 
 
-def _hold(family, seeds):
+def _check_seeds(family, seeds):
     for seed in seeds:
         failure = history.run(family, seed)
         if failure is not None:
@@ -25,11 +26,11 @@ def _hold(family, seeds):
 
 @pytest.mark.parametrize('family', history.FAMILIES)
 def test_p4_nothing_acknowledged_is_lost(family):
-    """The same ones each time; the long test goes on with others."""
-    _hold(family, range(4))
+    """Uses fixed seeds. The long test uses others."""
+    _check_seeds(family, range(4))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize('family', history.FAMILIES)
 def test_p4_nothing_acknowledged_is_lost_for_long(family, rng):
-    _hold(family, [rng.getrandbits(32) for _ in range(300)])
+    _check_seeds(family, [rng.getrandbits(32) for _ in range(300)])

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What users see at a site, through the data API and ``conflicts list``."""
+"""The state that users see at a site, through the data API and ``conflicts
+list``.
+"""
 
 import dataclasses
 import json
@@ -13,13 +15,13 @@ BORN = 'born-'
 
 
 @dataclasses.dataclass
-class Seen:
-    """One thing as one site shows it.
+class EntityView:
+    """One site's view of one entity.
 
-    :ivar id: an image's id, a namespace's name
-    :ivar fields: what is shown, by the model's names of fields
-    :ivar conflicts: field -> the values that are listed as in conflict
-    :ivar all: everything that is shown, for the comparison of sites
+    :ivar id: id of an image, or name of a namespace
+    :ivar fields: visible values, by the model's field names
+    :ivar conflicts: field -> the values listed as conflicting
+    :ivar all: everything visible, for comparing sites
     """
 
     number: int | None
@@ -37,8 +39,8 @@ def _number(text: Any) -> int | None:
     return None
 
 
-def image(site: Site, row: Any) -> Seen:
-    # What Glance notes of its work is each site's own, and told to nobody.
+def image(site: Site, row: Any) -> EntityView:
+    # Glance's bookkeeping properties are site-local and not replicated.
     properties = {
         p['name']: p['value']
         for p in row['properties']
@@ -71,70 +73,70 @@ def image(site: Site, row: Any) -> Seen:
         for field, value in fields.items()
         if not field.startswith('loc:file:')
     }
-    found: dict[str, list[Any]] = {}
+    conflicting: dict[str, list[Any]] = {}
     for field, values in listed.items():
         if field == 'id':
-            found[field] = [values['moved_from']]
+            conflicting[field] = [values['moved_from']]
             continue
         if field in properties or field not in fields:
             field = field if field == 'data' else f'prop:{field}'
-        found[field] = [value['value'] for value in values]
+        conflicting[field] = [value['value'] for value in values]
     columns = {
         key: value
         for key, value in row.items()
         if key not in ('properties', 'locations', 'tags')
     }
-    return Seen(
+    return EntityView(
         _number(properties.get('born')),
         'image',
         row['id'],
         row['owner'],
         fields,
-        found,
+        conflicting,
         [columns, everywhere, sorted(row['tags']), listed],
     )
 
 
-def namespace(site: Site, row: Any) -> Seen:
+def namespace(site: Site, row: Any) -> EntityView:
     name = row['namespace']
     fields: dict[str, Any] = {'description': row['description']}
     fields.update(
-        (f'object:{each["name"]}', each['description'])
-        for each in site.api.metadef_object_get_all(ADMIN, name)
+        (f'object:{item["name"]}', item['description'])
+        for item in site.api.metadef_object_get_all(ADMIN, name)
     )
     fields.update(
-        (f'property:{each["name"]}', each['json_schema'].get('title'))
-        for each in site.api.metadef_property_get_all(ADMIN, name)
+        (f'property:{item["name"]}', item['json_schema'].get('title'))
+        for item in site.api.metadef_property_get_all(ADMIN, name)
     )
     fields.update(
-        (f'label:{each["name"]}', True)
-        for each in site.api.metadef_tag_get_all(ADMIN, name)
+        (f'label:{item["name"]}', True)
+        for item in site.api.metadef_tag_get_all(ADMIN, name)
     )
-    found: dict[str, list[Any]] = {}
+    conflicting: dict[str, list[Any]] = {}
     record = site.records.get('namespace', name)
-    for each in conflicts.values_of(record):
-        field, value = each.field, each.value
+    for item in conflicts.values_of(record):
+        field, value = item.field, item.value
         if field.startswith('object:'):
             value = value['description']
         elif field.startswith('property:'):
             value = json.loads(value['json_schema']).get('title')
         elif field.startswith('label:'):
             value = True
-        found.setdefault(field, []).append(value)
-    return Seen(
+        conflicting.setdefault(field, []).append(value)
+    return EntityView(
         _number(row['display_name']),
         'namespace',
         name,
         row['owner'],
         fields,
-        found,
-        [dict(row), fields, found],
+        conflicting,
+        [dict(row), fields, conflicting],
     )
 
 
-def task(site: Site, row: Any) -> Seen:
+def task(site: Site, row: Any) -> EntityView:
     shown = site.api.task_get(ADMIN, row['id'])
-    return Seen(
+    return EntityView(
         _number(shown['request_id']),
         'task',
         row['id'],
@@ -155,22 +157,22 @@ def images(site: Site) -> list[Any]:
     )
 
 
-def everything(site: Site) -> list[Seen]:
-    """Return all that a site shows."""
-    found = [image(site, row) for row in images(site)]
-    found += [
+def everything(site: Site) -> list[EntityView]:
+    """Return the views of all entities at a site."""
+    all_views = [image(site, row) for row in images(site)]
+    all_views += [
         namespace(site, row)
         for row in site.api.metadef_namespace_get_all(ADMIN)
     ]
-    found += [
+    all_views += [
         task(site, row)
         for row in site.api.task_get_all(ADMIN, filters={'deleted': False})
     ]
-    return found
+    return all_views
 
 
 def _rows(site: Site, kind: str) -> list[tuple[int | None, Any]]:
-    """Return the things of one kind that a site lists, with their numbers."""
+    """Return (number, row) for each entity of one kind that a site lists."""
     if kind == 'image':
         return [
             (
@@ -197,14 +199,14 @@ def _rows(site: Site, kind: str) -> list[tuple[int | None, Any]]:
     ]
 
 
-def find(site: Site, kind: str, number: int) -> Seen | None:
-    """Return a thing as a site shows it now; None: it does not."""
-    look = {'image': image, 'namespace': namespace, 'task': task}[kind]
+def find(site: Site, kind: str, number: int) -> EntityView | None:
+    """Return a site's current view of an entity, or None if it is not listed."""
+    make_view = {'image': image, 'namespace': namespace, 'task': task}[kind]
     return next(
         (
-            look(site, row)
-            for found, row in _rows(site, kind)
-            if found == number
+            make_view(site, row)
+            for row_number, row in _rows(site, kind)
+            if row_number == number
         ),
         None,
     )

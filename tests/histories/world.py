@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two to five sites in one process, with the links between them.
+"""Two to five sites in one process, and the links between them.
 
-Each has a real engine with the data API over it; between them run the real
-pulls, audits, gossip, collection of tombstones, retirement and bootstrap. Time
-and random names come from the history's seed, so that it runs again alike.
+Each site has a real backend and data API. Pulls, audits, gossip, tombstone
+garbage collection, retirement and bootstrap use the real code. The clock is
+simulated and random names come from the seed, so a history is reproducible.
 """
 
 import contextlib
@@ -50,7 +50,7 @@ from tests.support import audits
 SITES = ('paris', 'rennes', 'nantes', 'lyon', 'lille')
 _START_MS = 1_790_000_000_000
 _TICK_MS = 10
-# Tombstones of sites whose clock is ahead, too.
+# Negative, to include the tombstones of sites whose clock is ahead.
 _ANY_AGE_DAYS = -8
 _ANY_TIME_US = 1 << 62
 
@@ -75,7 +75,7 @@ ADMIN = RequestContext(
 
 
 class Site:
-    """One site: an engine, the data API over it, and its agent's part."""
+    """One site: a backend, its data API and the replication part of an agent."""
 
     def __init__(self, world: 'World', name: str):
         self.site = name
@@ -106,10 +106,10 @@ class Site:
             return open_backend(f'sqlite:///{self.folder}/metadata.db')
         return memory.open_backend('memory://')
 
-    def open(self, engine: Any) -> None:
-        """Start the site's processes on its data."""
+    def open(self, backend: Any) -> None:
+        """Start the site's components on a backend."""
         self._log = RecordStore(
-            engine,
+            backend,
             self.site,
             clock=HybridClock(lambda: self._world.wall + self.skew),
         )
@@ -129,8 +129,8 @@ class Site:
             Admission(self._log, self.site, self._world.names),
             digests=self.digests,
         )
-        # As an agent announces itself; one that must sync in first tries
-        # again later.
+        # Announce the site as an agent does. A site that must catch up first
+        # retries later.
         with contextlib.suppress(errors.GeoError):
             self._log.update(
                 'site',
@@ -144,7 +144,7 @@ class Site:
     def records(self) -> RecordStore:
         return self._log
 
-    # What the data API and the replication ask of an agent.
+    # The agent interface that the data API and replication use.
     def members(self) -> list[str]:
         return membership.members(self._log, self._world.names)
 
@@ -158,16 +158,16 @@ class Site:
         return self._peers[site]
 
     def retires(self, site: str) -> bool:
-        """Say whether a site counts as retired here."""
+        """Return whether this site considers ``site`` retired."""
         return bool(membership.retired(self._log.get('site', site)))
 
 
 class World:
-    """Sites, links and what the judge notes of them.
+    """The sites, their links and the checker's model.
 
-    :param folder: where the sites' SQLite files are; None: all in memory
-    :ivar cuts: (asking, asked) of the links that are cut
-    :ivar retired: the sites that ever were
+    :param folder: directory for the SQLite files, or None to run in memory
+    :ivar cuts: (client, server) pairs of the links that are cut
+    :ivar retired: the sites that were ever retired
     """
 
     def __init__(
@@ -190,7 +190,7 @@ class World:
 
     @contextlib.contextmanager
     def running(self) -> Iterator['World']:
-        """Make time and random names those of this world."""
+        """Start the sites with the simulated clock and seeded UUIDs."""
         with (
             mock.patch.object(uuid, 'uuid4', self._uuid),
             mock.patch.object(timeutils, 'utcnow', self._now),
@@ -214,22 +214,22 @@ class World:
         ).replace(tzinfo=None)
 
     def at(self, name: str) -> Site:
-        """Let a site act: its clock is what its API sees."""
+        """Return a site, and make its clock the one that the data API sees."""
         self.acting = self.sites[name]
         return self.acting
 
     @property
     def wall(self) -> int:
-        """What time it is, in ms."""
+        """The simulated time in ms."""
         return _START_MS + _TICK_MS * self.ticks
 
     def tick(self) -> None:
         self.ticks += 1
 
     def took(self, source: str, to: str, path: str, frame: bytes) -> None:
-        """Note that a site took in a record that another had sent.
+        """Record that site ``to`` merged a record from ``source``.
 
-        An audit may decide against a record that the site does not have.
+        An audit may reject a record that the site does not have.
         """
         number = peers.born(frame)
         if number in self.model.things and (
@@ -240,8 +240,7 @@ class World:
 
     # -- between the sites --------------------------------------------------
     def pull(self, to: str, source: str, torn: int | None = None) -> int:
-        """Let a site pull from another, as its agent does; say how many
-        records came."""
+        """Pull as an agent does, and return the number of records received."""
         site = self.at(to)
         if site.retires(source):
             return 0
@@ -262,14 +261,15 @@ class World:
                     stability_rounds.exchange(site.records, site.peer(other))
 
     def meet(self, rounds: int = 1) -> int:
-        """Let all that can see each other exchange what they have; return
-        how many records went over the links in the last round."""
-        came = 0
+        """Sync all connected pairs of sites, and return the number of records
+        sent in the last round.
+        """
+        received = 0
         for _ in range(rounds):
-            came = 0
+            received = 0
             for to, source in itertools.permutations(self.names, 2):
-                came += self.pull(to, source)
-        return came
+                received += self.pull(to, source)
+        return received
 
     def audit(self, at: str) -> None:
         site = self.at(at)
@@ -279,44 +279,46 @@ class World:
                 audits.compare(site.records, site.peer(other), site.digests)
 
     def free(self, at: str) -> None:
-        """Free what a site's own stores have of deleted images."""
+        """Delete the data of deleted images from a site's site-local stores."""
         site = self.at(at)
-        own = site_local_stores.SiteLocalStoreCleaner(
+        cleaner = site_local_stores.SiteLocalStoreCleaner(
             at, site.records, lambda url, store: None, _ANY_AGE_DAYS
         )
-        # One that must sync in first frees it later.
+        # A site that must catch up first deletes the data later.
         with contextlib.suppress(errors.BackendUnavailable):
             for record, _ in list(site.records.tombstones(_ANY_TIME_US)):
-                own.free(record)
+                cleaner.free(record)
 
     def forget(self, at: str) -> int:
-        """Forget the tombstones that all have passed; return how many
-        wait."""
+        """Collect the tombstones that all sites have seen, and return the
+        number that remain.
+        """
         self.free(at)
         self.gossip(at)
         site = self.at(at)
-        found = tombstone_gc.TombstoneStats()
+        stats = tombstone_gc.TombstoneStats()
         tombstone_gc.collect(
-            site.records, site.members(), _ANY_AGE_DAYS, found
+            site.records, site.members(), _ANY_AGE_DAYS, stats
         )
-        self.forgot = self.forgot or found.collected > 0
+        self.forgot = self.forgot or stats.collected > 0
         record_compaction.prune_siblings(site.records, at, site.members())
         record_compaction.collect_field_tombstones(
             site.records, at, site.members()
         )
-        return found.waiting
+        return stats.waiting
 
     def retire(self, by: str, site: str) -> None:
         retirement.retire(self.at(by).records, site, by, force=True)
         self.retired.add(site)
 
     def certificate(self, name: str) -> dict[str, Any]:
-        """Return the certificate that a site has now."""
+        """Return the current certificate of a site."""
         return peers.certificate(name, self._issued[name])
 
     def takes_old_key(self, at: str, name: str) -> bool:
-        """Say whether a site lets somebody begin anew who has the first key
-        of another one."""
+        """Return whether site ``at`` accepts a bootstrap with the original key
+        of site ``name``.
+        """
         thief = peers.InProcessPeer(
             name,
             at,
@@ -332,77 +334,77 @@ class World:
             return False
 
     def recorded(self, name: str) -> set[int | None]:
-        """Return the things of which a site has a record or a tombstone."""
+        """Return the entities for which a site has a record or a tombstone."""
         return {
             peers.born(_encoded(record))
             for record in self.sites[name].records.newer({})
         }
 
     def begin_anew(self, name: str, source: str) -> set[int]:
-        """Admit a site with new keys, and bootstrap it, as operators do.
+        """Admit a site with new keys and bootstrap it, as an operator does.
 
-        :returns: the things whose records were put aside first
+        :returns: the entities whose records were exported first
         """
         membership.admit(self.at(source).records, name, source)
         self._issued[name] = self.wall * 1000 + 1
         site = self.at(name)
         peer = site.peer(source)
-        put_aside: set[int | None] = set()
+        exported: set[int | None] = set()
 
         def begin(seen: dict[str, int]) -> None:
-            put_aside.update(
+            exported.update(
                 peers.born(frame)
                 for frame in map(
                     _encoded, bootstrap.unseen(site.records, seen)
                 )
             )
             quarantine.reset_metadata(site.records)
-            # All that the source had was sent before.
+            # The bootstrap delivers everything that the source has.
             self.model.restored(name, self.model.copy_of(source))
             self.began_anew = True
 
         with contextlib.suppress(errors.SiteRetired):
             bootstrap.run(site.records, peer, begin)
         site.open(site.records.backend)
-        return {number for number in put_aside if number is not None}
+        return {number for number in exported if number is not None}
 
     # -- backups ------------------------------------------------------------
     def back_up(self, name: str) -> None:
-        engine = self.at(name).records.backend
+        backend = self.at(name).records.backend
         if self.folder:
             folder = self.folder / f'{name}-{self._uuid()}'
-            engine._query('PRAGMA wal_checkpoint(TRUNCATE)')
+            backend._query('PRAGMA wal_checkpoint(TRUNCATE)')
             shutil.copytree(self.folder / name, folder)
-            kept: Any = folder
+            backup: Any = folder
         else:
-            kept = copy.deepcopy(
+            backup = copy.deepcopy(
                 {
                     key: value
-                    for key, value in vars(engine).items()
+                    for key, value in vars(backend).items()
                     if key != '_lock'
                 }
             )
-        self.backups[name] = kept, self.model.copy_of(name)
+        self.backups[name] = backup, self.model.copy_of(name)
 
     def restore(self, name: str, how: str) -> None:
-        """Put the last backup in the place of a site's data.
+        """Replace a site's data with its last backup.
 
-        :param how: ``file``: the database file is replaced; ``in place``: the
-            backup is copied over it, as by cp; ``disk``: all files go back,
-            as by a snapshot of the disk
+        :param how: ``file`` replaces the database file; ``in place``
+            overwrites it, as cp does; ``disk`` rolls back all files, as a disk
+            snapshot does
         """
-        site, (kept, known) = self.at(name), self.backups[name]
-        engine = site.records.backend
+        site, (backup, known) = self.at(name), self.backups[name]
+        backend = site.records.backend
         if self.folder:
-            engine.close()
-            _put_back(kept, self.folder / name, how)
-            engine = site.new_engine()
+            backend.close()
+            _restore_files(backup, self.folder / name, how)
+            backend = site.new_engine()
         else:
-            vars(engine).update(copy.deepcopy(kept))
-            engine.renew_generation()  # a process that restarts has a new one
+            vars(backend).update(copy.deepcopy(backup))
+            backend.renew_generation()  # as after a process restart
         self.model.restored(name, known)
         self.restored = True
-        site.open(engine)
+        site.open(backend)
 
 
 def _encoded(record: Any) -> bytes:
@@ -411,19 +413,19 @@ def _encoded(record: Any) -> bytes:
     return codec.encode(record)
 
 
-def _put_back(kept: Path, folder: Path, how: str) -> None:
+def _restore_files(backup: Path, folder: Path, how: str) -> None:
     for end in ('-wal', '-shm'):
         with contextlib.suppress(FileNotFoundError):
             os.unlink(folder / f'metadata.db{end}')
     if how == 'file':
-        shutil.copy(kept / 'metadata.db', folder / 'metadata.db.new')
+        shutil.copy(backup / 'metadata.db', folder / 'metadata.db.new')
         os.replace(folder / 'metadata.db.new', folder / 'metadata.db')
         return
     for path in folder.iterdir():
-        if how == 'disk' and not (kept / path.name).exists():
+        if how == 'disk' and not (backup / path.name).exists():
             path.unlink()
-    for path in kept.iterdir():
+    for path in backup.iterdir():
         if how == 'disk' or path.name == 'metadata.db':
-            # Into the same file: its inode stays.
+            # Overwrite the file, so that its inode stays the same.
             with open(folder / path.name, 'wb') as file:
                 file.write(path.read_bytes())

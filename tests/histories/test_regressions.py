@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: histories that once went wrong, each as short as it gets. They were
-found by ``test_histories`` or by thinking of a fault's next of kin."""
+"""P4: minimal histories that once failed.
+
+They were found by ``test_histories``, or derived from a related failure.
+"""
 
 import pytest
 
@@ -16,7 +18,7 @@ def image(number=1, at='paris', id='A', owner='p1'):
     return step(number, 'create', at, id=id, owner=owner)
 
 
-FOUND = {
+REGRESSIONS = {
     'an upload away from home overwrites what its site had not seen': (
         'uploads away from home',
         TWO,
@@ -375,9 +377,9 @@ FOUND = {
 }
 
 
-@pytest.mark.parametrize('name', FOUND)
-def test_p4_what_was_found_holds(name):
-    family, sites, steps = FOUND[name]
+@pytest.mark.parametrize('name', REGRESSIONS)
+def test_p4_regression_history_passes(name):
+    family, sites, steps = REGRESSIONS[name]
     problem = replay(family, 0, sites, steps)
     assert problem is None, problem
 
@@ -387,5 +389,5 @@ def test_p4_what_was_found_holds(name):
     [('everything', 4021930836), ('everything on files', 657010851)],
     ids=['replaced', 'forgotten'],
 )
-def test_p4_a_site_begins_anew_that_alone_knew_of_a_deletion(family, seed):
+def test_p4_bootstrap_of_the_only_site_that_knew_of_a_deletion(family, seed):
     assert run(family, seed) is None
