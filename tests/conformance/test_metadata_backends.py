@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every metadata engine must do. Adding an engine adds a line to
-``tests/support/metadata_backends.py``; a test is skipped only for a trait that is
-missing."""
+"""Conformance tests for metadata backends.
+
+To test a new backend, add it to ``tests/support/metadata_backends.py``. A test
+is skipped only if the backend lacks a trait.
+"""
 
 import contextlib
 import threading
