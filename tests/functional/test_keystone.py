@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keystone on the same support: its schema, and tokens from it.
+"""Keystone on the CockroachDB dialect: schema creation and token issuance.
 
-A real keystone-manage, a real Keystone under gunicorn, the real client. On
-which database: tests/support/cockroach.py.
+The tests use a real keystone-manage, Keystone under gunicorn, and the real
+client. See tests/support/cockroach.py for the database that is used.
 """
 
 import json
@@ -40,15 +40,15 @@ def program(name):
 
 @pytest.fixture(scope='module')
 def keystone(tmp_path_factory):
-    """A Keystone; gives its URL and its database's."""
-    folder = tmp_path_factory.mktemp('keystone')
+    """A running Keystone; yields its URL and its database URL."""
+    directory = tmp_path_factory.mktemp('keystone')
     url = cockroach.database()
-    (folder / 'keystone.conf').write_text(
-        _CONF.format(url=cockroach.plain(url), folder=folder)
+    (directory / 'keystone.conf').write_text(
+        _CONF.format(url=cockroach.plain(url), folder=directory)
     )
     environment = {
         **os.environ,
-        'OS_KEYSTONE_CONFIG_DIR': str(folder),
+        'OS_KEYSTONE_CONFIG_DIR': str(directory),
         'PYTHONWARNINGS': 'ignore',
     }
     port = free_port()
@@ -68,11 +68,11 @@ def keystone(tmp_path_factory):
             endpoint,
         ),
     ):
-        done = subprocess.run(
+        result = subprocess.run(
             [
                 program('keystone-manage'),
                 '--config-file',
-                str(folder / 'keystone.conf'),
+                str(directory / 'keystone.conf'),
                 *command,
             ],
             env=environment,
@@ -80,16 +80,16 @@ def keystone(tmp_path_factory):
             text=True,
             timeout=300,
         )
-        assert not done.returncode, done.stderr
-    # Keystone reads the arguments of whatever program it runs in.
-    (folder / 'gunicorn.conf.py').write_text(
+        assert not result.returncode, result.stderr
+    # Keystone parses the command line of its host program, so use a file.
+    (directory / 'gunicorn.conf.py').write_text(
         f"bind = '127.0.0.1:{port}'\nworkers = 2\nthreads = 4\n"
         "wsgi_app = 'keystone.wsgi.api:application'\n"
     )
-    with open(folder / 'log', 'w') as log:
+    with open(directory / 'log', 'w') as log:
         process = subprocess.Popen(
             [program('gunicorn')],
-            cwd=folder,
+            cwd=directory,
             env=environment,
             stdout=log,
             stderr=log,
@@ -98,7 +98,7 @@ def keystone(tmp_path_factory):
         until(
             lambda: openstack(endpoint, 'token', 'issue').returncode == 0,
             90,
-            f'keystone, see {folder}/log',
+            f'keystone, see {directory}/log',
         )
         yield endpoint, url
     finally:
@@ -137,16 +137,16 @@ def test_keystone_issues_tokens(keystone):
     endpoint, url = keystone
     token = json.loads(openstack(endpoint, 'token', 'issue').stdout)
     assert token['id'] and token['project_id']
-    # Our support was at work: its commits are certain.
+    # Commit markers show that the plugin was active.
     assert cockroach.count(url, 'geo_commits') > 0
 
 
 @pytest.mark.long
 def test_keystone_writes_at_once(keystone):
-    """Projects made side by side, over serialization failures.
+    """Create projects concurrently, with serialization failures.
 
-    Keystone does not repeat such a transaction: it answers 500, and its client
-    asks again. What must not be is a project twice, or half of one.
+    Keystone does not retry such a transaction: it returns 500, and the client
+    retries. No project may be duplicated or partially created.
     """
     endpoint, _ = keystone
     names = [f'project-{n}' for n in range(4)]
@@ -192,6 +192,6 @@ def test_keystone_writes_at_once(keystone):
         )
         == names
     )
-    # A name that is taken is a conflict, not an error of the server.
+    # A duplicate name is a conflict, not a server error.
     refused = openstack(endpoint, 'project', 'create', names[0])
     assert refused.returncode and '409' in refused.stderr

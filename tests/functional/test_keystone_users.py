@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Roles, members and quotas, as users of a real Keystone have them."""
+"""Roles, members and quotas for the users of a real Keystone."""
 
 import contextlib
 
@@ -14,8 +14,8 @@ _RENAME = {'op': 'replace', 'path': '/name', 'value': 'renamed'}
 
 
 @contextlib.contextmanager
-def limited(lab, site, project, resource, most):
-    """Give a project a limit of its own in a region, for a while."""
+def limited(lab, site, project, resource, maximum):
+    """Temporarily set a project-specific limit in a region."""
     admin = signed_in(lab, site, 'admin').http
     url = lab.sites[site]['keystone']['public'] + '/limits'
     limit = {
@@ -23,13 +23,15 @@ def limited(lab, site, project, resource, most):
         'region_id': site,
         'project_id': project_id(project),
         'resource_name': resource,
-        'resource_limit': most,
+        'resource_limit': maximum,
     }
-    made = admin.post(url, json={'limits': [limit]}).raise_for_status().json()
+    created = (
+        admin.post(url, json={'limits': [limit]}).raise_for_status().json()
+    )
     try:
         yield
     finally:
-        admin.delete(f'{url}/{made["limits"][0]["id"]}').raise_for_status()
+        admin.delete(f'{url}/{created["limits"][0]["id"]}').raise_for_status()
 
 
 def usage(client, resource):
@@ -37,7 +39,7 @@ def usage(client, resource):
     return answer.json()['usage'][resource]['usage']
 
 
-def test_a_token_is_valid_at_all_sites_and_a_made_up_one_at_none(keystone_lab):
+def test_a_token_is_valid_at_all_sites_and_a_forged_one_at_none(keystone_lab):
     real = keystone.token(keystone_lab.sites['paris'], 'alice')
     for site in keystone_lab.sites:
         for token, status in (real, 200), ('a:demo:admin', 401), ('', 401):
@@ -80,7 +82,7 @@ def test_shared_at_one_site_accepted_at_a_second_read_at_a_third(keystone_lab):
     assert far.read(image).content == b'shared bits'
     assert signed_in(lab, 'nantes', 'carol').read(image).status_code == 404
     alice.http.delete(f'{members}/{project}').raise_for_status()
-    # The site holds the bits by now, which gives nobody a right to them.
+    # The site now has a replica, but that grants no access to the data.
     wait(lambda: far.read(image).status_code == 404)
     alice.delete(image)
 
@@ -113,8 +115,8 @@ def test_an_image_counts_once_however_many_sites_hold_it(keystone_lab, rng):
     with limited(keystone_lab, 'rennes', 'third', 'image_size_total', 1):
         assert rennes.upload(another, b'').status_code == 413
     assert rennes.upload(another, b'more').status_code == 204
-    for each in image, another:
-        rennes.delete(each)
+    for image_id in image, another:
+        rennes.delete(image_id)
 
 
 def test_p3_users_sign_in_and_work_at_a_site_that_is_cut_off(keystone_lab):
@@ -135,9 +137,7 @@ def test_p3_users_sign_in_and_work_at_a_site_that_is_cut_off(keystone_lab):
 
 
 @pytest.mark.long
-def test_a_site_that_is_cut_off_from_a_central_keystone_admits_nobody(
-    tmp_path,
-):
+def test_a_site_cut_off_from_a_central_keystone_rejects_all_users(tmp_path):
     lab = Lab(tmp_path / 'lab')
     lab.up(('paris', 'rennes'), keystone='central')
     try:

@@ -27,7 +27,7 @@ def copy(lab, site):
 
 
 def forge(client, key_id, key, manifest):
-    """Set a location that the owner of a stolen key has made."""
+    """Set a location that an attacker has signed with a stolen key."""
     image = client.create()
     url = location.issue('geo', image, manifest, '0' * 16, key_id, key).uri
     return client.patch(
@@ -55,7 +55,7 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     ).manifest
     mallory = Client(lab, 'paris', 'mallory:evil:member')
     refused = forge(mallory, *stolen, manifest)
-    # The key would do; this store has not got them for that image.
+    # The signature is valid, but the store has no such data for that image.
     assert (
         refused.status_code,
         'does not list the requested data' in refused.text,
@@ -64,39 +64,39 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     traffic = [Traffic(client, shared) for client in sites]
 
     def goes_on():
-        """Wait until each site has done all of it since."""
-        before = [each.done for each in traffic]
+        """Wait until each site has completed a new round of requests."""
+        before = [load.done for load in traffic]
         wait(
             lambda: (
-                any(each.failed for each in traffic)
+                any(load.failed for load in traffic)
                 or all(
-                    each.done > done + 1
-                    for each, done in zip(traffic, before, strict=True)
+                    load.done > done + 1
+                    for load, done in zip(traffic, before, strict=True)
                 )
             ),
             60,
         )
-        assert not [each.failed for each in traffic if each.failed]
+        assert not [load.failed for load in traffic if load.failed]
 
     try:
         goes_on()
-        signs = rotate(lab, 'paris', *authority)['signing_key']
+        signing_key = rotate(lab, 'paris', *authority)['signing_key']
         for client in sites:
             copy(lab, client.site)
             goes_on()
         assert rotate(lab, 'paris', *authority, '--remove', old)[
             'accepted'
-        ] == [signs]
+        ] == [signing_key]
         for client in reversed(sites):
             copy(lab, client.site)
             goes_on()
     finally:
-        for each in traffic:
-            each.stop()
-    assert not list(itertools.chain(*(each.failed for each in traffic)))
+        for load in traffic:
+            load.stop()
+    assert not list(itertools.chain(*(load.failed for load in traffic)))
 
-    # What the old key signed is as it was, also where it never was known;
-    # and it signs nothing any more.
+    # Locations signed with the old key remain valid, even in a process that
+    # never loaded that key. New locations signed with it are rejected.
     lab.kill('paris', 'glance-api')
     lab.start('paris', 'glance-api')
     assert forge(mallory, *stolen, manifest).status_code == 400
@@ -106,7 +106,7 @@ def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     owner.set(image, name='changed')
     (listed,) = owner.show(image)['locations']
     assert location.parse(listed['url']).key_id == old
-    # What a client got may be sent back, changed in what he may change.
+    # A client may send a location back with modified metadata.
     at_home = Client(lab, 'paris', 'root:demo:admin')
     answer = at_home.patch(
         image,

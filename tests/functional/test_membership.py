@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites come and go while users are at work: no other one is restarted, and
-nothing is lost."""
+"""Sites join and leave under load, with no data loss and no restart of other
+sites.
+"""
 
 import json
 import re
@@ -15,9 +16,9 @@ SITES = ('paris', 'rennes', 'nantes', 'lille')
 
 
 class Agents(Lab):
-    """A lab without users.
+    """A lab that runs agents but no glance-api.
 
-    :ivar said: command -> what it printed last, of those that make sites join
+    :ivar said: the last output of each join-related command, by command name
     """
 
     said = {}
@@ -35,18 +36,18 @@ class Agents(Lab):
 
 @pytest.fixture
 def quiet(tmp_path):
-    made = Agents(tmp_path / 'lab')
-    made.up(SITES[:2])
-    yield made
-    made.down()
+    deployment = Agents(tmp_path / 'lab')
+    deployment.up(SITES[:2])
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
 def lab(tmp_path):
-    made = Lab(tmp_path / 'lab')
-    made.up(SITES)
-    yield made
-    made.down()
+    deployment = Lab(tmp_path / 'lab')
+    deployment.up(SITES)
+    yield deployment
+    deployment.down()
 
 
 def geo(lab, site, *arguments):
@@ -72,7 +73,7 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
         )
     listed = geo(quiet, 'paris', 'site', 'list')[0]
     assert listed['rtt_ms'] and listed['release']
-    # A name is given once, and a token is for one site.
+    # A name can be used only once, and a token is valid for only one site.
     again = [
         *('glance-geo', 'site', 'invite', 'lyon', '--address', '127.0.0.1'),
         *('--ca-dir', str(quiet.folder / 'ca')),
@@ -107,9 +108,9 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
 
 
 @pytest.mark.long
-def test_who_may_not_join_reads_what_to_do(quiet):
+def test_rejected_joins_explain_what_to_do(quiet):
     def refused(site, *arguments):
-        """Return the one line with which a command ends."""
+        """Return the one-line error with which a command fails."""
         done = command(
             quiet, site, 'glance-geo', 'site', *arguments, check=False
         )
@@ -135,7 +136,7 @@ def test_who_may_not_join_reads_what_to_do(quiet):
     quiet.join('lyon', by='paris')
     wait(lambda: states(quiet, 'rennes').get('lyon') == 'alive', 60)
     assert invite('lyon') == 'site lyon already exists: use another name'
-    # Somebody else has its token, too.
+    # An attacker has a copy of the site's token.
     quiet.kill('lyon', 'agent')
     keys = quiet.folder / 'lyon' / 'etc' / 'keys'
     keys.rename(keys.with_name('own'))
@@ -147,7 +148,7 @@ def test_who_may_not_join_reads_what_to_do(quiet):
     keys.with_name('own').rename(keys)
     quiet.start('lyon', 'agent')
     by = geo(quiet, 'lyon', 'site', 'leave')['retired_by']
-    # It comes back.
+    # The retired site restarts.
     quiet.kill('lyon', 'agent')
     quiet.start('lyon', 'agent')
     assert refused('lyon', 'drain') == (
@@ -171,7 +172,7 @@ def test_p3_four_sites_grow_to_five_and_shrink_to_three_under_load(lab):
     shared = []
     traffic = {site: Traffic(Client(lab, site), shared) for site in SITES}
     try:
-        wait(lambda: all(each.done for each in traffic.values()), 60)
+        wait(lambda: all(load.done for load in traffic.values()), 60)
         lab.join('lyon', by='paris')
         traffic['lyon'] = Traffic(Client(lab, 'lyon'), shared)
         for site in SITES:
@@ -181,29 +182,29 @@ def test_p3_four_sites_grow_to_five_and_shrink_to_three_under_load(lab):
                 f'site {site} does not find the new one',
             )
         wait(lambda: traffic['lyon'].done > 3, 60)
-        # One of those that were there first goes, and the one that let the
-        # new one in.
+        # Two original sites leave, including the one that admitted the new
+        # site.
         for site in ('lille', 'paris'):
             traffic[site].stop()
             lab.kill(site, 'glance-api')
             left = geo(lab, site, 'site', 'leave')
             assert left['safe'] and left['retired_by'], left
             lab.kill(site, 'agent')
-        done = {site: each.done for site, each in traffic.items()}
-        stay = ('rennes', 'nantes', 'lyon')
+        done = {site: load.done for site, load in traffic.items()}
+        remaining = ('rennes', 'nantes', 'lyon')
         wait(
             lambda: (
-                any(traffic[s].failed for s in stay)
-                or all(traffic[s].done > done[s] + 1 for s in stay)
+                any(traffic[s].failed for s in remaining)
+                or all(traffic[s].done > done[s] + 1 for s in remaining)
             ),
             60,
         )
     finally:
-        for each in traffic.values():
-            each.stop()
-    assert not [each.failed for each in traffic.values() if each.failed]
-    assert all(lab._alive(f'{site}/agent') for site in stay)
-    clients = [Client(lab, site) for site in stay]
+        for load in traffic.values():
+            load.stop()
+    assert not [load.failed for load in traffic.values() if load.failed]
+    assert all(lab._alive(f'{site}/agent') for site in remaining)
+    clients = [Client(lab, site) for site in remaining]
     wait(
         lambda: (
             len({json.dumps(c.listed(), sort_keys=True) for c in clients}) == 1

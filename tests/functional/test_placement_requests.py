@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What users ask of Glance's API about where images are to be, by each way
-that there is to set a property."""
+"""Placement requests through Glance's API, by every way to set a property."""
 
 import json
 
@@ -26,8 +25,7 @@ SITES = ('local', 'rennes', 'lyon')
 
 
 class Placed(OnGeo, functional.SynchronousAPIBase):
-    """A user at a site that knows two others, where an image may ask for ten
-    bytes."""
+    """A user at one of three sites, with a replica quota of ten bytes."""
 
     __test__ = False
     metadata_engine = 'memory'
@@ -100,7 +98,7 @@ def an_upload_that_is_too_much_goes_on(it):
 
 
 def an_import_that_is_too_much_goes_on(it):
-    """Glance does it in an administrator's name."""
+    """Glance runs the import with an administrator's context."""
     image = it.create(image_type='snapshot')
     it.upload(image, b'12345678', 'stage')
     answer = it.api_post(
@@ -126,15 +124,15 @@ def names_of_ours_can_not_be_set(it):
         assert answer.status_int == 400, name
         assert it.patch(image, 'add', name, 'x').status_int == 400, name
     for name in COMPUTED:
-        made = it.create(**{name: 'x'})
+        created = it.create(**{name: 'x'})
         it.patch(image, 'add', name, 'x')
         it.patch(image, 'replace', name, 'x')
         it.patch(image, 'remove', name)
-        for each in (made, image):
-            assert name not in it.show(each)
+        for image_id in (created, image):
+            assert name not in it.show(image_id)
             assert not [
                 field
-                for field in it.records.get('image', each).fields
+                for field in it.records.get('image', image_id).fields
                 if name in field
             ]
 
@@ -149,7 +147,7 @@ def names_of_ours_can_not_be_set(it):
     ],
     ids=lambda case: case.__name__,
 )
-def test_p9_users_are_told_what_becomes_of_placement(
+def test_p9_placement_requests_report_their_outcome(
     glance_work_folder, monkeypatch, case
 ):
     monkeypatch.chdir(glance_work_folder)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every placement that there is, set by the real client at one of four real
-sites, and what becomes of it at all of them."""
+"""Each placement policy, set with the real client at one of four real sites,
+and its effect at all of them.
+"""
 
 import json
 
@@ -11,7 +12,7 @@ from tests.support.labs import Client, Lab, Stores, command, openstack, wait
 
 HOME, NEAR, *OVERSEAS = SITES = ('eu-paris', 'eu-rennes', 'us-york', 'us-rome')
 COMPLETE, SHARD, NONE = 'complete', 'shard', 'none'
-# Placement -> what each site has in the end, and who may read it.
+# Placement -> (final replica state at each site, sites that may read).
 EXPECTED = {
     (): ([COMPLETE, NONE, NONE, NONE], SITES),
     ('geo_policy=local',): ([COMPLETE, NONE, NONE, NONE], [HOME]),
@@ -29,31 +30,31 @@ EXPECTED = {
         [HOME, NEAR],
     ),
     ('geo_policy=replicas', 'geo_replicas=4'): ([COMPLETE] * 4, SITES),
-    # The home gives the rest up when it needs the room.
+    # The home site evicts all but its shard only when it needs the space.
     ('geo_policy=spread',): ([COMPLETE, SHARD, SHARD, SHARD], SITES),
 }
 
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('policies') / 'lab')
-    made.up(SITES, stores=Stores(('geo',)))
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp('policies') / 'lab')
+    deployment.up(SITES, stores=Stores(('geo',)))
+    yield deployment
+    deployment.down()
 
 
-def held(lab, image):
-    """Return what each site has of an image, as the last one knows."""
-    found = json.loads(
+def replica_states(lab, image):
+    """Return an image's replica state at each site, as the last site sees it."""
+    rows = json.loads(
         command(
             lab, SITES[-1], 'glance-geo', 'image', 'show', image, '-f', 'json'
         )
     )
-    its = {row['site']: row['state'] for row in found}
-    return [its.get(site) for site in SITES]
+    states = {row['site']: row['state'] for row in rows}
+    return [states.get(site) for site in SITES]
 
 
-def test_p9_each_placement_does_what_it_says(lab, tmp_path):
+def test_p9_each_policy_places_replicas_and_restricts_reads(lab, tmp_path):
     images = {}
     for number, placement in enumerate(EXPECTED):
         path = tmp_path / f'{number}.raw'
@@ -68,7 +69,7 @@ def test_p9_each_placement_does_what_it_says(lab, tmp_path):
     for placement, image in images.items():
         expected, _ = EXPECTED[placement]
         wait(
-            lambda its=image, has=expected: held(lab, its) == has,
+            lambda its=image, has=expected: replica_states(lab, its) == has,
             90,
             f'{placement}: not {expected}',
         )

@@ -15,7 +15,7 @@ CACHE = TOOLS.parent / '.cache' / 'images'
 NEEDED = ('mmdebstrap', 'debugfs', 'mke2fs', 'qemu-img')
 
 
-# Two Debians are made for them.
+# These tests build two Debian images.
 pytestmark = pytest.mark.long
 
 
@@ -65,8 +65,8 @@ def read_hash(client, image):
     return digest.hexdigest()
 
 
-def moved(lab, client, image):
-    """Return the bytes that crossed while an image was read, checked."""
+def transferred_bytes(lab, client, image):
+    """Read and verify an image; return the bytes sent over the link."""
     client.wait_active(image)
     shown = client.show(image)
     before = lab.bytes()['paris-rennes']
@@ -74,19 +74,21 @@ def moved(lab, client, image):
     return lab.bytes()['paris-rennes'] - before
 
 
-def test_p5_an_updated_debian_moves_what_changed(lab, sites, images):
+def test_p5_an_updated_debian_transfers_only_changed_data(lab, sites, images):
     paris, rennes, _ = sites
-    first = moved(lab, rennes, create(paris, images['web.raw']))
+    first = transferred_bytes(lab, rennes, create(paris, images['web.raw']))
     size = Path(images['web.raw']).stat().st_size
     assert first < size / 4
-    second = moved(lab, rennes, create(paris, images['web-updated.raw']))
+    second = transferred_bytes(
+        lab, rennes, create(paris, images['web-updated.raw'])
+    )
     assert second < first / 4
 
 
 def test_a_qcow2_of_debian_is_read_elsewhere(lab, sites, images):
     paris, rennes, _ = sites
     assert (
-        moved(
+        transferred_bytes(
             lab, rennes, create(paris, images['minimal-qcow2.qcow2'], 'qcow2')
         )
         > 0

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites with a Redis each: stock glance-api processes, agents, the real
-client; and what an operator sees of conflicts, audits and leaving sites."""
+"""Sites with a Redis each, stock glance-api processes, agents and the real
+client: conflicts, audits and site retirement as an operator sees them.
+"""
 
 import json
 import os
@@ -15,10 +16,10 @@ from tests.support.labs import Client, Lab, ask_agent, command, openstack, wait
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('redis-lab'))
-    made.up(['paris', 'rennes', 'nantes'], metadata='redis')
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp('redis-lab'))
+    deployment.up(['paris', 'rennes', 'nantes'], metadata='redis')
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture(scope='module')
@@ -54,7 +55,7 @@ def test_p3_a_dead_redis_is_503_and_comes_back_without_a_restart(lab, sites):
     wait(lambda: rennes.show(other))
 
 
-def test_p4_a_conflict_is_shown_to_the_owner_and_settled(lab, sites):
+def test_p4_a_conflict_is_shown_to_the_owner_and_resolved(lab, sites):
     paris, rennes, _ = sites
     image = paris.create(name='first')
     wait(lambda: rennes.show(image))
@@ -64,8 +65,8 @@ def test_p4_a_conflict_is_shown_to_the_owner_and_settled(lab, sites):
     lab.heal()
     for client in (paris, rennes):
         wait(lambda user=client: 'geo_conflicts' in user.show(image))
-    found = json.loads(paris.show(image)['geo_conflicts'])
-    assert {v['site']: v['value'] for v in found['name']} == {
+    conflicts = json.loads(paris.show(image)['geo_conflicts'])
+    assert {v['site']: v['value'] for v in conflicts['name']} == {
         'paris': 'by-paris',
         'rennes': 'by-rennes',
     }
@@ -75,14 +76,14 @@ def test_p4_a_conflict_is_shown_to_the_owner_and_settled(lab, sites):
     assert 'by-paris' in json.dumps(shown['properties']['geo_conflicts'])
     rows = geo(lab, 'paris', 'conflicts', 'show', image)
     assert {row['site'] for row in rows} == {'paris', 'rennes'}
-    # The owner ends it as anything is changed; the property is not stored.
+    # The owner resolves it with a normal update; the property is not stored.
     rennes.set(image, name='settled')
     for client in sites:
         wait(lambda client=client: client.show(image)['name'] == 'settled')
         assert 'geo_conflicts' not in client.show(image)
 
 
-def test_p4_a_deletion_that_met_a_change_can_be_taken_back(lab, sites):
+def test_p4_an_image_is_restored_after_a_delete_update_conflict(lab, sites):
     paris, rennes, _ = sites
     data = b'precious' * 50_000
     image = paris.create(name='x', data=data, note='kept')
@@ -126,8 +127,8 @@ def test_p4_a_deletion_that_met_a_change_can_be_taken_back(lab, sites):
     assert paris.read(fresh).content == data
 
 
-def test_p7_new_certificates_are_taken_on_a_signal(lab):
-    """As systemd reloads the agent; nothing is restarted."""
+def test_p7_certificates_are_reloaded_on_sighup(lab):
+    """systemd sends this signal on reload; nothing is restarted."""
     from geolab import processes
 
     out = lab.folder / 'renewed'
@@ -170,9 +171,9 @@ def test_p7_new_certificates_are_taken_on_a_signal(lab):
             == 19
         )
     )
-    done = command(lab, 'rennes', 'glance-geo', 'check', check=False)
-    assert done.returncode == 1
-    assert 'certificate of site paris expires in 19 days' in done.stdout
+    result = command(lab, 'rennes', 'glance-geo', 'check', check=False)
+    assert result.returncode == 1
+    assert 'certificate of site paris expires in 19 days' in result.stdout
 
 
 def test_p4_audits_find_nothing_between_healthy_sites(lab, sites):
@@ -182,7 +183,7 @@ def test_p4_audits_find_nothing_between_healthy_sites(lab, sites):
         )
     )
     rows = geo(lab, 'paris', 'audit')
-    # The line of the site itself is of its own index.
+    # The row of the local site describes the audit of its own index.
     assert {row['site'] for row in rows} == {'paris', 'rennes', 'nantes'}
     assert all(
         row['compared'] and not row['removed'] and not row['error']
@@ -190,9 +191,9 @@ def test_p4_audits_find_nothing_between_healthy_sites(lab, sites):
     ), rows
 
 
-def anew(lab, *, file):
-    """Begin nantes anew from paris; say why it was refused, if it was."""
-    done = command(
+def bootstrap_nantes(lab, *, file):
+    """Bootstrap nantes from paris; return the result, or the error text."""
+    result = command(
         lab,
         'nantes',
         'glance-geo',
@@ -206,7 +207,7 @@ def anew(lab, *, file):
         'json',
         check=False,
     )
-    return done.stderr if done.returncode else json.loads(done.stdout)
+    return result.stderr if result.returncode else json.loads(result.stdout)
 
 
 def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
@@ -236,16 +237,16 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
     )
     assert paris.show(alone) is None
     file = str(lab.folder / 'unseen.geo')
-    assert 'stop' in anew(lab, file=file)
+    assert 'stop' in bootstrap_nantes(lab, file=file)
     for role in ('agent', 'glance-api'):
         lab.kill('nantes', role)
-    # Its key alone does not take it back, nor does the admission.
-    assert 'site admit nantes' in anew(lab, file=file)
+    # Neither its key nor readmission alone lets it rejoin.
+    assert 'site admit nantes' in bootstrap_nantes(lab, file=file)
     assert geo(lab, 'paris', 'site', 'admit', 'nantes') == {
         'site': 'nantes',
         'state': 'admitted',
     }
-    assert 'revoked' in anew(lab, file=file)
+    assert 'revoked' in bootstrap_nantes(lab, file=file)
     command(
         lab,
         'paris',
@@ -261,12 +262,12 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
         '127.0.0.1',
         '--overwrite',
     )
-    done = anew(lab, file=file)
-    assert done['differing'] == 0
+    result = bootstrap_nantes(lab, file=file)
+    assert result['differing'] == 0
     from glance_geo.operations import record_files
 
-    kept = [record for record in record_files.read(file)[1]]
-    assert [record.id for record in kept] == [alone], kept
+    exported = [record for record in record_files.read(file)[1]]
+    assert [record.id for record in exported] == [alone], exported
     for role in ('agent', 'glance-api'):
         lab.start('nantes', role)
     wait(
@@ -275,7 +276,7 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
         )
     )
     assert nantes.show(alone) is None
-    # What it alone had comes back if somebody wants it.
+    # Records that only this site had can be imported from the export.
     assert geo(lab, 'nantes', 'metadata', 'import', file)['changed'] == 1
     wait(lambda: paris.show(alone))
     wait(

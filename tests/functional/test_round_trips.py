@@ -34,10 +34,10 @@ def redis(tmp_path):
 
     def cost(call, *arguments, **options):
         client.config_resetstat()
-        found = call(*arguments, **options)
+        result = call(*arguments, **options)
         stats = client.info('commandstats')
         # What a script calls on the server is no round trip.
-        return found, sum(
+        return result, sum(
             stats.get(f'cmdstat_{name}', {}).get('calls', 0)
             for name in ('evalsha', 'eval', 'script')
         )
@@ -93,11 +93,11 @@ def test_on_riak(tmp_path):
     def cost(call, *arguments, **options):
         server.calls.clear()
         call(*arguments, **options)
-        found = collections.Counter(server.calls)
+        result = collections.Counter(server.calls)
         return (
-            found[m.MSG_CODE_GET_REQ],
-            found[m.MSG_CODE_PUT_REQ],
-            found[m.MSG_CODE_INDEX_REQ],
+            result[m.MSG_CODE_GET_REQ],
+            result[m.MSG_CODE_PUT_REQ],
+            result[m.MSG_CODE_INDEX_REQ],
         )
 
     assert cost(data_api.image_get, ADMIN, ID) == (1, 0, 0)

@@ -29,8 +29,8 @@ def file(tmp_path, rng):
 
 
 def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
-    made = alice.json(f'{BOTH} create --file {file} two --wait {LONG_WAIT}')
-    image = made['id']
+    created = alice.json(f'{BOTH} create --file {file} two --wait {LONG_WAIT}')
+    image = created['id']
     assert alice.held('nantes', image) == 'complete'
     placed = alice.json(f'image placement show {image}', OS_SCOPE='nantes')
     assert (placed['home'], placed['policy']) == ('rennes', 'sites')
@@ -43,18 +43,20 @@ def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
 
 
 def test_an_unknown_site_is_refused_before_anything_runs(alice):
-    done = alice.run('--os-scope "paris | renes" image create misspelt', 2)
-    (line,) = done.stderr.splitlines()
+    result = alice.run('--os-scope "paris | renes" image create misspelt', 2)
+    (line,) = result.stderr.splitlines()
     assert 'did you mean rennes?' in line
     assert not alice.at['paris'].listed(name='misspelt')
 
 
-def test_a_site_that_is_cut_off_is_seen_to_be_behind(alice, keystone_lab):
+def test_a_disconnected_site_is_reported_as_lagging(alice, keystone_lab):
     image = alice.image('before')
     keystone_lab.isolate('nantes')
-    done = alice.run(f'{BOTH} set --name after {image} --wait-timeout 0.5', 4)
-    assert done.stderr.startswith(f'nantes: the change to image {image}')
-    shown = alice.json(done.stderr.partition('with: openstack ')[2])
+    result = alice.run(
+        f'{BOTH} set --name after {image} --wait-timeout 0.5', 4
+    )
+    assert result.stderr.startswith(f'nantes: the change to image {image}')
+    shown = alice.json(result.stderr.partition('with: openstack ')[2])
     assert shown['name'] == {'rennes': 'after', 'nantes': 'before'}
     assert 'name' in shown['differences'] and 'id' not in shown['differences']
     listed = alice.json('image list', OS_SCOPE='{"image": "rennes & n*"}')
@@ -69,30 +71,34 @@ def test_a_site_that_is_cut_off_is_seen_to_be_behind(alice, keystone_lab):
 def test_a_site_that_is_down_is_named(alice, keystone_lab):
     image = alice.image('outage')
     keystone_lab.kill('nantes', 'glance-api')
-    done = alice.run(f'{BOTH} list -f json', 3)
-    assert image in [row['ID'] for row in json.loads(done.stdout)]
-    why, advice = done.stderr.splitlines()
-    assert why.startswith('nantes: ') and 'connection refused' in why
+    result = alice.run(f'{BOTH} list -f json', 3)
+    assert image in [row['ID'] for row in json.loads(result.stdout)]
+    reason, advice = result.stderr.splitlines()
+    assert reason.startswith('nantes: ') and 'connection refused' in reason
     assert 'from rennes only' in advice
     assert alice.json(f'{EITHER} show {image}')['name'] == 'outage'
-    done = alice.run(f'--os-scope nantes&rennes image set --tag x {image}', 3)
-    assert 'Accepted at rennes' in done.stderr
+    result = alice.run(
+        f'--os-scope nantes&rennes image set --tag x {image}', 3
+    )
+    assert 'Accepted at rennes' in result.stderr
     assert alice.at['rennes'].show(image)['tags'] == ['x']
     alice.run('--os-scope nantes&rennes image create homeless', 1)
     assert not alice.at['rennes'].listed(name='homeless')
 
 
 @pytest.mark.long
-def test_a_silent_site_is_given_up_and_ctrl_c_ends_it(alice, keystone_lab):
+def test_an_unresponsive_site_times_out_and_ctrl_c_interrupts(
+    alice, keystone_lab
+):
     running = processes.running(keystone_lab.folder)
     pids = [pid for pid in running if running[pid] == 'nantes/glance-api']
     try:
         for pid in pids:
             os.kill(pid, signal.SIGSTOP)
-        done = alice.run(
+        result = alice.run(
             '--os-scope nantes image list', 1, OS_SCOPE_TIMEOUT='1'
         )
-        assert 'timed out after 1 s' in done.stderr
+        assert 'timed out after 1 s' in result.stderr
         with alice.terminal(f'{BOTH} list') as terminal:
             terminal.expect('Waiting for rennes, nantes')
             assert terminal.interrupt() == 130
@@ -104,7 +110,7 @@ def test_a_silent_site_is_given_up_and_ctrl_c_ends_it(alice, keystone_lab):
 
 
 @pytest.mark.long
-def test_the_own_site_as_scope_changes_no_output(alice):
+def test_the_local_site_as_scope_changes_no_output(alice):
     image = alice.image('same')
     for line in ('list --long', f'member list {image}', 'import info'):
         stock = alice.run(f'image {line}')
@@ -115,10 +121,10 @@ def test_the_own_site_as_scope_changes_no_output(alice):
 
 
 @pytest.mark.long
-def test_around_goes_by_what_is_measured(alice):
+def test_around_uses_measured_round_trip_times(alice):
     def distances():
-        found = alice.at['rennes'].http.get('/v2/geo/sites').json()['sites']
-        return all(its['rtt_ms'] or its['local'] for its in found)
+        sites = alice.at['rennes'].http.get('/v2/geo/sites').json()['sites']
+        return all(site['rtt_ms'] or site['local'] for site in sites)
 
     wait(distances, 180)
     for reach, count in (('0ms', 1), ('100s', 3)):
@@ -129,18 +135,20 @@ def test_around_goes_by_what_is_measured(alice):
 
 @pytest.mark.long
 def test_a_spread_image_is_read_at_both_sites(alice, file):
-    made = alice.json(
+    created = alice.json(
         f'image create --file {file} spread --wait {LONG_WAIT}',
         OS_SCOPE='rennes % nantes',
     )
-    assert made['properties']['geo_policy'] == 'spread'
-    assert alice.held('nantes', made['id']) == 'shard'
+    assert created['properties']['geo_policy'] == 'spread'
+    assert alice.held('nantes', created['id']) == 'shard'
     for site in ('rennes', 'nantes'):
-        assert alice.at[site].read(made['id']).content == file.read_bytes()
+        assert alice.at[site].read(created['id']).content == file.read_bytes()
 
 
 @pytest.mark.long
-def test_data_that_is_late_is_shown_and_followed(alice, keystone_lab, file):
+def test_delayed_image_data_is_reported_and_can_be_watched(
+    alice, keystone_lab, file
+):
     admin = User(keystone_lab, 'admin')
     admin.run('--os-scope nantes image transfer pause')
     try:
@@ -164,16 +172,16 @@ def test_an_import_is_awaited(alice, file):
     alice.run(f'{BOTH} stage --file {file} {image} {LONG_WAIT}')
     alice.run(f'{BOTH} import {image} --wait {LONG_WAIT}')
     assert alice.held('nantes', image) == 'complete'
-    done = alice.run(
+    result = alice.run(
         f'{BOTH} import {alice.at["rennes"].create("lost")} --wait {LONG_WAIT} '
         f'--method web-download --uri https://127.0.0.1/none',
         1,
     )
-    assert done.stderr.startswith('rennes: ') and '400' in done.stderr
+    assert result.stderr.startswith('rennes: ') and '400' in result.stderr
     wrong = alice.at['rennes'].create('no qcow2', disk_format='qcow2')
     alice.run(f'--os-scope rennes image stage --file {file} {wrong}')
-    done = alice.run(f'{BOTH} import {wrong} --wait {LONG_WAIT}', 1)
-    assert 'has failed' in done.stderr
+    result = alice.run(f'{BOTH} import {wrong} --wait {LONG_WAIT}', 1)
+    assert 'has failed' in result.stderr
 
 
 @pytest.mark.long

@@ -23,23 +23,23 @@ _DEADLINE = 300
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('lab'))
-    made.workers = 1
-    made.up(['paris', 'rennes'], apis=['rennes'])
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp('lab'))
+    deployment.workers = 1
+    deployment.up(['paris', 'rennes'], apis=['rennes'])
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture(scope='module', params=wsgi_servers.ALL)
 def kept(request, lab):
-    made = wsgi_servers.Server(request.param, lab, 'paris')
-    yield made
-    made.kill()
+    wsgi_server = wsgi_servers.Server(request.param, lab, 'paris')
+    yield wsgi_server
+    wsgi_server.kill()
 
 
 @pytest.fixture
 def server(kept):
-    """It serves paris, whatever the test before did to it."""
+    """The server of paris, restarted if the previous test stopped it."""
     if not kept.pids():
         kept.start()
     return kept
@@ -50,7 +50,7 @@ def paris(lab, server):
     return Client(lab, 'paris')
 
 
-def test_p2_what_is_uploaded_is_read_here_and_afar(paris, rennes, rng):
+def test_p2_uploads_are_read_locally_and_remotely(paris, rennes, rng):
     for writer, reader in ((paris, paris), (paris, rennes), (rennes, paris)):
         data = rng.randbytes(9 * MIB + 1)
         image = writer.create(data=data)
@@ -61,17 +61,19 @@ def test_p2_what_is_uploaded_is_read_here_and_afar(paris, rennes, rng):
         assert reader.read(image).content == data
 
 
-def test_an_upload_as_cinders_may_pause(server, paris, rng):
+def test_a_cinder_style_upload_may_pause(server, paris, rng):
     parts = [rng.randbytes(size) for size in (4 * MIB, 4 * MIB, 1234567)]
 
     def slowly():
         yield parts[0]
-        time.sleep(15)  # Longer than any server's own limit but Apache's.
+        # Longer than every server's default timeout but Apache's.
+        time.sleep(15)
         yield from parts[1:]
 
     image = paris.create()
     if server.kind is wsgi_servers.debians_uwsgi:
-        # The guide says what Debian's file lacks. Nothing is half kept.
+        # The guide documents what Debian's file lacks. No partial data is
+        # stored.
         with contextlib.suppress(httpx.TransportError):
             assert paris.upload(image, slowly()).is_error
         wait(lambda: paris.show(image)['status'] == 'queued', _DEADLINE)
@@ -86,26 +88,31 @@ def test_an_image_is_imported(paris, rng):
     kind = {'Content-Type': 'application/octet-stream'}
     path = f'/v2/images/{image}'
     paris.http.put(f'{path}/stage', content=data, headers=kind)
-    how = {'method': {'name': 'glance-direct'}}
-    assert paris.http.post(f'{path}/import', json=how).status_code == 202
+    body = {'method': {'name': 'glance-direct'}}
+    assert paris.http.post(f'{path}/import', json=body).status_code == 202
     paris.wait_active(image)
     assert paris.read(image).content == data
 
 
 def test_p1_all_workers_write_at_once(server, paris, rennes, rng):
-    """Workers that took over their parent's connection or numbers would lose
-    writes, and green threads that wait for each other would hang."""
+    """Workers that inherited their parent's connection or counters would lose
+    writes, and green threads that wait for each other would hang.
+    """
     name = f'at once under {server.kind.__name__}'
     contents = [rng.randbytes(50_000) for _ in range(48)]
     with ThreadPoolExecutor(16) as pool:
-        made = list(pool.map(lambda data: paris.create(name, data), contents))
+        images = list(
+            pool.map(lambda data: paris.create(name, data), contents)
+        )
     listed = paris.listed(name=name, limit=100)
-    assert listed.keys() == set(made)
+    assert listed.keys() == set(images)
     wait(lambda: rennes.listed(name=name, limit=100) == listed, _DEADLINE)
-    assert [paris.read(image).content for image in made] == contents
+    assert [paris.read(image).content for image in images] == contents
 
 
-def test_a_slow_reader_holds_up_nobody_and_gets_all(lab, paris, rennes, rng):
+def test_a_slow_reader_blocks_no_requests_and_gets_all_data(
+    lab, paris, rennes, rng
+):
     data = rng.randbytes(24 * MIB)
     image = rennes.create(data=data)
     paris.wait_active(image)
@@ -115,10 +122,10 @@ def test_a_slow_reader_holds_up_nobody_and_gets_all(lab, paris, rennes, rng):
             'GET', f'/v2/images/{image}/file', None, dict(paris.http.headers)
         )
         answer = slow.getresponse()
-        got = answer.read(1000)
-        for _ in range(4):  # so that each worker is asked, mostly
+        head = answer.read(1000)
+        for _ in range(4):  # so that each worker probably gets a request
             assert paris.read(paris.create(data=b'other')).content == b'other'
-        assert got + answer.read() == data
+        assert head + answer.read() == data
 
 
 def test_p1_a_reload_loses_nothing(server, paris, rennes):
@@ -138,12 +145,12 @@ def test_p1_a_reload_loses_nothing(server, paris, rennes):
 def test_p1_sigterm_in_an_upload_leaves_all_or_nothing(
     lab, server, paris, rng
 ):
-    data, told = rng.randbytes(8 * MIB), threading.Event()
+    data, terminated = rng.randbytes(8 * MIB), threading.Event()
     before, image = paris.create(data=b'before'), paris.create()
 
     def in_two_parts():
         yield data[: 5 * MIB]
-        told.wait(_DEADLINE)
+        terminated.wait(_DEADLINE)
         yield data[5 * MIB :]
 
     def upload():
@@ -155,7 +162,7 @@ def test_p1_sigterm_in_an_upload_leaves_all_or_nothing(
         acknowledged = pool.submit(upload)
         wait(lambda: paris.show(image)['status'] == 'saving', _DEADLINE)
         server.terminate()
-        told.set()
+        terminated.set()
     wait(lambda: not server.pids(), _DEADLINE, 'it does not end')
     server.start()
     assert paris.read(before).content == b'before'
@@ -166,11 +173,11 @@ def test_p1_sigterm_in_an_upload_leaves_all_or_nothing(
     command(lab, 'paris', 'glance-geo', 'store', 'check')
 
 
-def test_a_start_that_can_not_serve_says_why(lab, kept):
+def test_a_failed_server_start_logs_the_reason(lab, kept):
     kept.kill()
     conf = lab.folder / 'paris/etc/glance-api.conf'
-    sound = conf.read_text()
-    conf.write_text(sound.replace('sqlite:', 'sqlit:'))
+    original = conf.read_text()
+    conf.write_text(original.replace('sqlite:', 'sqlit:'))
     kept.log.write_text('')
     try:
         kept.spawn()
@@ -183,4 +190,4 @@ def test_a_start_that_can_not_serve_says_why(lab, kept):
             wait(lambda: not kept.pids(), _DEADLINE, 'it does not end')
     finally:
         kept.kill()
-        conf.write_text(sound)
+        conf.write_text(original)

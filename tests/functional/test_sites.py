@@ -29,7 +29,7 @@ from tests.support.labs import (
 SITES = ('paris', 'rennes', 'nantes')
 
 
-# What IPFS makes different is in ``test_ipfs_sites`` each time.
+# ``test_ipfs_sites`` covers the IPFS-specific behaviour in every run.
 @pytest.fixture(
     scope='module',
     params=['geo', pytest.param('swarm', marks=pytest.mark.long)],
@@ -43,16 +43,16 @@ def store(request):
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory, store):
-    made = Lab(tmp_path_factory.mktemp('lab') / 'lab')
-    made.up(
+    deployment = Lab(tmp_path_factory.mktemp('lab') / 'lab')
+    deployment.up(
         SITES,
         stores=Stores(
             ('geo', 'file') if store == 'geo' else ('swarm', 'geo', 'file')
         ),
         extra=['show_multiple_locations = true'],
     )
-    yield made
-    made.down()
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
@@ -61,8 +61,8 @@ def geo_only(store):
         pytest.skip('does not apply: the store is not the chunk store')
 
 
-def kept(lab, site, store):
-    """Return what a site has of images, in bytes or in files."""
+def stored_amount(lab, site, store):
+    """Return a site's stored image data, in bytes (geo) or in files (ipfs)."""
     collect(lab, site)
     if store == 'geo':
         return figures(lab, site).stored_bytes
@@ -77,7 +77,7 @@ def data_of(size, seed=7):
     return random.Random(seed).randbytes(size)
 
 
-def agree(sites):
+def wait_for_convergence(sites):
     wait(
         lambda: (
             len({json.dumps(c.listed(), sort_keys=True) for c in sites}) == 1
@@ -95,7 +95,7 @@ def test_an_image_is_listed_and_read_everywhere(sites):
         answer = client.read(image)
         assert answer.content == data
         assert answer.headers['content-md5'] == hashlib.md5(data).hexdigest()
-    agree(sites)
+    wait_for_convergence(sites)
 
 
 def test_ranges_over_http(sites):
@@ -124,12 +124,12 @@ def test_streaming_begins_before_the_image_has_arrived(lab, sites, geo_only):
     with rennes.http.stream('GET', f'/v2/images/{image}/file') as answer:
         pieces = answer.iter_bytes(65536)
         head = next(pieces)
-        here = figures(lab, 'rennes').chunks
+        chunks_at_start = figures(lab, 'rennes').chunks
         assert head == data[: len(head)]
         rest = b''.join(pieces)
     assert head + rest == data
     # Chunks of other tests are there too; this image alone has over 1,400.
-    assert here < figures(lab, 'rennes').chunks - 200
+    assert chunks_at_start < figures(lab, 'rennes').chunks - 200
 
 
 def test_the_openstack_client_does_everything_at_every_site(
@@ -137,11 +137,11 @@ def test_the_openstack_client_does_everything_at_every_site(
 ):
     path = tmp_path / 'x.img'
     path.write_bytes(data_of(1_000_000, 10))
-    # Each run of the client takes seconds: it is not what is waited with, and
-    # another store is not tried from every site.
+    # Each run of the client takes seconds, so polling uses HTTP, and the ipfs
+    # store is tested from only one site.
     for number, site in enumerate(SITES if store == 'geo' else SITES[:1]):
         other = SITES[(number + 1) % 3]
-        mine, others = sites[number], sites[(number + 1) % 3]
+        creator, others = sites[number], sites[(number + 1) % 3]
         image = openstack(
             lab,
             site,
@@ -182,7 +182,7 @@ def test_the_openstack_client_does_everything_at_every_site(
             'a=b',
             image,
         )
-        wait(lambda user=mine, i=image: user.show(i)['name'] == 'renamed')
+        wait(lambda user=creator, i=image: user.show(i)['name'] == 'renamed')
         shown = json.loads(
             openstack(lab, site, 'image', 'show', image, '-f', 'json')
         )
@@ -204,7 +204,7 @@ def test_the_openstack_client_does_everything_at_every_site(
         openstack(lab, other, 'image', 'save', '--file', str(target), image)
         assert target.read_bytes() == path.read_bytes()
         openstack(lab, other, 'image', 'delete', image)
-        wait(lambda user=mine, i=image: user.show(i) is None)
+        wait(lambda user=creator, i=image: user.show(i) is None)
         assert image not in openstack(
             lab, site, 'image', 'list', '-f', 'value', '-c', 'ID'
         )
@@ -327,7 +327,7 @@ def test_metadefs_reach_every_site(lab):
     )
 
 
-def test_p3_p4_work_apart_then_agree(lab, sites):
+def test_p3_p4_partitioned_sites_keep_working_and_converge(lab, sites):
     paris, rennes, nantes = sites
     image = paris.create(data=b'known to all')
     for client in sites:
@@ -347,7 +347,7 @@ def test_p3_p4_work_apart_then_agree(lab, sites):
     assert nantes.show(image)['name'] != rennes.show(image)['name']
     lab.heal()
     wait(lambda: rennes.show(own))
-    agree(sites)
+    wait_for_convergence(sites)
     assert set(rennes.show(image)['tags']) == {'nantes', 'paris'}
     rows = json.loads(
         command(lab, 'rennes', 'glance-geo', 'conflicts', 'list', '-f', 'json')
@@ -388,13 +388,15 @@ def test_p4_one_id_created_at_two_sites(lab, sites):
     wait(lambda: nantes.show(chosen)['name'] == 'first')
     other = wait(
         lambda: [
-            i for i, its in paris.listed().items() if its['name'] == 'second'
+            i
+            for i, shown in paris.listed().items()
+            if shown['name'] == 'second'
         ]
     )[0]
-    agree(sites)
+    wait_for_convergence(sites)
     assert paris.show(other)['visibility'] == 'private'
     assert nantes.read(chosen).content == b'bytes of paris'
-    # The bits of the one that moved aside are kept, and reach other sites.
+    # The displaced image keeps its data, which other sites can read.
     collect(lab, 'nantes')
     assert nantes.read(other).content == b'bytes of nantes'
     assert paris.read(other).content == b'bytes of nantes'
@@ -403,7 +405,7 @@ def test_p4_one_id_created_at_two_sites(lab, sites):
     )
 
 
-def test_local_bits_stay_and_the_refusal_names_the_site(sites):
+def test_local_data_is_not_replicated_and_the_error_names_the_site(sites):
     paris, rennes, _ = sites
     image = paris.create(data=data_of(100_000), geo_policy='local')
     rennes.wait_active(image)
@@ -437,7 +439,7 @@ def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
     assert all('geo_replicas=2: the far' in row['reason'] for row in places())
 
 
-def test_image_show_says_who_holds_what_and_why(lab, sites):
+def test_image_show_lists_replicas_and_placement_reasons(lab, sites):
     image = sites[0].create(
         data=data_of(2_000_000, 12),
         name='a shown one',
@@ -476,7 +478,7 @@ def test_image_show_says_who_holds_what_and_why(lab, sites):
     assert 'rennes' in rows['rennes']['reason']
 
 
-def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
+def test_deleting_frees_the_image_data_at_every_site(lab, sites, store):
     paris, rennes, _ = sites
     image = paris.create(
         data=data_of(3_000_000, 16), geo_policy='sites', geo_sites='rennes'
@@ -501,13 +503,15 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
         }
 
     wait(lambda: held('paris').get('rennes') == 'complete')
-    before = {site: kept(lab, site, store) for site in ('paris', 'rennes')}
+    before = {
+        site: stored_amount(lab, site, store) for site in ('paris', 'rennes')
+    }
     assert rennes.delete(image).status_code == 204
     wait(lambda: paris.show(image) is None)
     for site in ('paris', 'rennes'):
         wait(
             lambda s=site: (
-                before[s] - kept(lab, s, store)
+                before[s] - stored_amount(lab, s, store)
                 >= (2_900_000 if store == 'geo' else 1)
             )
         )
@@ -520,7 +524,7 @@ def test_deleting_frees_the_bits_at_every_site(lab, sites, store):
 
 @pytest.mark.long
 def test_many_clients_at_once(lab, sites):
-    """What Glance on SQLite does not survive (a third of calls fail)."""
+    """Stock Glance on SQLite fails a third of these calls."""
     paris = sites[0]
 
     def one(number):
@@ -543,7 +547,7 @@ def test_many_clients_at_once(lab, sites):
     )
 
 
-def test_p5_a_patched_image_moves_little(lab, sites, geo_only):
+def test_p5_a_patched_image_transfers_little_data(lab, sites, geo_only):
     paris, rennes, _ = sites
     data = bytearray(data_of(20_000_000, 17))
     first = paris.create(data=bytes(data))
@@ -573,12 +577,12 @@ def test_p5_a_transfer_that_was_cut_off_resumes(lab, sites):
     wait(lambda: lab.bytes()['paris-rennes'] - start > 15_000_000)
     lab.isolate('paris')
     reader.join()
-    # A read that can't be finished must not pass for whole.
+    # An interrupted read must not appear to be complete.
     assert result[0] is None or result[0] == data
     lab.heal()
     assert wait(lambda: _try_read(rennes, image)) == data
-    moved = lab.bytes()['paris-rennes'] - start
-    assert moved < len(data) + 16_000_000
+    transferred = lab.bytes()['paris-rennes'] - start
+    assert transferred < len(data) + 16_000_000
 
 
 def _try_read(client, image):

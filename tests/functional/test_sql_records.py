@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What agents see of images that are in Glance's own SQL database."""
+"""The agents' view of images that are stored in Glance's own SQL database."""
 
 import datetime
 import uuid
@@ -24,9 +24,9 @@ MANIFEST = bytes(range(32))
 
 @pytest.fixture
 def log(database):
-    engine = open_backend(database)
-    yield SQLRecords(engine, 'rennes', SQLSource(database))
-    engine.close()
+    backend = open_backend(database)
+    yield SQLRecords(backend, 'rennes', SQLSource(database))
+    backend.close()
 
 
 def stored(api, **values):
@@ -48,42 +48,46 @@ def stored(api, **values):
     )
 
 
-def bits(log, image):
+def image_info(log, image):
     return read_image_info(log.get('image', image))
 
 
-def test_an_image_has_its_home_its_bits_and_its_policy(api, log):
+def test_an_image_record_has_its_home_manifests_and_policy(api, log):
     image = stored(
         api, visibility='public', properties={'geo_policy': 'everywhere'}
     )
-    found = bits(log, image)
-    assert found.home == 'paris' and found.ready and found.public
-    assert found.manifests == [MANIFEST]
-    assert policy.decide(found.properties, found.home, 'rennes').required
+    info = image_info(log, image)
+    assert info.home == 'paris' and info.ready and info.public
+    assert info.manifests == [MANIFEST]
+    assert policy.decide(info.properties, info.home, 'rennes').required
     assert [record.id for record in log.images_of(image)] == [image]
     for records_of in (log.list, log.list_strict):
         assert image in {record.id for record in records_of('image')}
     assert log.get('image', str(uuid.uuid4())) is None
 
 
-def test_deletion_frees_bits_unless_it_is_delayed(api, log):
+def test_deletion_frees_image_data_unless_it_is_delayed(api, log):
     image, delayed = stored(api), stored(api)
     api.image_destroy(ADMIN, image)
-    assert bits(log, image).deleted and not bits(log, image).manifests
+    assert (
+        image_info(log, image).deleted and not image_info(log, image).manifests
+    )
     api.image_update(ADMIN, delayed, {'status': 'pending_delete'})
-    (its,) = api.image_get(ADMIN, delayed)['locations']
-    api.image_location_delete(ADMIN, delayed, its['id'], 'pending_delete')
-    found = bits(log, delayed)
-    assert not found.deleted and found.manifests == [MANIFEST]
+    (stored_location,) = api.image_get(ADMIN, delayed)['locations']
+    api.image_location_delete(
+        ADMIN, delayed, stored_location['id'], 'pending_delete'
+    )
+    info = image_info(log, delayed)
+    assert not info.deleted and info.manifests == [MANIFEST]
 
 
-def test_a_follower_is_shown_each_change_once(api, log):
+def test_a_watcher_receives_each_change_once(api, log):
     def changed():
         nonlocal cursor
         vector = log.vector()
-        found = {record.id for record in log.newer(cursor)}
+        ids = {record.id for record in log.newer(cursor)}
         cursor = vector
-        return found
+        return ids
 
     image, cursor = stored(api), {}
     assert image in changed()
@@ -96,7 +100,7 @@ def test_a_follower_is_shown_each_change_once(api, log):
     assert changed() == {image}
 
 
-def test_a_follower_that_fails_is_shown_it_again(api, log):
+def test_a_watcher_that_fails_receives_the_change_again(api, log):
     cursor = log.vector()
     image = stored(api)
     for record in log.newer(cursor):
@@ -105,19 +109,19 @@ def test_a_follower_that_fails_is_shown_it_again(api, log):
     assert image in {record.id for record in log.newer(cursor)}
 
 
-def test_a_follower_hears_of_clocks_that_are_behind(api, log):
+def test_a_watcher_receives_changes_with_old_timestamps(api, log):
     list(log.newer({}))
     cursor, early = log.vector(), datetime.datetime(2020, 1, 1)
     image = stored(api, created_at=early, updated_at=early)
     list(log.newer(cursor))
     log._next_pass = 0  # minutes later
     late = stored(api, created_at=early, updated_at=early)
-    found = {record.id for record in log.newer(cursor)}
-    assert late in found and image not in found
+    ids = {record.id for record in log.newer(cursor)}
+    assert late in ids and image not in ids
     assert not list(log.newer(log.vector()))
 
 
-def test_what_agents_write_is_beside(log):
+def test_agent_records_are_stored_beside_glances_tables(log):
     holding = dict.fromkeys(('image', 'site', 'node', 'manifest'), 'a')
     holding |= dict.fromkeys(('here', 'total', 'stored'), 1)
     log.update('holding', 'a.b', lambda record: {'holding': holding})

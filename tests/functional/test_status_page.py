@@ -18,8 +18,8 @@ MARKUP = '"><img src=x onerror=alert(1)><script>alert(1)</script>'
 
 @pytest.fixture(scope='module')
 def browser():
-    with browsers.chromium() as made:
-        yield made
+    with browsers.chromium() as chromium:
+        yield chromium
 
 
 def fits(page):
@@ -48,7 +48,7 @@ def test_p9_a_transfer_is_followed_to_its_end(browser, site):
         expect(page.locator('summary')).to_have_count(0)
 
 
-def test_hostile_words_stay_words_on_a_phone(browser, site):
+def test_hostile_markup_is_escaped_and_fits_a_phone_screen(browser, site):
     image = site.image(MARKUP + 'W' * 190, geo_policy='everywhere')
     site.holds(image, 'rennes', 5, state='failed', error=MARKUP)
     site.conflict(image, f'prop:{MARKUP}')
@@ -72,7 +72,7 @@ def test_hostile_words_stay_words_on_a_phone(browser, site):
         assert shlex.split(quoted) == [name]
 
 
-def test_the_keyboard_searches_pages_sorts_and_darkens(browser, site):
+def test_search_paging_sorting_and_theme_work_by_keyboard(browser, site):
     for number in range(22):
         site.image(f'Image-{number:02}')
     site.follow()
@@ -95,26 +95,26 @@ def test_the_keyboard_searches_pages_sorts_and_darkens(browser, site):
         expect(names).to_have_text(['Image-17'])
 
 
-def test_old_news_does_not_pass_for_the_present(browser, site, monkeypatch):
+def test_stale_data_is_marked_as_stale(browser, site, monkeypatch):
     def away(kind):
         raise errors.BackendUnavailable('away')
 
     with browsers.opened(browser, site.url) as page:
-        health, trouble = page.locator('#health'), page.locator('#error')
+        health, error_banner = page.locator('#health'), page.locator('#error')
         expect(health).to_have_text('ready')
         site.serving.stop()
         expect(health).to_have_text('unknown')
-        expect(trouble).to_contain_text('Last updated:')
+        expect(error_banner).to_contain_text('Last updated:')
         with monkeypatch.context() as patched:
             patched.setattr(site.records, 'list', away)
             site.listen()
-            expect(trouble).to_contain_text('backend is not responding')
+            expect(error_banner).to_contain_text('backend is not responding')
             expect(health).to_have_text('failing')
         expect(health).to_have_text('ready')
-        expect(trouble).to_be_hidden()
+        expect(error_banner).to_be_hidden()
 
 
-def test_one_site_in_trouble_is_found_among_500(
+def test_one_failing_site_is_found_among_500(
     browser, tmp_path, authority, rng, request
 ):
     site = status_sites.among_500(tmp_path, authority, rng)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The geo store beside a file store; its upkeep by command; conversion."""
+"""The geo store beside a file store: imports, maintenance and conversion."""
 
 import json
 import shutil
@@ -25,8 +25,8 @@ SITES = ('paris', 'rennes')
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('stores') / 'lab')
-    made.up(
+    deployment = Lab(tmp_path_factory.mktemp('stores') / 'lab')
+    deployment.up(
         SITES,
         stores=Stores(('geo', 'file')),
         convert=bool(shutil.which('qemu-img')),
@@ -37,8 +37,8 @@ def lab(tmp_path_factory):
             'geo_scrub_rate = 0',
         ],
     )
-    yield made
-    made.down()
+    yield deployment
+    deployment.down()
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def bring_in(client, image, stores, method='glance-direct', **more):
             f'/v2/images/{image}/import',
             json={'method': {'name': method}, 'stores': stores, **more},
         )
-        # An import before it may have all in place, and not be over.
+        # The previous import may have stored its data but still be running.
         return answer if 'active task' not in answer.text else None
 
     answer = wait(ask)
@@ -84,7 +84,7 @@ def log_of(lab, site):
 
 def test_import_into_both_stores_and_out_of_each(paris, admin):
     data = text_of(3_000_000, 1)
-    # Of an image that other sites may read, geo would have to stay.
+    # If other sites could read the image, its geo location would be required.
     image = stage(paris, data, geo_policy='local')
     bring_in(paris, image, ['geo', 'file'])
     assert sorted(stores_of(paris, image)) == ['file', 'geo']
@@ -96,7 +96,7 @@ def test_import_into_both_stores_and_out_of_each(paris, admin):
         assert paris.read(image).content == data
         bring_in(admin, image, [store], 'copy-image')
         assert sorted(stores_of(paris, image)) == ['file', 'geo']
-    # The last location can't go.
+    # The last location cannot be deleted.
     assert admin.http.delete(f'/v2/stores/geo/{image}').status_code == 204
     assert admin.http.delete(f'/v2/stores/file/{image}').status_code == 403
     assert paris.delete(image).status_code == 204
@@ -166,7 +166,7 @@ def test_the_openstack_client_imports_into_several_stores(lab, tmp_path):
     assert {s['ID'] for s in json.loads(stores)} == {'geo', 'file'}
 
 
-def test_bits_that_were_deleted_from_geo_are_freed(lab, paris, admin, rng):
+def test_data_deleted_from_the_geo_store_is_freed(lab, paris, admin, rng):
     image = stage(paris, rng.randbytes(2_000_000), geo_policy='local')
     bring_in(paris, image, ['geo', 'file'])
     before = figures(lab, 'paris').stored_bytes
@@ -194,10 +194,10 @@ def test_compressed_qcow2_is_converted_on_import(lab, paris, tmp_path):
     bring_in(paris, image, ['geo'])
     assert paris.show(image)['disk_format'] == 'raw'
     assert paris.read(image).content == data
-    # Uploaded as it is, it is stored as it is.
-    kept = paris.create(disk_format='qcow2')
-    assert paris.upload(kept, path.read_bytes()).status_code == 204
-    assert paris.read(kept).content == path.read_bytes()
+    # A direct upload is stored without conversion.
+    unconverted = paris.create(disk_format='qcow2')
+    assert paris.upload(unconverted, path.read_bytes()).status_code == 204
+    assert paris.read(unconverted).content == path.read_bytes()
 
 
 def test_p7_projects_share_nothing_but_public_images(lab, rng):
@@ -218,7 +218,7 @@ def test_p7_projects_share_nothing_but_public_images(lab, rng):
     alice.set(images[0], visibility='public')
     carol = Client(lab, 'paris', 'carol:carol:member')
     deadline = time.monotonic() + 30
-    # The agent follows the record before long.
+    # The agent applies the visibility change after a short delay.
     while (
         grown(lambda c=carol: c.create(data=data + rng.randbytes(10)))
         > 500_000
@@ -245,7 +245,7 @@ def test_check_and_repair_from_another_site(lab, paris, rennes, rng):
     assert json.loads(clean) == []
     packs = lab.folder / 'paris' / 'chunks' / 'packs'
     flip_data(packs, data, 500_000, 1_500_000, 2_500_000)
-    found = command(
+    checked = command(
         lab,
         'paris',
         'glance-geo',
@@ -256,15 +256,15 @@ def test_check_and_repair_from_another_site(lab, paris, rennes, rng):
         'json',
         check=False,
     )
-    assert found.returncode == 2
-    rows = json.loads(found.stdout)
+    assert checked.returncode == 2
+    rows = json.loads(checked.stdout)
     assert {row['kind'] for row in rows} >= {'chunk', 'image'}
     assert figures(lab, 'paris').damaged_chunks >= 3
-    done = command(
+    result = command(
         lab, 'paris', 'glance-geo', 'store', 'check', '--repair', '-f', 'json'
     )
     assert [
-        row['state'] for row in json.loads(done) if row['kind'] == 'image'
+        row['state'] for row in json.loads(result) if row['kind'] == 'image'
     ] == ['repaired']
     assert paris.read(image).content == data
     assert (
@@ -313,12 +313,12 @@ def test_the_index_is_rebuilt_by_command(lab, paris, rennes, rng):
         lab.kill('paris', role)
     for path in (lab.folder / 'paris' / 'chunks').glob('index.db*'):
         path.unlink()
-    done = json.loads(
+    result = json.loads(
         command(
             lab, 'paris', 'glance-geo', 'store', 'rebuild-index', '-f', 'json'
         )
     )
-    assert done['damaged'] == 0 and done['images'] >= 2
+    assert result['damaged'] == 0 and result['images'] >= 2
     for role in ('agent', 'glance-api'):
         lab.start('paris', role)
     lab.isolate('paris')

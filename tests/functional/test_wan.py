@@ -30,13 +30,13 @@ agents.disable_hedging(pytest.MonkeyPatch())
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('wan') / 'lab')
-    made.up(('paris', 'rennes'), wan='delay=20ms,rate=50mbit')
-    yield made
-    made.down()
-    assert made.folder.name and not subprocess.run(
+    deployment = Lab(tmp_path_factory.mktemp('wan') / 'lab')
+    deployment.up(('paris', 'rennes'), wan='delay=20ms,rate=50mbit')
+    yield deployment
+    deployment.down()
+    assert deployment.folder.name and not subprocess.run(
         ['ip', 'netns', 'list'], capture_output=True, text=True
-    ).stdout.count(mark(made))
+    ).stdout.count(mark(deployment))
 
 
 def mark(lab):
@@ -59,13 +59,13 @@ def test_an_image_crosses_a_shaped_link(lab, rng):
     image = paris.create(data=data)
     rennes.wait_active(image)
     before = lab.bytes()['paris-rennes']
-    began = time.monotonic()
+    started = time.monotonic()
     assert rennes.read(image).content == data
-    took = time.monotonic() - began
-    moved = lab.bytes()['paris-rennes'] - before
-    assert len(data) < moved < 1.15 * len(data)
-    # The link's own arithmetic, not the machine's speed: 6 MB at 50 Mbit/s.
-    assert took > 0.8 * 6_000_000 * 8 / 50e6
+    elapsed = time.monotonic() - started
+    transferred = lab.bytes()['paris-rennes'] - before
+    assert len(data) < transferred < 1.15 * len(data)
+    # A lower bound set by the link, not by the machine: 6 MB at 50 Mbit/s.
+    assert elapsed > 0.8 * 6_000_000 * 8 / 50e6
 
 
 @pytest.mark.long

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Of all that runs Glance's own tests."""
+"""Fixtures shared by the modules that run Glance's own tests."""
 
 import copy
 import json
@@ -14,11 +14,11 @@ _CHECKED = set()
 
 @pytest.fixture(autouse=True)
 def cheap_libraries(monkeypatch):
-    """Let two libraries do once what they repeat for each request.
+    """Avoid work that two libraries repeat for each request.
 
-    It was half of the time of Glance's functional tests, and is not what they
-    test: oslo.policy copies every part of the same rules whenever Glance
-    checks one, and jsonschema checks Glance's schemas before each use.
+    This work took half the time of Glance's functional tests, and is not under
+    test: oslo.policy deep-copies the same rules on every check, and jsonschema
+    validates Glance's schemas before each use.
     """
     monkeypatch.setattr(
         policy.RuleDefault,

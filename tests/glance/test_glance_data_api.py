@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance's own data-API tests, as shipped, on the metadata engines.
+"""Glance's own data API tests, unmodified, on the metadata backends.
 
-Every class of ``glance.tests.functional.db`` but ``DBPurgeTests`` (SQL only),
-with no test overridden: each is subclassed once per engine, and only the
-functions that choose and reset the data API are ours.
+Every class of ``glance.tests.functional.db`` except ``DBPurgeTests`` (SQL
+only) is subclassed once per backend. No test is overridden; only the functions
+that select and reset the data API are replaced.
 
-Redis behind Sentinel, and as a Cluster, are long: they run the scripts that
-Redis alone runs, and what is theirs, finding the server and keeping a site's
-keys in one slot, shows in the conformance tests of engines. So is the engine
-in memory, on which the histories and most unit tests run.
+Redis Sentinel and Redis Cluster are marked long: they run the same scripts as
+a single Redis, and the backend conformance tests cover server discovery and
+keeping a site's keys in one slot. The in-memory backend is also marked long,
+because the history tests and most unit tests use it.
 """
 
 import tempfile
@@ -31,12 +31,12 @@ def in_glance_work_folder(glance_work_folder, monkeypatch):
 
 
 def address(test, name):
-    folder = tempfile.TemporaryDirectory()
-    test.addCleanup(folder.cleanup)
-    return metadata_backends.url(name, folder.name)
+    directory = tempfile.TemporaryDirectory()
+    test.addCleanup(directory.cleanup)
+    return metadata_backends.url(name, directory.name)
 
 
-ENGINES = {
+BACKENDS = {
     'Memory': 'memory',
     'SQLite': 'sqlite',
     'Redis': 'redis',
@@ -81,42 +81,42 @@ def reset(data_api):
     data_api.reset()
 
 
-def subclass(name, bases, engine):
+def subclass(name, bases, backend):
     def setUp(self):
         def get_db(config):
             config(debug=False)
-            data_api = api.load(address(self, engine))
+            data_api = api.load(address(self, backend))
             self.addCleanup(data_api.close)
             return data_api
 
-        for function, ours in (('get_db', get_db), ('reset_db', reset)):
-            patch = mock.patch.object(test_sqlalchemy, function, ours)
+        for function, replacement in (('get_db', get_db), ('reset_db', reset)):
+            patch = mock.patch.object(test_sqlalchemy, function, replacement)
             patch.start()
             self.addCleanup(patch.stop)
-        # The one test that loads metadefs hands an SQL engine to Glance's
-        # loader; ours takes its place, as it does for operators.
+        # The one test that loads metadefs passes an SQL engine to Glance's
+        # loader. Substitute the package's loader, which operators also use.
         patch = mock.patch.object(base_metadef, 'metadata', MetadefFiles)
         patch.start()
         self.addCleanup(patch.stop)
         db_tests.load(get_db, reset)
         self.addCleanup(db_tests.reset)
-        super(made, self).setUp()
+        super(test_class, self).setUp()
 
-    made = type(name, bases, {'setUp': setUp, '__module__': __name__})
-    return made
+    test_class = type(name, bases, {'setUp': setUp, '__module__': __name__})
+    return test_class
 
 
-for _title, _engine in ENGINES.items():
+for _title, _engine in BACKENDS.items():
     for _class, _bases in CLASSES.items():
         _made = subclass(f'Test{_class}On{_title}', _bases, _engine)
         globals()[_made.__name__] = (
             pytest.mark.long(_made) if _engine in LONG else _made
         )
-del _made  # pytest would take it for another class
+del _made  # pytest would collect it as another class
 
 
 def test_all_of_glances_tests_run():
-    """A Glance that adds or drops tests shows here."""
+    """Detects a Glance release that has fewer tests."""
     counts = {
         name: sum(
             attribute.startswith('test_')

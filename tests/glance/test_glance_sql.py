@@ -42,7 +42,7 @@ def empty(_):
 
 
 class OnCockroachDB:
-    """Chooses the database and how it is emptied, and nothing else."""
+    """Overrides only the choice of database and how it is emptied."""
 
     def setUp(self):
         def get_db(config):
@@ -53,15 +53,15 @@ class OnCockroachDB:
             self.addCleanup(lambda: sql_api.get_engine().dispose())
             return calls.RetryingAPI(sql_api)
 
-        for name, ours in (
+        for name, replacement in (
             ('get_db', get_db),
             ('reset_db', empty),
             ('reset_db_metadef', empty),
         ):
-            patch = mock.patch.object(test_sqlalchemy, name, ours)
+            patch = mock.patch.object(test_sqlalchemy, name, replacement)
             patch.start()
             self.addCleanup(patch.stop)
-        # They look for them beside Glance's source tree.
+        # The tests look for the metadefs beside Glance's source tree.
         patch = mock.patch.object(
             base_metadef, 'METADEFS_DIR', os.path.abspath('etc/metadefs')
         )
@@ -71,12 +71,15 @@ class OnCockroachDB:
 
 
 def _define():
-    for name, its in inspect.getmembers(test_sqlalchemy, inspect.isclass):
-        if its.__module__ == test_sqlalchemy.__name__ and name.startswith(
-            'Test'
+    for name, test_class in inspect.getmembers(
+        test_sqlalchemy, inspect.isclass
+    ):
+        if (
+            test_class.__module__ == test_sqlalchemy.__name__
+            and name.startswith('Test')
         ):
             globals()[name] = type(
-                name, (OnCockroachDB, its), {'__module__': __name__}
+                name, (OnCockroachDB, test_class), {'__module__': __name__}
             )
 
 
@@ -84,13 +87,14 @@ _define()
 
 
 def test_all_of_glances_tests_run():
-    """A Glance that adds or drops tests shows here."""
+    """Detects a Glance release that has fewer tests."""
     assert (
         sum(
             attribute.startswith('test_')
-            for its in globals().values()
-            if inspect.isclass(its) and issubclass(its, OnCockroachDB)
-            for attribute in dir(its)
+            for test_class in globals().values()
+            if inspect.isclass(test_class)
+            and issubclass(test_class, OnCockroachDB)
+            for attribute in dir(test_class)
         )
         >= 252
     )

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """glance_store's own functional driver tests, on the geo driver.
 
-They come with glance_store, and know single stores and clouds.yaml only; what
-is put in place here is the multi-store set-up that Glance itself uses.
+These tests support only single stores and clouds.yaml. This module substitutes
+the multi-store setup that Glance itself uses.
 """
 
 import functools
@@ -18,30 +18,30 @@ from oslo_config import cfg
 
 class TestGeo(base.BaseFunctionalTests):
     def __init__(self, *args, **kwargs):
-        # Not base.Base's: it wants a cloud's credentials.
+        # Skip base.Base.__init__, which requires cloud credentials.
         testtools.TestCase.__init__(self, *args, **kwargs)
 
     def setUp(self):
         testtools.TestCase.setUp(self)
-        made = tempfile.TemporaryDirectory()
-        self.addCleanup(made.cleanup)
-        folder = pathlib.Path(made.name)
-        (folder / 'location.keys').write_text(f'k1 {"5a" * 32}\n')
-        (folder / 'glance-api.conf').write_text(f"""
+        temporary = tempfile.TemporaryDirectory()
+        self.addCleanup(temporary.cleanup)
+        directory = pathlib.Path(temporary.name)
+        (directory / 'location.keys').write_text(f'k1 {"5a" * 32}\n')
+        (directory / 'glance-api.conf').write_text(f"""
 [DEFAULT]
 enabled_backends = geo:geo
 [glance_store]
 default_backend = geo
 [geo]
-geo_store_datadir = {folder}/chunks
+geo_store_datadir = {directory}/chunks
 [glance_geo]
 site_name = paris
 agent_socket =
-location_keys_file = {folder}/location.keys
+location_keys_file = {directory}/location.keys
 """)
         conf = cfg.ConfigOpts()
         conf.register_opt(cfg.DictOpt('enabled_backends'))
-        conf(['--config-file', str(folder / 'glance-api.conf')])
+        conf(['--config-file', str(directory / 'glance-api.conf')])
         # glance_store reads the process-wide options here and there.
         for module in (multi_backend, location):
             self.patch(module, 'CONF', conf)

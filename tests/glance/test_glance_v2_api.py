@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Glance's own functional v2 API tests, on our data API and our store.
 
-Every test class of ``glance.tests.functional.v2`` (in-process) is subclassed
-once: the embedded engine takes SQL's place, ``geo`` stores the place of
-``file`` stores. ``doc/source/glance-tests.rst`` explains each test that ends
-differently from the stock run; the list here is checked both ways, so that a
-difference can neither appear nor vanish unnoticed.
+Every in-process test class of ``glance.tests.functional.v2`` is subclassed,
+with a metadata backend in place of SQL and ``geo`` stores in place of ``file``
+stores. ``doc/source/glance-tests.rst`` explains each test whose result differs
+from the stock run. These tests are strict expected failures, so a difference
+cannot appear or disappear unnoticed.
 
-All of them run on SQLite each time. On the other engines they are long: that
-every engine keeps the rules of the data API is for ``test_glance_data_api``
-and the conformance tests to show, which run on all of them each time.
+All tests run on SQLite in every run. On the other backends they are marked
+long, because ``test_glance_data_api`` and the conformance tests already check
+the data API on every backend.
 """
 
 import copy
@@ -85,11 +85,12 @@ def in_glance_work_folder(glance_work_folder, monkeypatch):
 
 @pytest.fixture(autouse=True)
 def with_fresh_samples(request, monkeypatch):
-    """Some tests change the samples of their module, which run once only
-    where Glance runs them."""
-    for its in request.cls.__mro__:
-        if its.__module__.startswith(v2.__name__):
-            module = sys.modules[its.__module__]
+    """Copy the sample data that some tests modify. Upstream runs each test
+    only once, but this module runs it once per backend.
+    """
+    for test_class in request.cls.__mro__:
+        if test_class.__module__.startswith(v2.__name__):
+            module = sys.modules[test_class.__module__]
             for name, value in vars(module).items():
                 if name.isupper() and isinstance(value, dict):
                     monkeypatch.setattr(module, name, copy.deepcopy(value))
@@ -155,47 +156,49 @@ def _classes():
         if not module.name.startswith('test_'):
             continue
         loaded = importlib.import_module(f'{v2.__name__}.{module.name}')
-        for name, its in inspect.getmembers(loaded, inspect.isclass):
+        for name, test_class in inspect.getmembers(loaded, inspect.isclass):
             if (
-                issubclass(its, functional.SynchronousAPIBase)
-                and its.__module__ == loaded.__name__
+                issubclass(test_class, functional.SynchronousAPIBase)
+                and test_class.__module__ == loaded.__name__
             ):
-                yield module.name, name, its
+                yield module.name, name, test_class
 
 
 def _define():
     stock = bool(os.environ.get('GLANCE_GEO_TEST_STOCK'))
     if stock:
         db_options.set_defaults(CONF)
-    for module, name, its in _classes():
-        made = f'{name}_{module.removeprefix("test_")}'
+    for module, name, test_class in _classes():
+        class_name = f'{name}_{module.removeprefix("test_")}'
         if stock:
-            globals()[made] = type(made, (its,), {'__module__': __name__})
+            globals()[class_name] = type(
+                class_name, (test_class,), {'__module__': __name__}
+            )
             continue
         different = {
-            test: pytest.mark.xfail(reason=why, strict=True)(
-                _again(getattr(its, test))
+            test: pytest.mark.xfail(reason=reason, strict=True)(
+                _wrap_test(getattr(test_class, test))
             )
-            for test, why in DIFFERENCES.items()
-            if hasattr(its, test)
+            for test, reason in DIFFERENCES.items()
+            if hasattr(test_class, test)
         }
-        for engine in metadata_backends.PRODUCTS:
-            on = type(
-                f'{made}_on_{engine}',
-                (OnGeo, its),
+        for backend in metadata_backends.PRODUCTS:
+            subclass = type(
+                f'{class_name}_on_{backend}',
+                (OnGeo, test_class),
                 {
                     '__module__': __name__,
-                    'metadata_engine': engine,
+                    'metadata_engine': backend,
                     **different,
                 },
             )
-            globals()[on.__name__] = (
-                on if engine == 'sqlite' else pytest.mark.long(on)
+            globals()[subclass.__name__] = (
+                subclass if backend == 'sqlite' else pytest.mark.long(subclass)
             )
 
 
-def _again(test):
-    """Return the same test as another function, to carry its own mark."""
+def _wrap_test(test):
+    """Wrap a test in a new function, so that it can have its own mark."""
 
     @functools.wraps(test)
     def run(self):

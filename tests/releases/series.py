@@ -14,18 +14,18 @@ from tests.support.documents import ROOT
 HERE = Path(__file__).parent
 GLANCE = {'2025.1': 30, '2025.2': 31, '2026.1': 32, '2026.2': 33}
 _PYTHON = {'2026.1': 'python3.12'}
-"""Where it is at hand; otherwise, and for the others, that of the tests."""
+"""Preferred interpreter per series; the default is that of the tests."""
 
 
 def _python(name):
-    found = name in _PYTHON and shutil.which(_PYTHON[name])
-    works = found and not processes.run([found, '-V']).returncode
-    return found if works else sys.executable
+    interpreter = name in _PYTHON and shutil.which(_PYTHON[name])
+    works = interpreter and not processes.run([interpreter, '-V']).returncode
+    return interpreter if works else sys.executable
 
 
-def installed(folder: Path) -> set[str]:
-    """Return name==version of all that is in an environment."""
-    pip = [folder / 'bin/pip', 'list', '--format', 'freeze']
+def installed(directory: Path) -> set[str]:
+    """Return name==version for each package in an environment."""
+    pip = [directory / 'bin/pip', 'list', '--format', 'freeze']
     return set(processes.check(pip).split())
 
 
@@ -38,10 +38,10 @@ def pip(name, *arguments):
 
 @functools.cache
 def environment(name: str) -> Path:
-    """Return the folder of a series' environment, which has this checkout."""
-    folder = ROOT / '.cache/releases' / name
-    if not folder.exists():
-        processes.check([_python(name), '-m', 'venv', folder])
+    """Install this checkout in a series' environment; return its directory."""
+    directory = ROOT / '.cache/releases' / name
+    if not directory.exists():
+        processes.check([_python(name), '-m', 'venv', directory])
     needs = HERE / 'requirements.txt'
     pip(name, '-r', needs, '-e', ROOT, '-e', ROOT / 'client')
-    return folder
+    return directory

@@ -1,25 +1,28 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is run with each release. A suite takes ``run``, which gives a line to
-a shell in the top of the source, where ``python3`` is that release's, and
-returns a ``subprocess.CompletedProcess``."""
+"""The suites that run against each release.
+
+A suite takes ``run``, which executes a shell command at the root of the source
+tree, with that release's ``python3``, and returns a
+``subprocess.CompletedProcess``.
+"""
 
 import re
 
 _PYTEST = 'python3 -m pytest -q -rfE --tb=short -p no:cacheprovider'
 _OURS = '_on_sqlite'
 _V2 = 'tests/glance/test_glance_v2_api.py'
-# The others are shown with one release; their servers are not Debian's.
-_ENGINES = "-k 'not riak and not cockroachdb and not ipfs and not Glance'"
+# The other backends are tested with one release; Debian lacks their servers.
+_BACKENDS = "-k 'not riak and not cockroachdb and not ipfs and not Glance'"
 
 
 def _passes(run, line):
-    done = run(line)
-    assert done.returncode == 0, (done.stdout + done.stderr)[-8000:]
-    print(done.stdout.strip().rpartition('\n')[2])
+    result = run(line)
+    assert result.returncode == 0, (result.stdout + result.stderr)[-8000:]
+    print(result.stdout.strip().rpartition('\n')[2])
 
 
 def conformance(run):
-    _passes(run, f'{_PYTEST} tests/conformance -m "not long" {_ENGINES}')
+    _passes(run, f'{_PYTEST} tests/conformance -m "not long" {_BACKENDS}')
 
 
 def data_api(run):
@@ -31,26 +34,28 @@ def data_api(run):
     )
 
 
-def _failed(done):
-    summary = done.stdout.strip().rpartition('\n')[2]
-    assert re.search(r'\d+ (passed|failed)', summary), done
+def _failed(result):
+    summary = result.stdout.strip().rpartition('\n')[2]
+    assert re.search(r'\d+ (passed|failed)', summary), result
     print(summary)
-    return set(re.findall(r'(?m)^(?:FAILED|ERROR) (\S+)', done.stdout))
+    return set(re.findall(r'(?m)^(?:FAILED|ERROR) (\S+)', result.stdout))
 
 
 def v2_api(run):
-    """Glance's own suite of that release: what fails, fails on stock too."""
-    done = run(f'{_PYTEST} {_V2} -m "not long"')
-    failed = _failed(done)
-    # A set-up that is broken would fail all of them alike.
-    assert len(failed) < 20, done.stdout[-8000:]
+    """Run that release's Glance suite; any failure must also occur on stock."""
+    result = run(f'{_PYTEST} {_V2} -m "not long"')
+    failed = _failed(result)
+    # A broken setup would fail all tests, on stock Glance too.
+    assert len(failed) < 20, result.stdout[-8000:]
     if not failed:
         return
     names = ' '.join(failed).replace(_OURS, '')
     stock = _failed(run(f'GLANCE_GEO_TEST_STOCK=1 {_PYTEST} {names}'))
     print('Also on stock Glance:', *sorted(stock))
-    ours = [its for its in failed if its.replace(_OURS, '') not in stock]
-    assert not ours, done.stdout[-8000:]
+    regressions = [
+        test for test in failed if test.replace(_OURS, '') not in stock
+    ]
+    assert not regressions, result.stdout[-8000:]
 
 
 def servers(run):

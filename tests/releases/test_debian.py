@@ -36,15 +36,15 @@ def machine(tmp_path_factory):
     machines.needed()
     debians, ours = documents.steps('three-sites')[:2]
     with machines.Network() as network:
-        someone = reader.Reader(network, tmp_path_factory.mktemp('debian'))
-        someone.install_debians(debians)
-        someone.install_debians(dataclasses.replace(debians, text=_FOR_TESTS))
-        made = someone.template()
-        made.must(_DATA_OF_TESTS, online=True)
-        someone.type(ours, made)
-        # What is tested is the package.
-        made.must('cd ~/glance_geo; rm -r glance_geo *.egg-info')
-        yield made
+        operator = reader.Reader(network, tmp_path_factory.mktemp('debian'))
+        operator.install_debians(debians)
+        operator.install_debians(dataclasses.replace(debians, text=_FOR_TESTS))
+        template = operator.template()
+        template.must(_DATA_OF_TESTS, online=True)
+        operator.type(ours, template)
+        # Remove the source, so that the tests use the installed package.
+        template.must('cd ~/glance_geo; rm -r glance_geo *.egg-info')
+        yield template
 
 
 @pytest.mark.parametrize('suite', suites.ALL)

@@ -20,10 +20,10 @@ _SECONDS = 120
 
 @pytest.fixture
 def lab(tmp_path):
-    made = Lab(tmp_path / 'lab')
-    made.workers = 1
-    yield made
-    made.down()
+    deployment = Lab(tmp_path / 'lab')
+    deployment.workers = 1
+    yield deployment
+    deployment.down()
 
 
 def ask(client, method, path, **options):
@@ -38,27 +38,35 @@ def is_shown_alike(one, other, path):
         return False  # not replicated yet
 
     def shown(answer):
-        found = answer.raise_for_status().json()
-        # Where an image's bits are is told by each site as far as it knows.
-        found.pop('geo_holdings', None)
-        return found
+        response = answer.raise_for_status().json()
+        # Each site reports replica locations from its own, possibly stale,
+        # view.
+        response.pop('geo_holdings', None)
+        return response
 
     return shown(answers[0]) == shown(answers[1])
 
 
 def images(writer, other, rng):
-    """Every format that the writer knows; the other changes only names."""
+    """Create every format that the writer supports; the other site renames."""
     formats = ask(writer, 'GET', 'schemas/image')['properties']['disk_format']
-    made = [
-        writer.create(disk_format=each, tags=['a'], hw_of_tomorrow='kept')
-        for each in filter(None, formats['enum'])
+    created = [
+        writer.create(
+            disk_format=disk_format, tags=['a'], hw_of_tomorrow='kept'
+        )
+        for disk_format in filter(None, formats['enum'])
     ]
     data = rng.randbytes(3_000_000)
-    made.append(writer.create(data=data))
-    ask(writer, 'POST', f'images/{made[-1]}/members', json={'member': MEMBER})
-    other.wait_active(made[-1])
-    assert other.read(made[-1]).content == data
-    for image in made:
+    created.append(writer.create(data=data))
+    ask(
+        writer,
+        'POST',
+        f'images/{created[-1]}/members',
+        json={'member': MEMBER},
+    )
+    other.wait_active(created[-1])
+    assert other.read(created[-1]).content == data
+    for image in created:
         wait(lambda its=image: other.show(its), _SECONDS)
         before = writer.show(image)
         other.set(image, name='renamed')
@@ -68,12 +76,12 @@ def images(writer, other, rng):
             k for k in {*before, *after} if before.get(k) != after.get(k)
         }
         assert changed <= {'name', 'updated_at', 'geo_holdings'}
-    member = f'images/{made[-1]}/members/{MEMBER}'
+    member = f'images/{created[-1]}/members/{MEMBER}'
     wait(lambda: is_shown_alike(writer, other, member), _SECONDS)
     ask(other, 'PUT', member, json={'status': 'accepted'})
     wait(lambda: ask(writer, 'GET', member)['status'] == 'accepted', _SECONDS)
-    assert other.delete(made[-1]).status_code == 204
-    wait(lambda: writer.show(made[-1]) is None, _SECONDS)
+    assert other.delete(created[-1]).status_code == 204
+    wait(lambda: writer.show(created[-1]) is None, _SECONDS)
 
 
 def metadefs(writer, other, rng):
@@ -100,13 +108,13 @@ def tasks(writer, other, rng):
     image, data = writer.create(), rng.randbytes(100_000)
     kind = {'Content-Type': 'application/octet-stream'}
     ask(writer, 'PUT', f'images/{image}/stage', content=data, headers=kind)
-    how = {'method': {'name': 'glance-direct'}}
-    ask(writer, 'POST', f'images/{image}/import', json=how)
+    body = {'method': {'name': 'glance-direct'}}
+    ask(writer, 'POST', f'images/{image}/import', json=body)
 
     def has_ended():
-        found = other.http.get(f'/v2/images/{image}/tasks')
-        told = found.json()['tasks'] if found.is_success else ()
-        return [task['status'] for task in told] == ['success']
+        response = other.http.get(f'/v2/images/{image}/tasks')
+        task_list = response.json()['tasks'] if response.is_success else ()
+        return [task['status'] for task in task_list] == ['success']
 
     wait(has_ended, _SECONDS)
     other.wait_active(image)

@@ -18,12 +18,15 @@ pytestmark = pytest.mark.long
 @pytest.mark.parametrize('suite', suites.ALL)
 @pytest.mark.parametrize('name', series.GLANCE)
 def test_a_series_serves(name, suite, tmp_path):
-    folder = series.environment(name)
+    directory = series.environment(name)
     assert any(
-        each.startswith(f'glance=={series.GLANCE[name]}.')
-        for each in series.installed(folder)
+        item.startswith(f'glance=={series.GLANCE[name]}.')
+        for item in series.installed(directory)
     )
-    environment = {**os.environ, 'PATH': f'{folder}/bin:{os.environ["PATH"]}'}
+    environment = {
+        **os.environ,
+        'PATH': f'{directory}/bin:{os.environ["PATH"]}',
+    }
     environment.pop('PYTEST_XDIST_WORKER', None)
 
     def run(line):
@@ -41,24 +44,24 @@ def test_a_series_serves(name, suite, tmp_path):
 
 @pytest.mark.parametrize('name', series.GLANCE)
 def test_installing_and_removing_change_nothing_of_the_cloud(name, tmp_path):
-    """As the guide does it, in an environment that has Glance alone."""
-    folder, pins = tmp_path / 'glance', tmp_path / 'pins.txt'
-    pip = [folder / 'bin/pip', '--quiet']
+    """Follows the guide, in an environment that contains only Glance."""
+    directory, pins = tmp_path / 'glance', tmp_path / 'pins.txt'
+    pip = [directory / 'bin/pip', '--quiet']
     install = [*pip, 'install', '--no-compile', '--constraint']
-    processes.check([sys.executable, '-m', 'venv', folder])
+    processes.check([sys.executable, '-m', 'venv', directory])
     processes.check([*install, series.HERE / f'pins/{name}.txt', 'glance'])
-    before = series.installed(folder)
+    before = series.installed(directory)
     pins.write_text('\n'.join(before))
     machines.copy_source(tmp_path / 'source')
     processes.check(
         [*install, pins, tmp_path / 'source'],
         {**os.environ, 'PBR_VERSION': '0.0.1'},
     )
-    assert before < series.installed(folder)
-    processes.check([folder / 'bin/glance-geo', '--version'])
-    added = series.installed(folder) - before
+    assert before < series.installed(directory)
+    processes.check([directory / 'bin/glance-geo', '--version'])
+    added = series.installed(directory) - before
     processes.check([*pip, 'uninstall', '--yes', *added])
-    assert series.installed(folder) == before
+    assert series.installed(directory) == before
     assert not [
-        each for each in folder.rglob('*glance?geo*') if each.is_file()
+        item for item in directory.rglob('*glance?geo*') if item.is_file()
     ]

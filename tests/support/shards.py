@@ -119,7 +119,7 @@ SHARDS = (
         'deployment',
         'the operator guide, containers and real Debian images',
         (
-            'functional/test_guide_typed.py',
+            'functional/test_operator_guide.py',
             'functional/test_containers.py',
             'functional/test_real_images.py',
         ),

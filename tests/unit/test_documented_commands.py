@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Every command in the documents is accepted by its program's own parser.
 
-``functional/test_guide_typed.py`` runs those of the operator guide.
+``functional/test_operator_guide.py`` runs those of the operator guide.
 """
 
 import argparse

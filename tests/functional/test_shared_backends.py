@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites that share an engine: metadata is everywhere at once, agents bring
-the chunks."""
+"""Sites that share a metadata backend: metadata is immediately visible at all
+sites, and agents transfer the chunks.
+"""
 
 import json
 
@@ -22,7 +23,8 @@ from tests.support.labs import Client, Lab, command, wait
 )
 def lab(request, tmp_path_factory):
     if request.param in ('cockroachdb', 'sql'):
-        # A key-value engine in its tables, or Glance's own SQL.
+        # Either the key-value backend in CockroachDB tables, or Glance's own
+        # SQL.
         url = cockroach.database()
         if request.param == 'sql':
             url = f'sql+{url}&geo_statement_timeout=2'
@@ -34,15 +36,15 @@ def lab(request, tmp_path_factory):
     else:
         server = servers.RedisServer(*servers.RedisServer.DURABLE)
         url, stop = f'{server.url}?shared=true', server.stop
-    made = Lab(tmp_path_factory.mktemp(f'{request.param}-lab'))
-    made.up(['paris', 'rennes'], metadata=url)
-    made.engine, made.url = request.param, url
-    yield made
-    made.down()
+    deployment = Lab(tmp_path_factory.mktemp(f'{request.param}-lab'))
+    deployment.up(['paris', 'rennes'], metadata=url)
+    deployment.engine, deployment.url = request.param, url
+    yield deployment
+    deployment.down()
     stop()
 
 
-def test_what_one_site_writes_the_other_has_at_once(lab):
+def test_writes_are_immediately_visible_at_the_other_site(lab):
     paris, rennes = (Client(lab, site) for site in lab.sites)
     image = paris.create(data=b'bits' * 200_000)
     assert rennes.show(image)['status'] == 'active'
@@ -86,13 +88,13 @@ def test_agents_do_not_send_records(lab):
 
 
 def test_a_database_that_takes_no_writes_is_503(lab):
-    """A lock that nobody gives back is what a lost quorum looks like."""
+    """A lock that is never released simulates a lost quorum."""
     if lab.engine != 'sql':
         pytest.skip("does not apply: the backend is not Glance's SQL database")
     paris, rennes = (Client(lab, site) for site in lab.sites)
     image = paris.create(data=b'kept' * 1000)
     change = {'op': 'replace', 'path': '/name', 'value': 'new'}
-    # Its transactions may be silent for as long as they like.
+    # Disable the timeout, so that this transaction can stay idle.
     engine = sa.create_engine(
         lab.url.removeprefix('sql+').replace(
             'geo_statement_timeout=2', 'geo_statement_timeout=0'

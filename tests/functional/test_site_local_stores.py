@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real sites, each with a file store of its own beside the geo store."""
+"""Real sites, each with a site-local file store beside the geo store."""
 
 import json
 import time
@@ -15,23 +15,23 @@ SITES = ('paris', 'rennes')
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('own') / 'lab')
-    made.up(
+    deployment = Lab(tmp_path_factory.mktemp('own') / 'lab')
+    deployment.up(
         SITES,
         stores=Stores(('geo', 'file')),
         extra=[
             'show_multiple_locations = true',
             'delayed_delete = false',
             'enabled_import_methods = [glance-direct,copy-image]',
-            # As whom agents ask Glance.
+            # The credentials with which agents call Glance.
             '[keystone_authtoken]',
             'auth_type = admin_token',
             'endpoint = http://127.0.0.1',
             'token = root:demo:admin',
         ],
     )
-    yield made
-    made.down()
+    yield deployment
+    deployment.down()
 
 
 def admin(lab, site):
@@ -72,7 +72,7 @@ def files(lab, site, image):
     return list((lab.folder / site).rglob(image))
 
 
-def test_p4_what_others_need_is_not_removed_by_what_one_site_sees(
+def test_p4_a_geo_location_that_other_sites_need_cannot_be_removed(
     lab, paris, rennes
 ):
     data = text_of(2_000_000, 1)
@@ -84,14 +84,15 @@ def test_p4_what_others_need_is_not_removed_by_what_one_site_sees(
     assert 'geo_policy' in answer.text
     (place,) = [
         place
-        for place, each in enumerate(root.show(image)['locations'])
-        if each['url'].startswith('geo:')
+        for place, location in enumerate(root.show(image)['locations'])
+        if location['url'].startswith('geo:')
     ]
     answer = root.patch(image, {'op': 'remove', 'path': f'/locations/{place}'})
     assert answer.status_code == 409, answer.text
     command(lab, 'paris', 'glance-geo', 'store', 'gc')
     assert rennes.read(image).content == data
-    # What is the site's own goes, and then the last one as with any store.
+    # The site-local copy can be deleted. As with any store, the last location
+    # cannot.
     assert root.http.delete(f'/v2/stores/file/{image}').status_code == 204
     assert not files(lab, 'paris', image)
     assert root.http.delete(f'/v2/stores/geo/{image}').status_code == 403
@@ -99,7 +100,7 @@ def test_p4_what_others_need_is_not_removed_by_what_one_site_sees(
     assert paris.delete(image).status_code == 204
 
 
-def test_p9_bits_in_one_sites_store_are_named_and_freed_there(
+def test_p9_data_in_a_site_local_store_is_reported_and_freed_there(
     lab, paris, rennes
 ):
     data = text_of(1_000_000, 2)
@@ -129,11 +130,11 @@ def test_p9_bits_in_one_sites_store_are_named_and_freed_there(
                 command(lab, site, 'glance-geo', 'image', 'list', '-f', 'json')
             )
         }[image] == 'paris'
-    # It can be changed there as any image, and nothing of it is stored.
+    # The other site can update the image, and adds no location to it.
     rennes.set(image, name='renamed')
     wait(lambda: paris.show(image)['name'] == 'renamed')
     assert len(paris.show(image)['locations']) == 1
-    # There is nothing to copy from there.
+    # The other site has no data to copy.
     bring_in(admin(lab, 'rennes'), image, ['geo'], 'copy-image')
     wait(
         lambda: (
@@ -147,7 +148,7 @@ def test_p9_bits_in_one_sites_store_are_named_and_freed_there(
         ),
         60,
     )
-    # From where it is, it can be copied.
+    # The site that has the data can copy it.
     wait(
         lambda: (
             admin(lab, 'paris')
@@ -170,8 +171,10 @@ def test_p9_bits_in_one_sites_store_are_named_and_freed_there(
 
 
 @pytest.mark.long
-def test_p8_what_a_scrubber_frees_is_freed_at_once(lab, paris, rennes):
-    """With delayed deletion, at whichever site each is done."""
+def test_p8_data_deleted_by_glance_scrubber_is_freed_immediately(
+    lab, paris, rennes
+):
+    """With delayed deletion, regardless of the site that runs each step."""
     own = stored(paris, text_of(500_000, 3), 'file')
     both = stored(paris, text_of(500_000, 4), 'geo', 'file')
     for image in (own, both):
@@ -219,8 +222,8 @@ def _delete(client, image):
 
 
 @pytest.mark.long
-def test_p4_a_site_that_is_retired_takes_nothing_more(lab, paris, rennes):
-    """Last: the site does not come back."""
+def test_p4_a_retired_site_rejects_writes(lab, paris, rennes):
+    """Must run last: the site stays retired."""
     held = stored(rennes, text_of(300_000, 5), 'geo')
     own = stored(rennes, text_of(300_000, 6), 'file')
     for image in (held, own):
@@ -230,8 +233,8 @@ def test_p4_a_site_that_is_retired_takes_nothing_more(lab, paris, rennes):
     )
     assert refused.returncode == 1 and '--force' in refused.stderr
     assert held in refused.stderr and own in refused.stderr
-    assert rennes.create()  # it takes part still
-    done = command(
+    assert rennes.create()  # it is still a member
+    result = command(
         lab,
         'paris',
         'glance-geo',
@@ -241,7 +244,11 @@ def test_p4_a_site_that_is_retired_takes_nothing_more(lab, paris, rennes):
         '--force',
         check=False,
     )
-    assert done.returncode == 0 and held in done.stderr and own in done.stderr
+    assert (
+        result.returncode == 0
+        and held in result.stderr
+        and own in result.stderr
+    )
     rows = json.loads(
         command(
             lab, 'paris', 'glance-geo', 'image', 'show', held, '-f', 'json'
@@ -268,8 +275,10 @@ def test_p4_a_site_that_is_retired_takes_nothing_more(lab, paris, rennes):
     assert rennes.show(own) and rennes.read(held).content
 
 
-def test_guests_are_cloned_where_placement_wants_the_image(lab, paris, rennes):
-    """From a file store, in place of rbd."""
+def test_images_are_materialized_where_placement_requires_them(
+    lab, paris, rennes
+):
+    """A file store stands in for rbd."""
     data = text_of(3_000_000, 9)
     image = paris.create(
         data=data,
@@ -286,9 +295,9 @@ def test_guests_are_cloned_where_placement_wants_the_image(lab, paris, rennes):
             60,
         )
         (own,) = [
-            each['url']
-            for each in client.show(image)['locations']
-            if each['url'].startswith('file:')
+            location['url']
+            for location in client.show(image)['locations']
+            if location['url'].startswith('file:')
         ]
         assert f'/{site}/' in own
         assert Path(own.removeprefix('file://')).read_bytes() == data

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Metadata moves between engines, files and SQL, and arrives whole."""
+"""Metadata migrates without loss between backends, files and SQL."""
 
 import datetime
 import json
@@ -29,18 +29,25 @@ sql = migrations.sql  # a fixture
         pytest.param('riak', 'redis', marks=pytest.mark.long),
     ],
 )
-def test_between_engines_and_back(source, target, tmp_path):
+def test_migration_between_backends_resumes_and_verifies(
+    source, target, tmp_path
+):
     urls = [metadata_backends.url(name, tmp_path) for name in (source, target)]
     fill(urls[0])
     config = configure(tmp_path, urls[1])
-    # Cut off in the middle, it goes on.
+    # An interrupted migration resumes.
     half = api.load(urls[1], site=SITE)
     half.records.merge(api.load(urls[0], site=SITE).records.get('image', 'i7'))
     half.close()
-    done = json.loads(
+    result = json.loads(
         command(config, 'metadata', 'migrate', '--from', urls[0], '-f', 'json')
     )
-    assert done == {'records': 30, 'copied': 29, 'present': 1, 'differing': 0}
+    assert result == {
+        'records': 30,
+        'copied': 29,
+        'present': 1,
+        'differing': 0,
+    }
     again = json.loads(
         command(config, 'metadata', 'migrate', '--from', urls[0], '-f', 'json')
     )
@@ -68,10 +75,10 @@ def test_through_a_file(tmp_path):
     assert file.stat().st_mode & 0o077 == 0
     other = metadata_backends.url('sqlite', tmp_path)
     config = configure(tmp_path, other)
-    done = json.loads(
+    result = json.loads(
         command(config, 'metadata', 'import', str(file), '-f', 'json')
     )
-    assert done == {'records': 30, 'changed': 30}
+    assert result == {'records': 30, 'changed': 30}
     data = file.read_bytes()
     file.write_bytes(data[: len(data) // 2])
     assert 'is truncated' in command(
@@ -92,10 +99,10 @@ def test_through_a_file(tmp_path):
 def test_from_glances_sql_database(sql, target, tmp_path):
     url = metadata_backends.url(target, tmp_path)
     config = configure(tmp_path, url)
-    done = json.loads(
+    result = json.loads(
         command(config, 'metadata', 'migrate', '--from', sql, '-f', 'json')
     )
-    assert done == {'records': 5, 'copied': 5, 'present': 0, 'differing': 0}
+    assert result == {'records': 5, 'copied': 5, 'present': 0, 'differing': 0}
     assert (
         json.loads(
             command(config, 'metadata', 'migrate', '--from', sql, '-f', 'json')
@@ -140,9 +147,10 @@ def test_a_database_that_is_not_there_is_one_clear_error(tmp_path):
     assert 'Traceback' not in text and 'No such file' in text
 
 
-def test_the_guides_order_ends_well(tmp_path):
-    """A Glance's database as its own commands make it, and our commands in
-    the order of the operator guide."""
+def test_the_guides_migration_steps_succeed(tmp_path):
+    """Run the operator guide's commands, in order, on a database that
+    ``glance-manage`` created.
+    """
     metadefs = Path(sys.prefix) / 'etc' / 'glance' / 'metadefs'
     if not metadefs.is_dir():
         pytest.skip('Glance was installed without its metadata definitions')
@@ -177,7 +185,7 @@ def test_the_guides_order_ends_well(tmp_path):
     config = configure(tmp_path, f'sqlite:///{tmp_path}/metadata.db')
     command(config, 'metadefs', 'load', '--path', str(metadefs))
     before = database.read_bytes()
-    done = json.loads(
+    result = json.loads(
         command(
             config,
             'metadata',
@@ -188,17 +196,19 @@ def test_the_guides_order_ends_well(tmp_path):
             'json',
         )
     )
-    assert done['copied'] == 1 and done['differing'] == 0
-    assert done['present'] == done['records'] - 1 > 30
+    assert result['copied'] == 1 and result['differing'] == 0
+    assert result['present'] == result['records'] - 1 > 30
     assert database.read_bytes() == before
 
 
-def test_what_cant_be_read_ends_with_an_error_that_names_it(tmp_path):
+def test_an_unreadable_record_is_named_in_the_error(tmp_path):
     url = f'sqlite:///{tmp_path}/ours.db'
     fill(url)
-    with sqlite3.connect(tmp_path / 'ours.db') as made:
-        made.execute("UPDATE entries SET value = x'01' WHERE key = 'image/i4'")
-    made.close()
+    with sqlite3.connect(tmp_path / 'ours.db') as connection:
+        connection.execute(
+            "UPDATE entries SET value = x'01' WHERE key = 'image/i4'"
+        )
+    connection.close()
     other = configure(tmp_path, f'sqlite:///{tmp_path}/other.db')
     text = command(other, 'metadata', 'migrate', '--from', url, ok=False)
     assert '1 records of the source are unreadable or invalid' in text
@@ -208,7 +218,7 @@ def test_what_cant_be_read_ends_with_an_error_that_names_it(tmp_path):
         config, 'metadata', 'export', str(tmp_path / 'all.geo'), ok=False
     )
     assert 'image/i4' in text
-    done = json.loads(
+    result = json.loads(
         command(
             config,
             'metadata',
@@ -218,4 +228,4 @@ def test_what_cant_be_read_ends_with_an_error_that_names_it(tmp_path):
             'json',
         )
     )
-    assert done == {'records': 29, 'changed': 0}
+    assert result == {'records': 29, 'changed': 0}

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whatever fails, and wherever: what Glance answers has nothing of an error's
-own text, which has paths, addresses and secrets.
+"""Glance's responses never include an exception's internal text, which may
+contain paths, addresses and secrets.
 
-Each of our errors, and what the system raises, is thrown under each request,
-in process.
+Each of the package's errors, and several system errors, is injected into each
+request, in process.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ SPACE = '/v2/metadefs/namespaces'
 
 
 def kinds(above=errors.GeoError):
-    """Return all errors of ours that are loaded."""
+    """Return all loaded error classes of the package."""
     return [
         above,
         *(kind for below in above.__subclasses__() for kind in kinds(below)),
@@ -49,7 +49,7 @@ def kinds(above=errors.GeoError):
 
 
 def poisoned():
-    """Return one of each, as if a library's text had got into it."""
+    """Return one error of each class, containing a library's sensitive text."""
     return [
         *(kind(TEXT) for kind in dict.fromkeys(kinds())),
         OSError(13, TEXT, '/run/secret/agent.sock'),
@@ -62,7 +62,7 @@ def poisoned():
 
 @contextlib.contextmanager
 def failing(error, targets):
-    """Have calls raise an error."""
+    """Make the target calls raise an error."""
     with contextlib.ExitStack() as stack:
         for owner, name in targets:
             stack.enter_context(
@@ -76,7 +76,7 @@ METADATA = [
     for name, its in inspect.getmembers(RecordStore)
     if inspect.isfunction(its) and name[0] != '_'
 ]
-BITS = [
+IMAGE_DATA = [
     (geo_store, 'upload'),
     (geo_store.ImageReader, 'read'),
     (geo_store.ImageReader, 'manifest'),
@@ -84,9 +84,10 @@ BITS = [
 ]
 
 
-def of_bits(image, queued, staged):
-    """Return (method, path, headers, body) of what users do with bits; the
-    last ones are about an import that has failed."""
+def data_requests(image, queued, staged):
+    """Return (method, path, headers, body) of requests for image data; the
+    last ones concern a failed import.
+    """
     return [
         ('GET', f'/v2/images/{image}/file', {}, b''),
         ('GET', f'/v2/images/{image}/file', {'Range': 'bytes=1-2'}, b''),
@@ -103,8 +104,8 @@ def of_bits(image, queued, staged):
     ]
 
 
-def of_metadata(image, queued, staged):
-    """Return the same of what users do with metadata."""
+def metadata_requests(image, queued, staged):
+    """Return (method, path, headers, body) of requests for metadata."""
     name = json.dumps([{'op': 'add', 'path': '/x', 'value': 'y'}])
     return [
         ('GET', '/v2/images', {}, b''),
@@ -127,21 +128,22 @@ def of_metadata(image, queued, staged):
 
 
 class Poisoned(OnGeo, functional.SynchronousAPIBase):
-    """Puts all requests to a Glance in which something fails."""
+    """Sends all requests to a Glance with an injected failure."""
 
     __test__ = False
     metadata_engine = 'memory'
     targets = ()
     step = 1
-    """Each error is thrown under one request in so many."""
+    """Each error is injected into one in this many requests."""
 
     def runTest(self):
         self.start_server(enable_cache=False)
         self.answers = []
         images = None
         for number, error in enumerate(poisoned()):
-            # Where all of the metadata fails, nothing changes.
-            if images is None or self.targets is BITS:
+            # If every metadata call fails, the images stay unchanged and can
+            # be reused.
+            if images is None or self.targets is IMAGE_DATA:
                 images = self.make('file'), self.make(), self.make('stage')
             requests = self.requests(*images)
             for request in requests[number % self.step :: self.step]:
@@ -178,9 +180,9 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
                     in ('failure', 'success')
                 )
             )
-        said = f'{answer.headers}\n{answer.text}'
-        found = [word for word in POISON if word in said]
-        assert not found, (type(error).__name__, method, path, said)
+        response_text = f'{answer.headers}\n{answer.text}'
+        leaked = [word for word in POISON if word in response_text]
+        assert not leaked, (type(error).__name__, method, path, response_text)
         self.answers.append(
             (
                 type(error),
@@ -195,14 +197,18 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
 @pytest.mark.parametrize(
     'targets, requests, step',
     [
-        pytest.param(METADATA, of_metadata, 4, id='some of metadata'),
+        pytest.param(METADATA, metadata_requests, 4, id='some of metadata'),
         pytest.param(
-            METADATA, of_metadata, 1, id='metadata', marks=pytest.mark.long
+            METADATA,
+            metadata_requests,
+            1,
+            id='metadata',
+            marks=pytest.mark.long,
         ),
-        pytest.param(BITS, of_bits, 1, id='bits'),
+        pytest.param(IMAGE_DATA, data_requests, 1, id='bits'),
     ],
 )
-def test_p7_users_are_told_nothing_of_an_errors_own_text(
+def test_p7_responses_do_not_leak_internal_error_text(
     glance_work_folder, monkeypatch, targets, requests, step
 ):
     monkeypatch.chdir(glance_work_folder)
@@ -216,21 +222,21 @@ def test_p7_users_are_told_nothing_of_an_errors_own_text(
     case.run(result)
     for _, text in (*result.errors, *result.failures):
         pytest.fail(text)
-    failed = [its for its in case.answers if its[3] >= 400]
+    failed = [answer for answer in case.answers if answer[3] >= 400]
     assert len(failed) > len(kinds()) * 3
-    # What is wrong and what to do is said in words.
-    if targets is BITS:
+    # The response states the problem and the remedy.
+    if targets is IMAGE_DATA:
         (text,) = {
-            its[4]
-            for its in failed
-            if its[:3] == (errors.ImageDataUnavailable, 'GET', 'file')
+            answer[4]
+            for answer in failed
+            if answer[:3] == (errors.ImageDataUnavailable, 'GET', 'file')
         }
         assert (
             'is not stored at site test' in text and 'Try again later' in text
         )
 
 
-def test_each_error_is_told_with_what_to_do():
+def test_each_user_message_includes_advice():
     for error in (
         *poisoned(),
         errors.MetadataQuotaExceeded.public('too much'),

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``glance-geo prefetch`` brings images to real sites before somebody asks for
-them there, also to one that was cut off when the operator asked."""
+"""``glance-geo prefetch`` transfers images to real sites before users request
+them, including a site that was disconnected when the command ran.
+"""
 
 import json
 import random
@@ -8,7 +9,7 @@ import random
 from tests.support.labs import command, wait
 
 
-def test_p9_a_site_that_was_cut_off_gets_what_was_staged(lab, sites):
+def test_p9_a_reconnected_site_receives_prefetched_images(lab, sites):
     paris, _, nantes = sites
     data = random.Random(51).randbytes(3_000_000)
     image = paris.create('golden', data=data)
@@ -27,8 +28,15 @@ def test_p9_a_site_that_was_cut_off_gets_what_was_staged(lab, sites):
         }
 
     lab.isolate('nantes')
-    asked = ('--image', 'golden', '--sites', 'rennes,nantes', '--by', '06:00')
-    assert {row['site'] for row in run(*asked, '-f', 'json')} == {
+    options = (
+        '--image',
+        'golden',
+        '--sites',
+        'rennes,nantes',
+        '--by',
+        '06:00',
+    )
+    assert {row['site'] for row in run(*options, '-f', 'json')} == {
         'rennes',
         'nantes',
     }
@@ -38,15 +46,15 @@ def test_p9_a_site_that_was_cut_off_gets_what_was_staged(lab, sites):
     lab.kill('nantes', 'agent')
     lab.heal()
     lab.start('nantes', 'agent')
-    assert [row['late'] for row in run(*asked, '--wait', '-f', 'json')] == [
+    assert [row['late'] for row in run(*options, '--wait', '-f', 'json')] == [
         False,
         False,
     ]
-    # What is there needs no link any more.
+    # A prefetched image can be read without the link.
     lab.isolate('nantes')
     assert nantes.read(image).content == data
     lab.heal()
-    # Rules of the image go before what an operator asks for.
+    # The image's placement policy takes precedence over a prefetch request.
     local = paris.create(data=b'secret', geo_policy='local')
     done = run('--image', local, '--sites', 'rennes', check=False)
     assert done.returncode == 1
