@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bits in one site's own store: other sites say where they are, they count,
-and that site frees them."""
+"""Image data in a site-local store.
+
+Other sites report where the data is and count it in quotas. The site that owns
+the store deletes it.
+"""
 
 import threading
 from types import SimpleNamespace
@@ -38,70 +41,70 @@ sites_of_agents = agents.sites
 
 @pytest.fixture
 def sites():
-    made = [
+    data_apis = [
         api.load('memory://', site=name, scheme=lambda: 'geo')
         for name in ('paris', 'rennes')
     ]
-    yield made
-    for data_api in made:
+    yield data_apis
+    for data_api in data_apis:
         data_api.close()
 
 
 def delete(data_api):
-    for each in seen(data_api):
-        data_api.image_location_delete(ADMIN, ID, each['id'], 'deleted')
+    for entry in seen(data_api):
+        data_api.image_location_delete(ADMIN, ID, entry['id'], 'deleted')
     data_api.image_update(ADMIN, ID, {'status': 'deleted'}, purge_props=True)
     data_api.image_destroy(ADMIN, ID)
 
 
 def freed_by(data_api, free=None, trash_days=0.0):
-    """Run what frees a site's own stores once; return what it freed."""
+    """Run the site-local store cleaner once and return the deleted locations."""
     freed = []
-    own = site_local_stores.SiteLocalStoreCleaner(
+    cleaner = site_local_stores.SiteLocalStoreCleaner(
         data_api.records.site,
         data_api.records,
         free or (lambda url, store: freed.append((url, store))),
         trash_days,
     )
-    follower = ImageWatcher(data_api.records, [own])
-    follower.run_once()
-    own.check_trash()
-    follower.start()
-    wait(lambda: not own._queue._waiting)
-    follower.stop()
+    watcher = ImageWatcher(data_api.records, [cleaner])
+    watcher.run_once()
+    cleaner.check_trash()
+    watcher.start()
+    wait(lambda: not cleaner._queue._waiting)
+    watcher.stop()
     return freed
 
 
-def test_p9_other_sites_say_where_the_bits_are(sites):
+def test_p9_other_sites_report_where_the_data_is(sites):
     paris, rennes = sites
     create(paris, FILE)
     merge_all(*sites)
     assert urls(paris) == {FILE}
-    (there,) = seen(rennes)
-    assert geo_location.is_remote(there['url'])
-    # Neither a path, nor a store that this site might have.
-    assert FILE not in there['url'] and there['metadata'] == {'store': None}
+    (remote,) = seen(rennes)
+    assert geo_location.is_remote(remote['url'])
+    # The placeholder names neither a path nor a store that this site may have.
+    assert FILE not in remote['url'] and remote['metadata'] == {'store': None}
     parsed = SignedLocation({}, None)
-    parsed.parse_uri(there['url'])
+    parsed.parse_uri(remote['url'])
     assert parsed.parsed.places == ('paris/file',)
-    assert parsed.get_uri() == there['url']
+    assert parsed.get_uri() == remote['url']
     (listed,) = rennes.image_get_all(ADMIN, {'deleted': False})
-    assert listed['locations'] == [there]
+    assert listed['locations'] == [remote]
 
 
-def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
+def test_a_placeholder_location_is_never_stored(sites):
     paris, rennes = sites
     create(paris, FILE)
     merge_all(*sites)
     before = resolved_values(rennes.records.get('image', ID))
-    (there,) = seen(rennes)
-    rennes.image_update(ADMIN, ID, {'name': 'y', 'locations': [there]})
-    rennes.image_update(ADMIN, ID, {'locations': [{**there, 'id': None}]})
-    rennes.image_location_delete(ADMIN, ID, there['id'], 'deleted')
+    (remote,) = seen(rennes)
+    rennes.image_update(ADMIN, ID, {'name': 'y', 'locations': [remote]})
+    rennes.image_update(ADMIN, ID, {'locations': [{**remote, 'id': None}]})
+    rennes.image_location_delete(ADMIN, ID, remote['id'], 'deleted')
     from glance.common.exception import BadStoreUri
 
     with pytest.raises(BadStoreUri):
-        rennes.image_location_add(ADMIN, ID, there)
+        rennes.image_location_add(ADMIN, ID, remote)
     after = resolved_values(rennes.records.get('image', ID))
     assert {
         name: value
@@ -112,15 +115,15 @@ def test_what_stands_for_bits_elsewhere_is_never_stored(sites):
         for name, value in before.items()
         if name not in ('name', 'updated_at')
     }
-    # A location of its own takes its place.
-    rennes.image_update(ADMIN, ID, {'locations': [there, location(GEO)]})
+    # A real location replaces the placeholder.
+    rennes.image_update(ADMIN, ID, {'locations': [remote, location(GEO)]})
     assert urls(rennes) == {GEO}
     merge_all(*sites)
     assert urls(paris) == {FILE, GEO}
 
 
 @pytest.mark.parametrize('status', ['queued', 'importing', 'saving'])
-def test_nothing_stands_for_bits_that_are_not_there_yet(sites, status):
+def test_no_placeholder_before_the_upload_completes(sites, status):
     paris, rennes = sites
     create(paris, FILE, status=status)
     merge_all(*sites)
@@ -141,7 +144,7 @@ def test_quotas_count_the_locations_of_all_sites(sites):
     assert rennes.user_get_storage_usage(ADMIN, 'one') == 0
 
 
-def test_what_is_deleted_elsewhere_is_freed_where_it_is(sites):
+def test_the_owning_site_frees_data_deleted_elsewhere(sites):
     paris, rennes = sites
     create(paris, GEO, FILE)
     merge_all(*sites)
@@ -155,8 +158,8 @@ def test_what_is_deleted_elsewhere_is_freed_where_it_is(sites):
     assert not trashed(rennes)
 
 
-def test_what_can_not_be_freed_now_is_freed_later(sites):
-    """... and its tombstone is kept until then."""
+def test_a_failed_deletion_is_retried(sites):
+    """The tombstone is kept until the deletion succeeds."""
     paris, rennes = sites
     create(paris, FILE)
     merge_all(*sites)
@@ -168,33 +171,33 @@ def test_what_can_not_be_freed_now_is_freed_later(sites):
         tried.set()
         raise errors.StoreUnusable('mount is away')
 
-    own = site_local_stores.SiteLocalStoreCleaner(
+    cleaner = site_local_stores.SiteLocalStoreCleaner(
         'paris', paris.records, busy, 0.0
     )
-    follower = ImageWatcher(paris.records, [own])
-    follower.start()
+    watcher = ImageWatcher(paris.records, [cleaner])
+    watcher.start()
     assert tried.wait(20)
-    wait(lambda: own.failed)
-    follower.stop()
-    assert 'mount is away' in own.failed[ID]
+    wait(lambda: cleaner.failed)
+    watcher.stop()
+    assert 'mount is away' in cleaner.failed[ID]
     for one, other in (sites, sites[::-1]):
         one.records.advance(other.records.vector())
     for data_api in sites:
-        found = tombstone_gc.TombstoneStats()
-        tombstone_gc.collect(data_api.records, ['paris'], 0, found)
-        assert found.blocked_by == {'paris': 1}
-        # Not for the sake of a site that does not take part any more.
+        stats = tombstone_gc.TombstoneStats()
+        tombstone_gc.collect(data_api.records, ['paris'], 0, stats)
+        assert stats.blocked_by == {'paris': 1}
+        # A site that is no longer a member does not block the tombstone.
         assert not pending_deletions(
             data_api.records.get('image', ID), ['rennes']
         )
     assert freed_by(paris) == [(FILE, 'file')]
     paris.records.join_round(None, begin=True)
-    found = tombstone_gc.TombstoneStats()
-    tombstone_gc.collect(paris.records, ['paris'], 0, found)
-    assert found.collected == 1
+    stats = tombstone_gc.TombstoneStats()
+    tombstone_gc.collect(paris.records, ['paris'], 0, stats)
+    assert stats.collected == 1
 
 
-def test_bits_in_the_trash_are_freed_when_they_leave_it(sites):
+def test_trashed_data_is_freed_when_it_expires(sites):
     paris, rennes = sites
     create(paris, FILE)
     merge_all(*sites)
@@ -205,30 +208,30 @@ def test_bits_in_the_trash_are_freed_when_they_leave_it(sites):
     assert freed_by(paris) == [(FILE, 'file')]
 
 
-def test_a_scrubber_frees_what_waits_for_it_at_its_site(sites):
+def test_the_scrubber_frees_pending_deletes_at_its_site(sites):
     paris, rennes = sites
     create(paris, FILE)
     merge_all(*sites)
     delayed_deletion(rennes)
     assert freed_by(rennes) == []
     merge_all(*sites)
-    assert freed_by(paris) == []  # it may be restored still
+    assert freed_by(paris) == []  # the image can still be restored
     from glance.context import get_admin_context
 
     context = get_admin_context(show_deleted=True)
     (image,) = paris.image_get_all(
         context, {'deleted': True, 'status': 'pending_delete'}
     )
-    assert [(each['url'], each['status']) for each in image['locations']] == [
-        (FILE, 'pending_delete')
-    ]
+    assert [
+        (entry['url'], entry['status']) for entry in image['locations']
+    ] == [(FILE, 'pending_delete')]
     scrub(paris)
     assert freed_by(paris) == []
     merge_all(*sites)
     assert not trashed(rennes)
 
 
-def test_what_freeing_takes_for_freed(monkeypatch):
+def test_which_store_errors_count_as_deleted(monkeypatch):
     import glance_store
     from oslo_config import cfg
 
@@ -262,7 +265,7 @@ def test_what_freeing_takes_for_freed(monkeypatch):
         free(FILE, 'gone')
 
 
-def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
+def test_image_copier_sends_a_copy_image_import(monkeypatch):
     from oslo_config import cfg
 
     from glance_geo.assembly import site_local_stores as edge
@@ -278,7 +281,7 @@ def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
     )
     copy = edge.image_copier(conf)
     conf([])
-    # Glance can only read what is on the web.
+    # Glance's HTTP store is read-only.
     assert edge.names(conf) == {'ceph'}
     conf.register_opt(cfg.StrOpt('geo_materialize'), 'glance_geo')
     conf.set_override('geo_materialize', 'ceph', 'glance_geo')
@@ -289,18 +292,18 @@ def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
     with pytest.raises(errors.Unreachable, match='worker_self_reference_url'):
         copy(ID, 'ceph')
     conf.set_override('worker_self_reference_url', 'http://here/')
-    asked = []
+    requests = []
     answer = SimpleNamespace(status_code=202, text='for all\nto see')
     session = SimpleNamespace(
-        post=lambda url, **more: asked.append((url, more['json'])) or answer
+        post=lambda url, **more: requests.append((url, more['json'])) or answer
     )
     monkeypatch.setattr(edge, '_session', lambda conf: session)
     copy(ID, 'ceph')
     body = {'method': {'name': 'copy-image'}, 'stores': ['ceph']}
-    assert asked == [(f'http://here/v2/images/{ID}/import', body)]
-    # Peers give images their ids.
+    assert requests == [(f'http://here/v2/images/{ID}/import', body)]
+    # Image ids can come from peers, so they must be escaped.
     copy(f'{ID}/actions/deactivate?', 'ceph')
-    assert asked[-1][0].endswith(f'{ID}%2Factions%2Fdeactivate%3F/import')
+    assert requests[-1][0].endswith(f'{ID}%2Factions%2Fdeactivate%3F/import')
     for status, kind in (
         (401, errors.Unreachable),
         (503, errors.Unreachable),
@@ -314,38 +317,38 @@ def test_how_glance_is_asked_to_copy_an_image(monkeypatch):
             copy(ID, 'ceph')
 
 
-def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
+def test_a_required_replica_is_materialized_once_complete(sites_of_agents):
     paris, rennes, nantes = sites_of_agents
-    asked, failed = [], []
+    requests, failed = [], []
     refusals = iter([errors.PeerRefused('403')])
 
     def copy(image, store):
-        asked.append((image, store))
+        requests.append((image, store))
         failed.append(rennes.agent.status()['not_materialized'].get(image, ''))
         for refusal in refusals:
             raise refusal
 
     for site in (rennes, nantes):
-        its = site.agent.storage.materializer
-        its.stores, its.copy = {'ceph'}, copy
+        materializer = site.agent.storage.materializer
+        materializer.stores, materializer.copy = {'ceph'}, copy
     fills = rennes.agent.storage.materializer
     fills._queue._retry = 0.1
-    # At nantes it may be read, and nobody wants it.
+    # Nantes may read the image, but placement requires no replica there.
     data = agents.data_of(3_000_000)
     paris.create(
         data, geo_policy='sites', geo_sites='rennes', geo_materialize='ceph'
     )
-    wait(lambda: asked)
-    (there,) = [
-        told
-        for told in replicas.read_reports(
+    wait(lambda: requests)
+    (remote,) = [
+        report
+        for report in replicas.read_reports(
             rennes.records,
             read_image_info(rennes.records.get('image', agents.IMAGE)),
             ['rennes/rennes'],
         )
     ]
-    assert is_complete_replica(there.report)
-    # It began, and had to begin again: then something is wrong.
+    assert is_complete_replica(remote.report)
+    # An import that was accepted but has to be repeated counts as a failure.
     wait(lambda: len(failed) > 2)
     assert failed[:2] == ['', 'store ceph: 403']
     assert 'see the log of glance-api' in failed[2]
@@ -367,4 +370,4 @@ def test_what_placement_wants_here_is_copied_once_it_is_whole(sites_of_agents):
     )
     rennes.agent.sync_service.written()
     wait(lambda: not fills.failed and not len(fills._queue))
-    assert set(asked) == {(agents.IMAGE, 'ceph')}
+    assert set(requests) == {(agents.IMAGE, 'ceph')}

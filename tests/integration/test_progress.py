@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: what is held of an image at every site, in one set of words, and told to
-the others without a write for every chunk."""
+"""P9: replication progress uses the same states at every site, and is reported
+without a write per chunk.
+"""
 
 import contextlib
 import json
@@ -44,7 +45,7 @@ pytestmark = pytest.mark.system
 
 authority = agents.authority  # fixtures
 sites = agents.sites
-WANTED = Decision(True, True, 'geo_policy=everywhere')
+REQUIRED = Decision(True, True, 'geo_policy=everywhere')
 ALLOWED = Decision(False, True, 'geo_policy=on-demand')
 MINIMAL = {
     'image': IMAGE,
@@ -82,47 +83,50 @@ held = st.builds(
 
 @given(
     st.none() | counts,
-    st.sampled_from([WANTED, ALLOWED]),
+    st.sampled_from([REQUIRED, ALLOWED]),
     st.booleans(),
     st.none() | held,
 )
-def test_p9_whatever_is_told_one_word_and_true_numbers(
+def test_p9_any_report_gives_a_valid_state_and_consistent_numbers(
     size, decision, ready, holding
 ):
-    found = progress.compute_progress(size, decision, ready, holding, 5)
-    assert isinstance(found.state, ReplicaState)
-    assert (found.percent == 100) == (found.state is ReplicaState.COMPLETE)
-    assert 0 <= found.percent <= 100
-    assert size is None or 0 <= found.present_bytes <= size
+    result = progress.compute_progress(size, decision, ready, holding, 5)
+    assert isinstance(result.state, ReplicaState)
+    assert (result.percent == 100) == (result.state is ReplicaState.COMPLETE)
+    assert 0 <= result.percent <= 100
+    assert size is None or 0 <= result.present_bytes <= size
     if ready and decision.required:
         assert (
-            found.state is ReplicaState.COMPLETE
-            or found.state in progress.PULL_STATES
+            result.state is ReplicaState.COMPLETE
+            or result.state in progress.PULL_STATES
         )
     else:
-        assert found.state not in progress.PULL_STATES
-    assert json.dumps(progress.as_fields(found, 7))
+        assert result.state not in progress.PULL_STATES
+    assert json.dumps(progress.as_fields(result, 7))
 
 
 def test_p9_a_report_without_optional_entries_is_read():
-    found = progress.compute_progress(4000, ALLOWED, True, MINIMAL)
-    assert (found.state, found.present_bytes, found.percent) == (
+    result = progress.compute_progress(4000, ALLOWED, True, MINIMAL)
+    assert (result.state, result.present_bytes, result.percent) == (
         ReplicaState.PARTIAL,
         3000,
         75.0,
     )
-    whole = progress.compute_progress(
-        4000, WANTED, True, {**MINIMAL, 'here': 40}
+    complete = progress.compute_progress(
+        4000, REQUIRED, True, {**MINIMAL, 'here': 40}
     )
-    assert (whole.state, whole.present_bytes) == (ReplicaState.COMPLETE, 4000)
+    assert (complete.state, complete.present_bytes) == (
+        ReplicaState.COMPLETE,
+        4000,
+    )
     assert (
-        progress.compute_progress(4000, WANTED, True, None).state
+        progress.compute_progress(4000, REQUIRED, True, None).state
         is ReplicaState.WAITING
     )
 
 
-def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
-    told, writes = None, 0
+def test_p9_pull_reports_are_throttled_except_for_completion():
+    reported, writes = None, 0
     for here in range(20_001):
         now = {
             **MINIMAL,
@@ -134,14 +138,14 @@ def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
         if here == 20_000:
             now = {**MINIMAL, 'here': here, 'total': here}
             assert (
-                replica_reports.change_urgency(told, now)
+                replica_reports.change_urgency(reported, now)
                 is ReportUrgency.IMMEDIATE
             )
         elif (
-            replica_reports.change_urgency(told, now)
+            replica_reports.change_urgency(reported, now)
             is not ReportUrgency.NOTHING
         ):
-            told, writes = now, writes + 1
+            reported, writes = now, writes + 1
     assert 90 < writes < 110
     assert (
         replica_reports.change_urgency(now, replica_reports.as_removed(now))
@@ -149,8 +153,8 @@ def test_p9_a_pull_is_told_in_few_writes_and_its_end_at_once():
     )
 
 
-def test_p9_a_failure_is_told_once_and_not_at_each_try():
-    told, writes = None, 0
+def test_p9_a_failure_is_not_reported_on_every_retry():
+    reported, writes = None, 0
     for tries in range(1, 500):
         pull = {
             'state': 'failed',
@@ -161,35 +165,33 @@ def test_p9_a_failure_is_told_once_and_not_at_each_try():
         }
         now = {**replica_reports.as_removed(MINIMAL), 'data': 0, 'pull': pull}
         if (
-            replica_reports.change_urgency(told, now)
+            replica_reports.change_urgency(reported, now)
             is not ReportUrgency.NOTHING
         ):
-            told, writes = now, writes + 1
+            reported, writes = now, writes + 1
     assert writes <= 10
     assert (
         replica_reports.change_urgency(
-            told, {**now, 'pull': {**pull, 'error': 'site b is away'}}
+            reported, {**now, 'pull': {**pull, 'error': 'site b is away'}}
         )
         is ReportUrgency.STATE_CHANGE
     )
 
 
-def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
-    monkeypatch,
-):
+def test_p9_failure_reports_are_throttled_but_not_lost(monkeypatch):
     monkeypatch.setattr(reporter, '_SECONDS', 3600)
-    log = RecordStore(MemoryBackend(), 'paris')
-    tells = reporter.ReplicaReporter(log, 'paris/paris')
+    records = RecordStore(MemoryBackend(), 'paris')
+    replica_reporter = reporter.ReplicaReporter(records, 'paris/paris')
 
     def written():
-        found = [
+        result = [
             resolved_values(record)['holding']
-            for record in log.list('holding')
+            for record in records.list('holding')
         ]
-        return {holding['image']: holding for holding in found}
+        return {holding['image']: holding for holding in result}
 
     for number in range(200):
-        tells.publish(
+        replica_reporter.publish(
             {
                 **replica_reports.as_removed(MINIMAL),
                 'image': f'i{number}',
@@ -198,44 +200,44 @@ def test_p9_many_failures_are_few_writes_and_all_are_told_in_the_end(
             }
         )
     assert len(written()) == reporter._BURST
-    # That one is whole is told at once, and not what was to be told before.
-    tells.publish({**MINIMAL, 'image': 'i199', 'here': 40})
+    # Completion is reported at once, and replaces the pending older report.
+    replica_reporter.publish({**MINIMAL, 'image': 'i199', 'here': 40})
     assert written()['i199']['here'] == 40
-    tells._limiter = EventRateLimiter(200, 3600)
-    tells.flush()
+    replica_reporter._limiter = EventRateLimiter(200, 3600)
+    replica_reporter.flush()
     assert len(written()) == 200 and written()['i199']['here'] == 40
-    assert not tells._deferred
+    assert not replica_reporter._deferred
 
 
-def test_p9_a_transfer_is_few_writes_and_its_last_step_is_told(monkeypatch):
-    """Each write is an exchange at every site."""
+def test_p9_throttled_reports_include_the_last_step(monkeypatch):
+    """Each write causes a sync at every site."""
     now = [0.0]
     monkeypatch.setattr(
         reporter, 'time', SimpleNamespace(monotonic=lambda: now[0])
     )
-    log = RecordStore(MemoryBackend(), 'paris')
-    tells = reporter.ReplicaReporter(log, 'paris/paris')
+    records = RecordStore(MemoryBackend(), 'paris')
+    replica_reporter = reporter.ReplicaReporter(records, 'paris/paris')
 
-    def told():
-        found = [
+    def reported():
+        result = [
             resolved_values(record)['holding']
-            for record in log.list('holding')
+            for record in records.list('holding')
         ]
-        return {holding['image']: holding['here'] for holding in found}
+        return {holding['image']: holding['here'] for holding in result}
 
     for here in range(1, 36):
         for image in 'ab':
-            tells.publish({**MINIMAL, 'image': image, 'here': here})
+            replica_reporter.publish({**MINIMAL, 'image': image, 'here': here})
         now[0] += 1
-        tells.flush()
-        assert {*told().values()} == {1 if here < 30 else 30}
+        replica_reporter.flush()
+        assert {*reported().values()} == {1 if here < 30 else 30}
     now[0] += reporter._REST_SECONDS
-    tells.flush()
-    assert told() == {'a': 35, 'b': 35}
+    replica_reporter.flush()
+    assert reported() == {'a': 35, 'b': 35}
 
 
-def test_p9_progress_does_not_fall_back_while_all_is_looked_for():
-    """That takes seconds where there are millions of chunks."""
+def test_p9_progress_does_not_regress_during_a_recount():
+    """A recount takes seconds if there are millions of chunks."""
     seen = []
 
     class Store:
@@ -256,27 +258,27 @@ def test_p9_progress_does_not_fall_back_while_all_is_looked_for():
             )
 
         def count(self, images, manifest):
-            if held._counted[IMAGE, b'm'].counts is not None:
+            if cache._counted[IMAGE, b'm'].counts is not None:
                 seen.append(
                     (
-                        held.get_counts([IMAGE], b'm'),
-                        held.present_bytes([IMAGE], b'm'),
+                        cache.get_counts([IMAGE], b'm'),
+                        cache.present_bytes([IMAGE], b'm'),
                     )
                 )
             return self.here, 100, self.here
 
     store = Store()
-    held = ChunkCountCache(store)
-    held.count([IMAGE], b'm')
-    held.add_received(IMAGE, b'm', 20, 20)
+    cache = ChunkCountCache(store)
+    cache.count([IMAGE], b'm')
+    cache.add_received(IMAGE, b'm', 20, 20)
     store.here = 30
     for _ in range(2):
-        assert held.present_bytes([IMAGE], b'm') == 300
-        held.count([IMAGE], b'm')
+        assert cache.present_bytes([IMAGE], b'm') == 300
+        cache.count([IMAGE], b'm')
     assert seen == [((30, 100, 30), 300)] * 2
 
 
-def test_an_image_is_known_to_be_whole_when_its_last_chunk_came():
+def test_the_last_chunk_triggers_a_recount():
     class Store:
         here, looks = 30, 0
 
@@ -294,21 +296,22 @@ def test_an_image_is_known_to_be_whole_when_its_last_chunk_came():
 
         def count(self, images, manifest):
             self.looks += 1
-            threading.Event().wait(0.2)  # the next may be four seconds later
+            # delays the next recount by four seconds
+            threading.Event().wait(0.2)
             return self.here, 100, self.here
 
     store = Store()
-    held = ChunkCountCache(store)
-    assert held.get_counts([IMAGE], b'm')[0] == 30
-    held.add_received(IMAGE, b'm', 69, 69)
-    assert held.get_counts([IMAGE], b'm')[0] == 99
+    cache = ChunkCountCache(store)
+    assert cache.get_counts([IMAGE], b'm')[0] == 30
+    cache.add_received(IMAGE, b'm', 69, 69)
+    assert cache.get_counts([IMAGE], b'm')[0] == 99
     assert store.looks == 1
     store.here = 100
-    held.add_received(IMAGE, b'm', 1, 1)
-    assert held.get_counts([IMAGE], b'm') == (100, 100, 100)
+    cache.add_received(IMAGE, b'm', 1, 1)
+    assert cache.get_counts([IMAGE], b'm') == (100, 100, 100)
 
 
-def test_a_budget_is_spent_and_comes_back():
+def test_the_event_rate_limiter_empties_and_refills():
     budget = EventRateLimiter(3, 3600)
     assert [
         budget.take(2),
@@ -339,7 +342,7 @@ def test_a_budget_is_spent_and_comes_back():
         ({'pull': {'error': 'x' * 5000}}, False),
     ],
 )
-def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
+def test_p7_pull_reports_from_peers_are_validated(changes, is_fine):
     record = Record(
         'holding',
         'x',
@@ -349,7 +352,7 @@ def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
     )
     if is_fine:
         validation.check_record(record)
-        # What this release does not know stays as it is.
+        # Entries unknown to this release are preserved.
         assert resolved_values(codec.decode(codec.encode(record)))[
             'holding'
         ] == {**MINIMAL, **changes}
@@ -359,10 +362,10 @@ def test_p7_what_peers_tell_of_a_pull_can_be_shown(changes, is_fine):
 
 
 @given(st.text())
-def test_p7_what_we_tell_passes_there(text):
-    told = replica_reports.shorten(text or 'x')
-    assert len(told) <= replica_reports.ERROR_MAXIMUM
-    assert not told or fields.is_name(told)
+def test_p7_shortened_errors_pass_validation(text):
+    reported = replica_reports.shorten(text or 'x')
+    assert len(reported) <= replica_reports.ERROR_MAXIMUM
+    assert not reported or fields.is_name(reported)
 
 
 def test_sizes_and_spans_are_short():
@@ -387,9 +390,10 @@ def _impatient(monkeypatch):
 
 @pytest.fixture
 def half(sites, monkeypatch):
-    """Rennes wants an image, and its only source goes away when it has a part.
+    """Make the only source fail after rennes has pulled part of an image.
 
-    :returns: the sites, and what tells how many more chunks will come
+    :returns: the sites, and a list whose item is the number of chunks that the
+        source will still send
     """
     paris, rennes, _ = sites
     peer, left = rennes.agent.peers['paris'], [150]
@@ -415,8 +419,8 @@ def half(sites, monkeypatch):
     return sites, left
 
 
-def at(site, of):
-    """How far the image is at one site, as another one has it."""
+def replica_status_at(site, of):
+    """Return the replica status of site ``of``, as ``site`` sees it."""
     record = site.records.get('image', IMAGE)
     if record is None:
         return None
@@ -434,23 +438,24 @@ def at(site, of):
 
 
 def show(site, monkeypatch, *arguments):
-    """What ``image show`` answers at a site."""
+    """Return the output of ``image show`` at a site."""
     return answer(images.ImageShow, site, monkeypatch, IMAGE, *arguments)
 
 
-def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
+def test_p9_compacted_reports_are_shown_like_single_ones(sites, monkeypatch):
     paris, rennes, nantes = sites
     paris.create(data_of(900_000), geo_policy='sites', geo_sites='rennes')
-    wait(lambda: at(nantes, 'rennes'))
+    wait(lambda: replica_status_at(nantes, 'rennes'))
     for name in ('paris', 'rennes'):
         wait(
             lambda n=name: (
-                at(nantes, n).progress.state is ReplicaState.COMPLETE
+                replica_status_at(nantes, n).progress.state
+                is ReplicaState.COMPLETE
             )
         )
 
     def rows(site):
-        """Less what a page rounds, or does not tell."""
+        """Return the rows without the columns that a page rounds or omits."""
         return [
             {
                 name: value
@@ -480,37 +485,40 @@ def test_p9_what_is_told_in_a_page_is_shown_like_the_rest(sites, monkeypatch):
     assert retirement.find_sole_replicas(nantes.records, 'paris') == []
 
 
-def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
-    half, monkeypatch
-):
+def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
     (paris, rennes, nantes), left = half
     for site in half[0]:
         wait(
             lambda s=site: (
-                at(s, 'rennes')
+                replica_status_at(s, 'rennes')
                 and (
-                    at(s, 'rennes').progress.state is ReplicaState.FAILED
-                    and at(s, 'rennes').progress.next_attempt
+                    replica_status_at(s, 'rennes').progress.state
+                    is ReplicaState.FAILED
+                    and replica_status_at(s, 'rennes').progress.next_attempt
                 )
             )
         )
-        found = at(site, 'rennes').progress
-        assert found.total_bytes == 9_000_000 and 30 < found.percent < 70
-        assert found.present_bytes == pytest.approx(
-            9e6 * found.percent / 100, abs=9e3
+        result = replica_status_at(site, 'rennes').progress
+        assert result.total_bytes == 9_000_000 and 30 < result.percent < 70
+        assert result.present_bytes == pytest.approx(
+            9e6 * result.percent / 100, abs=9e3
         )
-        assert (found.source, found.error) == (
+        assert (result.source, result.error) == (
             'paris',
             'site paris is unreachable; site nantes does not have the image data',
         )
-        assert found.since and found.retry_seconds
-        # Its agent counts what it holds by its own clock.
+        assert result.since and result.retry_seconds
+        # The agent of paris counts its chunks on its own schedule.
         wait(
             lambda s=site: (
-                at(s, 'paris').progress.state is ReplicaState.COMPLETE
+                replica_status_at(s, 'paris').progress.state
+                is ReplicaState.COMPLETE
             )
         )
-        assert at(site, 'nantes').progress.state is ReplicaState.NONE
+        assert (
+            replica_status_at(site, 'nantes').progress.state
+            is ReplicaState.NONE
+        )
     status = rennes.agent.status()
     assert status['pulls']['failed'] == 1
     assert [
@@ -540,31 +548,42 @@ def test_p9_a_pull_that_failed_half_way_is_told_alike_everywhere(
         table = show(site, monkeypatch)
         assert max(map(len, table.splitlines())) <= 120
         assert 'site paris is unreachable' in table and 'of 8.6 MiB' in table
-    # When it is there again, the rest comes, and everybody hears of it.
+    # When the source returns, the pull completes and all sites see that.
     left[0] = 1 << 30
     rennes.agent._on_site_reachable()
     for site in half[0]:
         wait(
             lambda s=site: (
-                at(s, 'rennes').progress.state is ReplicaState.COMPLETE
+                replica_status_at(s, 'rennes').progress.state
+                is ReplicaState.COMPLETE
             )
         )
-    assert at(paris, 'rennes').progress.source == 'paris'
+    assert replica_status_at(paris, 'rennes').progress.source == 'paris'
     assert not rennes.agent.status()['pulling']
 
 
-def test_p9_a_part_that_was_read_is_told_in_bytes(sites):
+def test_p9_a_partial_read_is_reported_in_bytes(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(9_000_000))
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest, start=4_000_000, length=1_000_000)
-    wait(lambda: at(nantes, 'rennes').progress.present_bytes >= 1_000_000)
-    assert at(nantes, 'rennes').progress.state is ReplicaState.PARTIAL
-    assert at(nantes, 'rennes').progress.present_bytes < 1_500_000
+    wait(
+        lambda: (
+            replica_status_at(nantes, 'rennes').progress.present_bytes
+            >= 1_000_000
+        )
+    )
+    assert (
+        replica_status_at(nantes, 'rennes').progress.state
+        is ReplicaState.PARTIAL
+    )
+    assert (
+        replica_status_at(nantes, 'rennes').progress.present_bytes < 1_500_000
+    )
 
 
 @pytest.mark.parametrize('news', ['a holder', 'a site', 'the image'])
-def test_p9_what_nobody_has_is_asked_for_again_once_there_is_news(
+def test_p9_a_failed_pull_is_retried_after_a_relevant_change(
     half, monkeypatch, news
 ):
     (paris, rennes, nantes), _ = half
@@ -572,10 +591,10 @@ def test_p9_what_nobody_has_is_asked_for_again_once_there_is_news(
 
     def postpone():
         with queue._lock:
-            found = queue._waiting.get(IMAGE)
-            if found is not None:
-                found.due += 3600
-            return found
+            result = queue._waiting.get(IMAGE)
+            if result is not None:
+                result.due += 3600
+            return result
 
     wait(postpone)
     monkeypatch.setattr(
@@ -610,12 +629,12 @@ def test_a_site_that_is_cut_off_is_not_asked_for_each_image(sites):
     paris, rennes, nantes = sites
     paris.create(data_of(100_000), geo_policy='local')
     wait(lambda: rennes.records.get('image', IMAGE))
-    bits = read_image_info(rennes.records.get('image', IMAGE))
-    (manifest,) = bits.manifests
-    rennes.agent.transfers.check_sources(bits, manifest)
+    image_info = read_image_info(rennes.records.get('image', IMAGE))
+    (manifest,) = image_info.manifests
+    rennes.agent.transfers.check_sources(image_info, manifest)
     paris.serving.stop()
     paris.serving = None
     wait(lambda: rennes.agent.syncs['paris'].reachable is False)
     with pytest.raises(errors.ImageDataUnavailable, match='paris') as caught:
-        rennes.agent.transfers.check_sources(bits, manifest)
+        rennes.agent.transfers.check_sources(image_info, manifest)
     assert caught.value.plain == 'site paris is unreachable'

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: the bits that a backup brings back stay until metadata says that their
-image is gone, whenever that comes."""
+"""P8: image data restored from a backup is kept until the metadata shows that
+its image was deleted, however late the metadata arrives.
+"""
 
 import io
 import types
@@ -19,22 +20,22 @@ from tests.support.chunks import IMAGE, OTHER, data_of
 
 @pytest.fixture
 def paris(tmp_path):
-    made = Paris(tmp_path / 'data', tmp_path / 'backup')
-    yield made
-    made.close()
+    site = Paris(tmp_path / 'data', tmp_path / 'backup')
+    yield site
+    site.close()
 
 
 def collect(paris):
-    """Free what metadata has given up, as the agent does."""
-    held = types.SimpleNamespace(withdraw=lambda image: None)
-    releaser = Releaser(paris.records, paris.store, held, 0)
+    """Release obsolete data and run garbage collection, as the agent does."""
+    inventory = types.SimpleNamespace(withdraw=lambda image: None)
+    releaser = Releaser(paris.records, paris.store, inventory, 0)
     for _ in range(2):
         list(releaser.release_due(True))
         paris.store.collect()
 
 
 def restore(paris, with_metadata, with_packs):
-    """Put a part of the backup back."""
+    """Restore the selected parts of the backup."""
     paris.close()
     backup = operations_restore.select_backup(
         paris.backup, with_metadata, with_packs
@@ -44,7 +45,7 @@ def restore(paris, with_metadata, with_packs):
 
 
 def test_p8_metadata_may_come_after_the_packs(paris):
-    """From another site, or out of its own backup."""
+    """The metadata comes from another site, or from its own backup."""
     paris.create(IMAGE, data_of(400_000))
     paris.save()
     paris.lose()
@@ -64,8 +65,9 @@ def test_p8_metadata_may_come_after_the_packs(paris):
 
 
 def test_p8_an_upload_while_the_backup_was_made_stays(paris, monkeypatch):
-    """Its packs have the bits. In its metadata the image has none yet; other
-    sites know better, and tell it later."""
+    """The backup has the packs, but its metadata predates the upload. Other
+    sites deliver the newer record later.
+    """
     paris.records.create(
         'image', IMAGE, lambda present: {'name': 'x', 'home': 'paris'}
     )
@@ -82,18 +84,18 @@ def test_p8_an_upload_while_the_backup_was_made_stays(paris, monkeypatch):
     real = pack_backup.save
     monkeypatch.setattr(backups.pack_backup, 'save', save)
     paris.save()
-    told, known = paris.read(), paris.records.get('image', IMAGE)
-    assert told
+    expected, newer_record = paris.read(), paris.records.get('image', IMAGE)
+    assert expected
     paris.lose()
     paris.restore()
     collect(paris)
     assert not paris.read()
-    paris.records.merge(known)
-    assert paris.read() == told
+    paris.records.merge(newer_record)
+    assert paris.read() == expected
 
 
-def test_p8_of_an_image_that_all_have_forgotten_nothing_stays(paris):
-    """Packs have it still; all that is left in metadata is a marker."""
+def test_p8_data_of_an_image_with_only_a_deletion_marker_is_freed(paris):
+    """The packs still have the data, and the metadata only a deletion marker."""
     paris.create(IMAGE, data_of(400_000))
     paris.create(OTHER, data_of(400_000, 2))
     paris.delete(IMAGE)
