@@ -115,7 +115,7 @@ class InProcessPeer(PeerClient):
         self.torn: int | None = None
         self._here, self._server = here, server
         self._peer_vector = PeerVectorCache()
-        self._linked, self._rtt_samples = linked, took
+        self._linked, self._on_frame = linked, took
         self._passed = passed
         self._shows = shows
         self.certificate, self.certificate_expired = None, False
@@ -159,7 +159,7 @@ class InProcessPeer(PeerClient):
             if path == '/v1/records' and _seen(frame, own) > number:
                 waiting.append(frame)
             else:
-                self._rtt_samples(path, frame)
+                self._on_frame(path, frame)
 
         with super()._frames(path, document, maximum, passes, most) as reader:
             watched = ObservedFrames(reader, took, torn)
@@ -168,11 +168,11 @@ class InProcessPeer(PeerClient):
             finally:
                 self.frames_received += watched.count
         for frame in waiting:
-            self._rtt_samples(path, frame)
+            self._on_frame(path, frame)
 
     def claim_home(self, image: str) -> bytes:
         frame = super().claim_home(image)
-        self._rtt_samples('/v1/home', frame)
+        self._on_frame('/v1/home', frame)
         return frame
 
 

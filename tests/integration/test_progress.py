@@ -383,7 +383,7 @@ def test_sizes_and_spans_are_short():
 
 # -- over real agents -----------------------------------------------------
 @pytest.fixture(autouse=True)
-def _impatient(monkeypatch):
+def _short_intervals(monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     monkeypatch.setattr(puller, '_RETRY_SECONDS', 0.2)
 

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What could not be sent to other sites is refused where it is written, with
-a clear 413; it can always be deleted and made smaller."""
+"""A write that makes a record too large to replicate fails with HTTP 413.
+
+An oversized record can always be deleted or made smaller.
+"""
 
 import pytest
 import webob.exc
@@ -18,16 +20,16 @@ BIG = 'x' * (codec.MAX_RECORD_BYTES + 1)
 
 @pytest.fixture
 def data_api():
-    made = api.load('memory://', limits=limits.WIDEST)
-    made.image_create(ADMIN, {'id': ID, 'status': 'queued'})
-    made.metadef_namespace_create(
+    loaded = api.load('memory://', limits=limits.WIDEST)
+    loaded.image_create(ADMIN, {'id': ID, 'status': 'queued'})
+    loaded.metadef_namespace_create(
         ADMIN, {'namespace': 'N', 'visibility': 'public'}
     )
-    made.task_create(
+    loaded.task_create(
         ADMIN,
         {'id': 't', 'type': 'import', 'status': 'pending', 'owner': 'one'},
     )
-    return made
+    return loaded
 
 
 WRITES = {
@@ -80,7 +82,9 @@ WRITES = {
 
 
 @pytest.mark.parametrize('write', WRITES.values(), ids=WRITES)
-def test_too_much_is_refused_with_413_and_nothing_is_written(data_api, write):
+def test_an_oversized_write_fails_with_413_and_changes_nothing(
+    data_api, write
+):
     before = {
         record.key: codec.encode(record)
         for record in data_api.records.everything()
@@ -97,7 +101,7 @@ def test_too_much_is_refused_with_413_and_nothing_is_written(data_api, write):
 @pytest.mark.parametrize(
     'size', [codec.MAX_RECORD_BYTES - 1000, codec.MAX_RECORD_BYTES + 1000]
 )
-def test_what_is_at_the_bound_or_merged_beyond_it_can_be_got_rid_of(
+def test_a_record_at_or_over_the_limit_can_be_shrunk_or_deleted(
     data_api, size
 ):
     api.DataAPI(
@@ -128,7 +132,7 @@ UNSTORABLE = {
 
 @pytest.mark.parametrize('engine', ['memory', 'sqlite', 'redis', 'riak'])
 @pytest.mark.parametrize('values', UNSTORABLE.values(), ids=UNSTORABLE)
-def test_what_nothing_can_hold_is_refused_with_400(engine, values, tmp_path):
+def test_an_unstorable_value_fails_with_400(engine, values, tmp_path):
     data_api = api.load(metadata_backends.url(engine, tmp_path))
     for _ in range(2):
         with pytest.raises(webob.exc.HTTPBadRequest):
