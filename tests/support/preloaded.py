@@ -8,7 +8,7 @@ environment, working directory and files, and runs the installed script as the
 main program.
 
 Problems that need a cold start, such as a late import, are covered by tests
-that start programs normally: ``tests/integration/test_starting.py`` for our
+that start programs normally: ``tests/integration/test_startup.py`` for our
 programs and Glance's, ``tests/functional/test_keystone.py`` for the client,
 and ``tests/functional/test_bad_input.py`` and ``test_wan.py`` for whole sites.
 """
