@@ -15,9 +15,10 @@ class _Frames(list):
 
 
 class Peer:
-    """What a site asks another.
+    """In-process peer that answers the sync requests of another site.
 
-    :param change: gets the frames, and returns those that arrive
+    :param change: function that receives the frames and returns the frames
+        that are delivered
     """
 
     def __init__(self, origin, change=lambda frames: frames):
@@ -51,5 +52,5 @@ class Peer:
 
 
 def pull(to, source):
-    """Bring in what another site has."""
+    """Pull the records of the store ``source`` into the store ``to``."""
     return pull_records(to, Peer(source))

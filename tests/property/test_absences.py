@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: a site is absent only after it was silent, and watched, for as long: no
-clock, restart or cut of this site's own link makes one so."""
+"""P8: a site accumulates downtime only while it is observed to be unreachable.
+
+A clock jump, a restart or a failure of the observer's own link never adds
+downtime.
+"""
 
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -16,14 +19,14 @@ SITES = ('rennes', 'nantes', 'lyon', 'brest')
 LONGEST = 900
 
 
-class Watching(RuleBasedStateMachine):
-    """One site that watches four others."""
+class DowntimeMachine(RuleBasedStateMachine):
+    """One site that tracks the downtime of four other sites."""
 
     @initialize()
     def begin(self):
         self.found = DowntimeTracker({})
         self.now = 5.0
-        # Site -> how long it can have been silent at most.
+        # Site -> upper bound of its downtime in seconds.
         self.longest = dict.fromkeys(SITES, 0.0)
         self.is_first = True
 
@@ -48,7 +51,8 @@ class Watching(RuleBasedStateMachine):
             ):
                 self.longest[site] += share * min(passed, LONGEST)
             else:
-                # It is cut off itself, or nobody tried.
+                # The observer is partitioned itself, or the site was not
+                # probed.
                 assert self.found.seconds.get(site, 0) == before.get(site, 0)
         self.is_first = False
 
@@ -66,11 +70,11 @@ class Watching(RuleBasedStateMachine):
             assert 0 <= seconds <= self.longest[site] + 1e-6
 
 
-TestWatching = Watching.TestCase
+TestDowntimeMachine = DowntimeMachine.TestCase
 
 
-def test_p8_one_that_stays_silent_is_absent_for_as_long():
-    found = DowntimeTracker({})
+def test_p8_downtime_equals_the_time_a_site_is_unreachable():
+    tracker = DowntimeTracker({})
     for minute in range(60 * 24 + 1):
-        found.update({'rennes': 1, 'nantes': 0, 'lyon': None}, minute * 60)
-    assert found.seconds == {'rennes': 86_400}
+        tracker.update({'rennes': 1, 'nantes': 0, 'lyon': None}, minute * 60)
+    assert tracker.seconds == {'rennes': 86_400}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A backup's manifest says what was written, or nothing."""
+"""A backup manifest decodes to the backup that was encoded, or is rejected."""
 
 import dataclasses
 
@@ -44,28 +44,28 @@ BACKUPS = st.builds(
 
 
 @given(BACKUPS)
-def test_a_manifest_is_read_as_it_was_written(backup):
+def test_manifest_round_trip(backup):
     assert backups.decode(backups.encode(backup)) == backup
 
 
 @given(BACKUPS, st.data())
-def test_p2_a_damaged_manifest_never_says_something_else(backup, data):
+def test_p2_a_corrupt_manifest_never_decodes_to_another_backup(backup, data):
     text = bytearray(backups.encode(backup))
-    place = data.draw(st.integers(0, len(text) - 1))
-    text[place] ^= data.draw(st.integers(1, 255))
+    offset = data.draw(st.integers(0, len(text) - 1))
+    text[offset] ^= data.draw(st.integers(1, 255))
     try:
         assert backups.decode(bytes(text)) == backup
     except errors.BackupInvalid:
         pass
     with pytest.raises(errors.BackupInvalid):
-        backups.decode(bytes(text[:place]))
+        backups.decode(bytes(text[:offset]))
 
 
 @pytest.mark.parametrize('name', ['../x', '/etc/passwd', 'backup.json'])
-def test_p7_no_name_in_a_manifest_leads_out_of_the_folder(name):
-    made = Backup('a', 'a/a', '', BackupFile(name, 1, ''), 0, {}, None)
+def test_p7_manifest_file_names_cannot_escape_the_directory(name):
+    backup = Backup('a', 'a/a', '', BackupFile(name, 1, ''), 0, {}, None)
     with pytest.raises(errors.BackupInvalid, match='not a valid name'):
-        backups.decode(backups.encode(made))
+        backups.decode(backups.encode(backup))
 
 
 @given(BACKUPS, BACKUPS)
@@ -74,13 +74,24 @@ def test_only_files_of_other_backups_are_stale(one, other):
         files = [*(backup.packs or ()), *filter(None, [backup.metadata])]
         return {file.name for file in files}
 
-    found = {*names(one), *names(other), 'backup.json', 'lock', 'mine.geo'}
-    assert set(backups.stale_files(found, one)) == names(other) - names(one)
+    file_names = {
+        *names(one),
+        *names(other),
+        'backup.json',
+        'lock',
+        'mine.geo',
+    }
+    assert set(backups.stale_files(file_names, one)) == names(other) - names(
+        one
+    )
 
 
-def test_what_a_backup_left_when_it_was_cut_off_is_stale():
-    made = Backup('a', 'a/a', '', None, 0, {}, ())
+def test_files_of_an_interrupted_backup_are_stale():
+    backup = Backup('a', 'a/a', '', None, 0, {}, ())
     file = backups.pack_name('0' * 32, 5)
-    left = [f'{file}.new', f'metadata-{"0" * 32}.geo.part']
-    assert backups.stale_files([*left, 'backup.json.part'], made) == left
-    assert dataclasses.replace(made, packs=None).pack_bytes == 0
+    partial_files = [f'{file}.new', f'metadata-{"0" * 32}.geo.part']
+    assert (
+        backups.stale_files([*partial_files, 'backup.json.part'], backup)
+        == partial_files
+    )
+    assert dataclasses.replace(backup, packs=None).pack_bytes == 0

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P6: budgets hold, whoever wants how much and whatever the rates become."""
+"""P6: token buckets enforce their rate limits for any demand and any rate
+change.
+"""
 
 import itertools
 
@@ -33,27 +35,29 @@ def burst(rate):
     return max(rate * BURST_SECONDS, MIN_BURST_BYTES)
 
 
-def moved(budget, wants, seconds, began=0.0):
-    """Yield (time, claim, bytes) while all want something all the time."""
-    made = [
+def simulate_grants(buckets, wants, seconds, began=0.0):
+    """Yield (time, ticket, bytes) for each grant while all clients have
+    constant demand.
+    """
+    tickets = [
         (Ticket(priority, (NODE, link)), wanted)
         for priority, link, wanted in wants
     ]
     for tick in range(int(seconds / STEP)):
         now = began + tick * STEP
-        for claim, wanted in made:
-            granted = budget.try_acquire(claim, wanted, now)
+        for ticket, wanted in tickets:
+            granted = buckets.try_acquire(ticket, wanted, now)
             assert granted <= wanted
             if granted:
-                yield now, claim, granted
-    for claim, _ in made:
-        budget.release(claim)
+                yield now, ticket, granted
+    for ticket, _ in tickets:
+        buckets.release(ticket)
 
 
-def check_windows(found, rates, most):
-    """Check what moved between any two moments.
+def check_windows(grants, rates, max_burst):
+    """Check that no time window exceeds the rate limit plus one burst.
 
-    :param rates: (from when, bytes a second), in order
+    :param rates: (start time, bytes per second) pairs in chronological order
     """
 
     def allowed(start, end):
@@ -64,21 +68,21 @@ def check_windows(found, rates, most):
             )
         )
 
-    for first in range(len(found)):
+    for first in range(len(grants)):
         total = 0
-        for now, _, size in found[first:]:
+        for now, _, size in grants[first:]:
             total += size
-            assert total <= allowed(found[first][0], now) + most + 1
+            assert total <= allowed(grants[first][0], now) + max_burst + 1
 
 
 @given(claims, rate, rate)
-def test_p6_no_window_has_more_than_its_rate_and_a_burst(wants, node, link):
-    budget = TokenBuckets()
-    budget.set({NODE: node, PARIS: link}, 0.0)
-    found = list(moved(budget, wants, 3))
-    check_windows(found, [(0.0, node)], burst(node))
+def test_p6_no_window_exceeds_the_rate_plus_a_burst(wants, node, link):
+    buckets = TokenBuckets()
+    buckets.set({NODE: node, PARIS: link}, 0.0)
+    grants = list(simulate_grants(buckets, wants, 3))
+    check_windows(grants, [(0.0, node)], burst(node))
     check_windows(
-        [each for each in found if PARIS in each[1].rates],
+        [grant for grant in grants if PARIS in grant[1].rates],
         [(0.0, link)],
         burst(link),
     )
@@ -86,21 +90,21 @@ def test_p6_no_window_has_more_than_its_rate_and_a_burst(wants, node, link):
 
 @given(claims, st.lists(rate, min_size=2, max_size=4))
 def test_p6_a_rate_may_change_at_any_time(wants, rates):
-    budget = TokenBuckets()
-    found, said = [], []
+    buckets = TokenBuckets()
+    grants, rate_changes = [], []
     for at, rate in enumerate(rates):
-        budget.set({NODE: rate}, float(at))
-        said.append((float(at), rate))
-        found += moved(budget, wants, 1, float(at))
-    check_windows(found, said, max(map(burst, rates)))
+        buckets.set({NODE: rate}, float(at))
+        rate_changes.append((float(at), rate))
+        grants += simulate_grants(buckets, wants, 1, float(at))
+    check_windows(grants, rate_changes, max(map(burst, rates)))
 
 
-def shares(budget, wants, seconds):
-    found = dict.fromkeys(Priority, 0)
-    for now, claim, size in moved(budget, wants, seconds):
+def shares(buckets, wants, seconds):
+    bytes_by_priority = dict.fromkeys(Priority, 0)
+    for now, ticket, size in simulate_grants(buckets, wants, seconds):
         if now >= 2 * BURST_SECONDS:
-            found[claim.priority] += size
-    return found
+            bytes_by_priority[ticket.priority] += size
+    return bytes_by_priority
 
 
 @given(
@@ -109,67 +113,72 @@ def shares(budget, wants, seconds):
     size,
     st.sampled_from([NODE, PARIS]),
 )
-def test_p6_the_first_goes_first_and_nobody_starves(
+def test_p6_the_highest_priority_goes_first_without_starving_others(
     purposes, rate, wanted, limited
 ):
-    budget = TokenBuckets()
-    budget.set({limited: rate}, 0.0)
-    # Who wants little each time can't use much, since all ask once in a step.
+    buckets = TokenBuckets()
+    buckets.set({limited: rate}, 0.0)
+    # Each client asks once per step, so small requests could not use the whole
+    # rate.
     wanted = max(wanted, int(2 * rate * STEP))
-    found = shares(budget, [(each, PARIS, wanted) for each in purposes], 60)
-    total = sum(found.values())
+    bytes_by_priority = shares(
+        buckets, [(priority, PARIS, wanted) for priority in purposes], 60
+    )
+    total = sum(bytes_by_priority.values())
     assert total > 0.9 * rate * 58
     first, *others = sorted(purposes)
-    assert found[first] >= total * (1 - 1.5 * CREDIT_FRACTION * len(others))
-    for each in others:
-        assert found[each] >= total * CREDIT_FRACTION * 0.5
+    assert bytes_by_priority[first] >= total * (
+        1 - 1.5 * CREDIT_FRACTION * len(others)
+    )
+    for priority in others:
+        assert bytes_by_priority[priority] >= total * CREDIT_FRACTION * 0.5
 
 
-def test_p6_a_tiny_limit_holds_up_nobody_who_does_not_need_it():
-    budget = TokenBuckets()
-    budget.set({NODE: 10_000_000, PARIS: 1000}, 0.0)
+def test_p6_a_tiny_link_limit_does_not_delay_other_links():
+    buckets = TokenBuckets()
+    buckets.set({NODE: 10_000_000, PARIS: 1000}, 0.0)
     wants = [(Priority.BOOT, PARIS, MIN_BURST_BYTES)] * 20 + [
         (Priority.PLACEMENT, RENNES, 1_000_000)
     ]
-    its = sum(
+    rennes_bytes = sum(
         size
-        for _, claim, size in moved(budget, wants, 10)
-        if RENNES in claim.rates
+        for _, ticket, size in simulate_grants(buckets, wants, 10)
+        if RENNES in ticket.rates
     )
-    assert its > 0.9 * 10_000_000 * 10
+    assert rennes_bytes > 0.9 * 10_000_000 * 10
 
 
-def test_who_leaves_takes_nothing_with_him():
-    budget = TokenBuckets()
-    budget.set({NODE: MIN_BURST_BYTES}, 0.0)
+def test_a_released_ticket_gives_up_its_place_in_the_queue():
+    buckets = TokenBuckets()
+    buckets.set({NODE: MIN_BURST_BYTES}, 0.0)
     first, second = (Ticket(Priority.READ, (NODE,)) for _ in range(2))
-    assert budget.try_acquire(first, MIN_BURST_BYTES, 0.0) == MIN_BURST_BYTES
-    assert not budget.try_acquire(first, MIN_BURST_BYTES, 0.1)
-    assert not budget.try_acquire(second, MIN_BURST_BYTES, 0.1)
-    # It is his turn, and he does not come for it.
-    assert not budget.try_acquire(second, MIN_BURST_BYTES, 1.0)
-    budget.release(first)
-    assert budget.try_acquire(second, MIN_BURST_BYTES, 1.0) == MIN_BURST_BYTES
+    assert buckets.try_acquire(first, MIN_BURST_BYTES, 0.0) == MIN_BURST_BYTES
+    assert not buckets.try_acquire(first, MIN_BURST_BYTES, 0.1)
+    assert not buckets.try_acquire(second, MIN_BURST_BYTES, 0.1)
+    # The first ticket is next in line, but does not claim its tokens.
+    assert not buckets.try_acquire(second, MIN_BURST_BYTES, 1.0)
+    buckets.release(first)
+    assert buckets.try_acquire(second, MIN_BURST_BYTES, 1.0) == MIN_BURST_BYTES
 
 
-def test_what_moved_beyond_is_paid_for():
-    budget = TokenBuckets()
-    budget.set({NODE: MIN_BURST_BYTES}, 0.0)
-    claim = Ticket(Priority.READ, (NODE,))
-    assert budget.try_acquire(claim, MIN_BURST_BYTES, 0.0)
-    budget.adjust(claim, 2 * MIN_BURST_BYTES)
-    assert not budget.try_acquire(claim, MIN_BURST_BYTES, 2.9)
-    assert budget.retry_delay(claim) == (pytest.approx(0.1), NODE)
-    assert budget.try_acquire(claim, MIN_BURST_BYTES, 3.0)
+def test_excess_bytes_delay_the_next_grant():
+    buckets = TokenBuckets()
+    buckets.set({NODE: MIN_BURST_BYTES}, 0.0)
+    ticket = Ticket(Priority.READ, (NODE,))
+    assert buckets.try_acquire(ticket, MIN_BURST_BYTES, 0.0)
+    buckets.adjust(ticket, 2 * MIN_BURST_BYTES)
+    assert not buckets.try_acquire(ticket, MIN_BURST_BYTES, 2.9)
+    assert buckets.retry_delay(ticket) == (pytest.approx(0.1), NODE)
+    assert buckets.try_acquire(ticket, MIN_BURST_BYTES, 3.0)
 
 
-def test_without_a_rate_all_go_at_once():
-    budget = TokenBuckets()
-    claim = Ticket(Priority.REPAIR, (NODE, PARIS))
-    assert budget.try_acquire(claim, 10**9, 0.0) == 10**9
-    budget.set({NODE: 1000.0}, 0.0)
-    budget.try_acquire(claim, MIN_BURST_BYTES, 0.0)
-    assert not budget.try_acquire(claim, MIN_BURST_BYTES, 0.0)
-    budget.set({}, 0.0)
-    assert budget.try_acquire(claim, MIN_BURST_BYTES, 0.0) == MIN_BURST_BYTES
-    assert not budget.waiting
+def test_without_a_limit_requests_are_granted_immediately():
+    buckets = TokenBuckets()
+    ticket = Ticket(Priority.REPAIR, (NODE, PARIS))
+    assert buckets.try_acquire(ticket, 10**9, 0.0) == 10**9
+    buckets.set({NODE: 1000.0}, 0.0)
+    buckets.try_acquire(ticket, MIN_BURST_BYTES, 0.0)
+    assert not buckets.try_acquire(ticket, MIN_BURST_BYTES, 0.0)
+    buckets.set({}, 0.0)
+    assert buckets.try_acquire(ticket, MIN_BURST_BYTES, 0.0) == MIN_BURST_BYTES
+    assert not buckets.waiting

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunk boundaries depend on bytes alone; manifests say what they hold."""
+"""Chunk boundaries depend only on the content, and manifests round-trip."""
 
 import random
 
@@ -66,7 +66,7 @@ def test_zero_blocks_are_holes():
 
 
 def test_boundaries_are_pinned():
-    """A change here makes every stored image deduplicate with nothing."""
+    """Changing the boundaries breaks deduplication against all stored images."""
     data = random.Random(20260101).randbytes(1_000_000)
     lengths = [len(piece) for piece in split(data, [])]
     assert lengths == PINNED
@@ -112,10 +112,10 @@ def extents(draw):
     ]
 
 
-def build(found):
+def build(extent_list):
     builder = ManifestBuilder()
     segments = []
-    for extent in found:
+    for extent in extent_list:
         segments += builder.add(extent)
     segments += builder.finish()
     return builder.root(), segments
@@ -126,19 +126,19 @@ def test_manifest_round_trip(found):
     root, segments = build(found)
     parsed = manifest.parse_root(root)
     assert parsed.size == sum(extent.length for extent in found)
-    back = []
+    parsed_extents = []
     for ref, data in zip(parsed.segments, segments, strict=True):
         assert ref.name == name_of(data)
-        back += manifest.parse_segment(ref, data)
-    assert back == found
+        parsed_extents += manifest.parse_segment(ref, data)
+    assert parsed_extents == found
 
 
 @given(extents(), st.data())
 def test_p2_a_damaged_manifest_never_parses_as_another_size(found, data):
     root, segments = build(found)
-    where = data.draw(st.integers(0, len(root) - 1))
+    offset = data.draw(st.integers(0, len(root) - 1))
     damaged = bytearray(root)
-    damaged[where] ^= 1 << data.draw(st.integers(0, 7))
+    damaged[offset] ^= 1 << data.draw(st.integers(0, 7))
     try:
         parsed = manifest.parse_root(bytes(damaged))
     except errors.ManifestInvalid:
@@ -156,7 +156,7 @@ def test_p2_a_damaged_manifest_never_parses_as_another_size(found, data):
         b'NOPE' + bytes(12),
     ],
 )
-def test_garbage_is_no_manifest(data):
+def test_garbage_is_rejected_as_a_manifest(data):
     with pytest.raises(errors.ManifestInvalid):
         manifest.parse_root(data)
 
@@ -171,7 +171,9 @@ def test_a_segment_that_claims_another_length_is_refused():
 
 def test_an_insertion_leaves_later_segments_as_they_were():
     rng = random.Random(5)
-    found = [Extent(100, rng.randbytes(32)) for _ in range(30_000)]
-    before = {name_of(s) for s in build(found)[1]}
-    after = {name_of(s) for s in build([Extent(7, bytes(32)), *found])[1]}
+    extent_list = [Extent(100, rng.randbytes(32)) for _ in range(30_000)]
+    before = {name_of(s) for s in build(extent_list)[1]}
+    after = {
+        name_of(s) for s in build([Extent(7, bytes(32)), *extent_list])[1]
+    }
     assert len(before & after) >= len(before) - 2

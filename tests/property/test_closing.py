@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: an incarnation is closed once all of it is here, in whatever order."""
+"""P4: an incarnation is sealed once all its writes have arrived, in any order."""
 
 import pytest
 
@@ -20,35 +20,38 @@ from tests.support.sealing import (
 
 
 @pytest.mark.parametrize('ends', ('restored', 'retired'))
-def test_p4_what_is_closed_is_here_whole(rng, ends):
-    """Generated: writes of paris reach the others in pieces, paris is put
-    back or retired, and pulls and gossip go on in any order."""
+def test_p4_a_sealed_incarnation_is_fully_replicated(rng, ends):
+    """Random histories: the writes of paris reach the other sites partially,
+    paris is restored or retired, and pulls and gossip continue in any order.
+    """
     for _ in range(30):
-        made = sites(*SITES[: rng.randint(2 if ends == 'restored' else 3, 4)])
-        paris, others = made['paris'], list(made)[1:]
-        kept = snapshot(paris)
+        stores = sites(
+            *SITES[: rng.randint(2 if ends == 'restored' else 3, 4)]
+        )
+        paris, others = stores['paris'], list(stores)[1:]
+        backup = snapshot(paris)
         for number in range(rng.randint(1, 6)):
             write(paris, f'i{rng.randint(0, 3)}', f'{number}')
             for key in {record.key for record in paris.list('image')}:
                 if rng.random() < 0.4:
-                    leak(made, rng.choice(others), 'paris', key)
+                    leak(stores, rng.choice(others), 'paris', key)
         old = paris.incarnation
         if ends == 'restored':
-            restore_snapshot(made, 'paris', kept)
-            made['paris'].renew_incarnation()
+            restore_snapshot(stores, 'paris', backup)
+            stores['paris'].renew_incarnation()
         else:
-            retirement.retire(made['rennes'], 'paris', 'rennes', force=True)
+            retirement.retire(stores['rennes'], 'paris', 'rennes', force=True)
         for _ in range(rng.randint(0, 40)):
-            to, source = rng.sample(list(made), 2)
+            to, source = rng.sample(list(stores), 2)
             rng.choice((pull_unless_retired, pull_unless_retired, gossip))(
-                made, to, source
+                stores, to, source
             )
-            check_sealed(made)
+            check_sealed(stores)
         for _ in range(2):
-            for to in made:
-                for source in made:
+            for to in stores:
+                for source in stores:
                     if to != source:
-                        gossip(made, to, source)
-            sync_stores(made, rounds=3)
-            check_sealed(made)
-        assert not pending_transfers(made), (old, pending_transfers(made))
+                        gossip(stores, to, source)
+            sync_stores(stores, rounds=3)
+            check_sealed(stores)
+        assert not pending_transfers(stores), (old, pending_transfers(stores))

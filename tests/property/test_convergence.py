@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: sites that exchange records in any order converge, and no value that a
-client was told is stored disappears but by a later write that saw it, or by a
-named rule: a backup was restored before the write reached anyone, a site was
-retired by force, or the record was deleted, by all known or to be made anew.
+"""P4: sites that exchange records in any order converge and keep acknowledged
+writes.
 
-The real sync, audit, tombstone collection and bootstrap run, on real engines;
-only the wire between the sites is short.
+An acknowledged value may disappear only if a later write saw and replaced it,
+or in one of these cases: a backup was restored before the write reached
+another site, a site was retired by force, or the record was deleted and then
+either garbage-collected or recreated.
+
+The tests run the real sync, audit, tombstone garbage collection and bootstrap
+on real backends. Only the network between the sites is simulated.
 """
 
 import contextlib
@@ -50,23 +53,23 @@ some_site = st.integers(0, 59)
 
 
 class Convergence(RuleBasedStateMachine):
-    """Sites with an engine each."""
+    """Sites that each have their own metadata backend."""
 
     engine_name = 'memory'
 
     @initialize(count=st.integers(2, 5))
     def start(self, count):
         self.names = SITES[:count]
-        #: Whether syncs alone must bring all sites together.
+        #: Whether sync alone, without an audit, must make all sites converge.
         self.only_syncs = True
         self.folder = tempfile.mkdtemp(prefix='geo-converge-')
         self.wall = 1_000_000
         self.skew = {site: n * 4000 for n, site in enumerate(self.names)}
         self.urls, self.sites, self.backups = {}, {}, {}
-        #: (id, creation, field, dot) of every write that was acknowledged
+        #: (creation, field, dot) of every acknowledged write
         self.told = set()
         self.superseded = set()
-        #: creations of records that were deleted and created anew
+        #: creations of records that were deleted and recreated
         self.replaced = set()
         for site in self.names:
             self.urls[site] = metadata_backends.url(
@@ -79,9 +82,9 @@ class Convergence(RuleBasedStateMachine):
         for to, source in itertools.permutations(self.names, 2):
             self.pull(to, source)
 
-    def open(self, site, engine):
+    def open(self, site, backend):
         self.sites[site] = RecordStore(
-            engine,
+            backend,
             site,
             clock=HybridClock(lambda: self.wall + self.skew[site]),
         )
@@ -101,7 +104,7 @@ class Convergence(RuleBasedStateMachine):
                 Wire(self.sites[to], self.sites[source], **options),
             )
 
-    # -- what happens ------------------------------------------------------
+    # -- rules -------------------------------------------------------------
     @rule(
         site=some_site,
         id=st.sampled_from(IDS),
@@ -117,7 +120,7 @@ class Convergence(RuleBasedStateMachine):
             and index_terms.deletion_time(before) is not None
         ):
             return  # the data API answers 404
-        # Deletions say what they have seen, as it does.
+        # A deletion records the context that it saw, as in the data API.
         if change.get('deletion') not in (None, REMOVED):
             change = {
                 **change,
@@ -130,7 +133,7 @@ class Convergence(RuleBasedStateMachine):
         try:
             after = self.sites[site].update(kind, id, lambda present: change)
         except (errors.SiteStale, errors.IdTaken):
-            return  # nobody was told that it is stored
+            return  # the write was not acknowledged
         creation = after.creation.nonce
         for field, value in change.items():
             if before is not None:
@@ -150,7 +153,9 @@ class Convergence(RuleBasedStateMachine):
         aside=st.booleans(),
     )
     def create_anew(self, site, id, kind, aside):
-        """As a namespace is, after its deletion; also where one moved to."""
+        """Recreate a record, like a deleted namespace, possibly at the key of
+        a displaced record.
+        """
         store = self.sites[self.at(site)]
         self.wall += 7
         if aside:
@@ -208,14 +213,14 @@ class Convergence(RuleBasedStateMachine):
         )
 
     def lost_with(self, site):
-        """Give up what no other site has of what was told."""
-        held = {
+        """Stop expecting the acknowledged writes that exist only at this site."""
+        stored = {
             fact
             for other, store in self.sites.items()
             if other != site
             for fact in facts(store)
         }
-        self.told &= held
+        self.told &= stored
 
     @rule(by=some_site, site=some_site)
     def retire(self, by, site):
@@ -243,8 +248,8 @@ class Convergence(RuleBasedStateMachine):
         self.backups.pop(site, None)
         store.backend.reset()
         store.renew_incarnation()
-        # A source that went backwards lets nobody in before it caught up:
-        # its agent answers 503, and the operator tries again.
+        # A restored source admits no site until it has caught up: its agent
+        # answers 503, and the operator retries.
         with contextlib.suppress(errors.SiteRetired, errors.SiteStale):
             bootstrap.run(store, Wire(store, self.sites[source]))
 
@@ -264,18 +269,18 @@ class Convergence(RuleBasedStateMachine):
                 stability_rounds.exchange(
                     store, Wire(store, self.sites[other])
                 )
-        gone = membership.retired_sites(store.list('site'))
+        retired_sites = membership.retired_sites(store.list('site'))
         before = set(facts(store))
         tombstone_gc.collect(
             store,
-            [s for s in self.names if s not in gone],
+            [s for s in self.names if s not in retired_sites],
             0,
             tombstone_gc.TombstoneStats(),
         )
-        # A deletion that everybody has passed is a write that saw it.
+        # A deletion that all sites have seen supersedes the values.
         self.told -= before - set(facts(store))
 
-    # -- what must hold in the end ------------------------------------------
+    # -- final checks -------------------------------------------------------
     def teardown(self):
         if not hasattr(self, 'sites'):
             return
@@ -303,50 +308,50 @@ class Convergence(RuleBasedStateMachine):
                 self.audit(to, source)
             for to, source in itertools.permutations(self.names, 2):
                 self.pull(to, source)
-            # Nobody takes the absence of a tombstone for anything: each
-            # forgets it when it knows that all have passed it.
+            # Sync does not propagate the absence of a tombstone: each site
+            # collects it once it knows that all sites have seen it.
             for _ in range(2):
                 for site in self.names:
                     self.forget(site)
 
     def audit(self, to, source):
-        """Compare by ranges; with paris, record by record."""
-        here = self.sites[to]
-        wire = Wire(here, self.sites[source])
+        """Audit by Merkle ranges, or record by record if paris takes part."""
+        store = self.sites[to]
+        wire = Wire(store, self.sites[source])
         if 'paris' in (to, source):
-            anti_entropy.audit(here, wire)
+            anti_entropy.audit(store, wire)
         else:
-            audits.by_ranges(here, wire, audits.cached_digests(here))
+            audits.by_ranges(store, wire, audits.cached_digests(store))
 
     def check_indexes(self):
-        """Nothing was damaged: a check of the index has nothing to mend."""
+        """Assert that the index check finds nothing to repair."""
         for store in self.sites.values():
-            done = store.check_index()
-            assert not (done.missing_entries or done.orphans or done.lost), (
-                done
-            )
+            result = store.check_index()
+            assert not (
+                result.missing_entries or result.orphans or result.lost
+            ), result
 
     def check(self):
-        shows = [
+        states = [
             {record.key: codec.encode(record) for record in store.everything()}
             for store in self.sites.values()
         ]
-        assert all(show == shows[0] for show in shows), [
-            [codec.decode(s[key]) if key in s else None for s in shows]
-            for key in set().union(*shows)
-            if len({s.get(key) for s in shows}) > 1
+        assert all(state == states[0] for state in states), [
+            [codec.decode(s[key]) if key in s else None for s in states]
+            for key in set().union(*states)
+            if len({s.get(key) for s in states}) > 1
         ]
-        held = set(facts(self.sites['paris']))
+        stored = set(facts(self.sites['paris']))
         missing = {
             fact
-            for fact in self.told - self.superseded - held
+            for fact in self.told - self.superseded - stored
             if fact[0] not in self.replaced
         }
         assert not missing, missing
 
 
 def facts(store):
-    """Yield (creation, field, dot) of every value that a site has."""
+    """Yield (creation, field, dot) of every value in a site's store."""
     for record in store.everything():
         if record.kind in KINDS:
             for field, siblings in record.fields.items():
@@ -375,7 +380,7 @@ def test_p4_sites_converge(name):
 
 
 @pytest.mark.long
-def test_p4_sites_converge_for_long():
+def test_p4_sites_converge_in_long_histories():
     run_state_machine_as_test(
         Convergence,
         settings=settings(

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: it says how far sites are, also those that nobody here has measured."""
+"""P9: network coordinates estimate distances, also between sites that were
+never measured.
+"""
 
 import itertools
 import math
@@ -14,71 +16,78 @@ from glance_geo.core import coordinates, overlay
 from glance_geo.core.coordinates import Position, RTTSample
 
 SITES = 40
-# A site looks ever less often whether its position is right: partners are
-# drawn once before the first look, twice before the second, then four times.
-LOOKS = 4
+# A site checks its position at doubling intervals: gossip peers are drawn once
+# before the first check, twice before the second, then four times.
+CHECKS = 4
 
 
-def metro(chance):
-    """Return the seconds of a round trip between sites in the cities of a
-    continent, by (site, other). Some are in one building.
+def metro(rng):
+    """Return the round-trip seconds by (site, other) for sites in the cities
+    of a continent.
 
-    Packets take the ways that there are between cities, and one pair of ten is
-    sent by a detour: there two short ways are shorter than the direct one.
+    Some sites share a building. Packets follow the links between cities, and
+    one pair in ten is routed over a detour, which violates the triangle
+    inequality.
     """
-    cities = [(60 * chance.random(), 40 * chance.random()) for _ in range(12)]
-    ways = {
-        (one, other): math.dist(one, other) * chance.uniform(1.1, 1.5)
-        if other in sorted(cities, key=lambda its: math.dist(one, its))[:4]
+    cities = [(60 * rng.random(), 40 * rng.random()) for _ in range(12)]
+    routes = {
+        (one, other): math.dist(one, other) * rng.uniform(1.1, 1.5)
+        if other
+        in sorted(cities, key=lambda other_place: math.dist(one, other_place))[
+            :4
+        ]
         else math.inf
         for one, other in itertools.permutations(cities, 2)
     }
-    for one, other in ways:
-        ways[one, other] = min(ways[one, other], ways[other, one])
+    for one, other in routes:
+        routes[one, other] = min(routes[one, other], routes[other, one])
     for by, one, other in itertools.permutations(cities, 3):
-        ways[one, other] = min(
-            ways[one, other], ways[one, by] + ways[by, other]
+        routes[one, other] = min(
+            routes[one, other], routes[one, by] + routes[by, other]
         )
-    sites = [
-        (chance.choice(cities), chance.uniform(0.5, 8)) for _ in range(SITES)
-    ]
+    sites = [(rng.choice(cities), rng.uniform(0.5, 8)) for _ in range(SITES)]
     sites[-6:] = sites[:6]
-    found = {}
-    for (site, one), (other, its) in itertools.combinations(
+    rtts = {}
+    for (site, one), (other, other_place) in itertools.combinations(
         enumerate(sites), 2
     ):
-        took = 0.2
-        if one != its:
-            across = 0.5 if one[0] == its[0] else ways[one[0], its[0]]
-            if chance.random() < 0.1:
-                across = 5 + across * chance.uniform(1.5, 3)
-            took = one[1] + its[1] + across
-        found[site, other] = found[other, site] = took / 1000
-    return found
+        milliseconds = 0.2
+        if one != other_place:
+            across = (
+                0.5
+                if one[0] == other_place[0]
+                else routes[one[0], other_place[0]]
+            )
+            if rng.random() < 0.1:
+                across = 5 + across * rng.uniform(1.5, 3)
+            milliseconds = one[1] + other_place[1] + across
+        rtts[site, other] = rtts[other, site] = milliseconds / 1000
+    return rtts
 
 
-def satellites(chance):
-    """Return the same where one site of ten is behind a satellite."""
+def satellites(rng):
+    """Return the ``metro`` topology with one site in ten behind a satellite
+    link.
+    """
     link = {n: 0.55 if n % 10 == 0 else 0.0 for n in range(SITES)}
     return {
         (site, other): took + link[site] + link[other]
-        for (site, other), took in metro(chance).items()
+        for (site, other), took in metro(rng).items()
     }
 
 
-def unsteady(chance):
-    """Return the same where packets wait on their way, now and then."""
+def jittery(rng):
+    """Return the ``metro`` topology with random queueing delays."""
     return {
-        pair: took * chance.uniform(1.0, 1.4)
-        for pair, took in metro(chance).items()
+        pair: took * rng.uniform(1.0, 1.4) for pair, took in metro(rng).items()
     }
 
 
 class Cloud:
-    """Sites that begin together, and measure those with which they exchange.
+    """Sites that start together and measure the RTT to their gossip peers.
 
-    :ivar told: site -> its position, as its record has it
-    :ivar writes: how often one was told
+    :ivar positions: site -> the position published in its record
+    :ivar writes: number of positions published so far
     """
 
     def __init__(self, rtt, liars=()):
@@ -88,14 +97,14 @@ class Cloud:
         self.writes = 0
         self.measured = {site: set() for site in range(SITES)}
 
-    def run(self, looks, chance):
+    def run(self, looks, rng):
         for look in looks:
-            for site in chance.sample(range(SITES), SITES):
+            for site in rng.sample(range(SITES), SITES):
                 for draw in range(2**look, 2 ** (look + 1)):
                     self.measured[site] |= self._partners(site, draw)
                 if site in self.liars:
                     self.told[site] = coordinates.decode_position(
-                        [chance.randrange(30_000) for _ in range(3)]
+                        [rng.randrange(30_000) for _ in range(3)]
                     )
                 else:
                     self._look(site)
@@ -107,7 +116,7 @@ class Cloud:
         )
 
     def _look(self, site):
-        found = coordinates.improve_position(
+        position = coordinates.improve_position(
             self.told.get(site),
             [
                 RTTSample(self.rtt[site, other], self.told[other])
@@ -115,15 +124,16 @@ class Cloud:
             ],
             f'{site}',
         )
-        if found is not None:
+        if position is not None:
             self.writes += 1
             self.told[site] = coordinates.decode_position(
-                coordinates.encode_position(found)
+                coordinates.encode_position(position)
             )
 
     def error(self):
-        """Return the median relative error for those that were never
-        measured."""
+        """Return the median relative error over the pairs that were never
+        measured.
+        """
         return statistics.median(
             abs(coordinates.distance(self.told[a], self.told[b]) / took - 1)
             for (a, b), took in self.rtt.items()
@@ -131,23 +141,23 @@ class Cloud:
         )
 
 
-@pytest.mark.parametrize('topology', [metro, satellites, unsteady])
-def test_p9_distances_that_nobody_measured_are_known(topology):
-    chance = random.Random(1)
-    cloud = Cloud(topology(chance))
-    cloud.run(range(LOOKS), chance)
+@pytest.mark.parametrize('topology', [metro, satellites, jittery])
+def test_p9_unmeasured_distances_are_estimated(topology):
+    rng = random.Random(1)
+    cloud = Cloud(topology(rng))
+    cloud.run(range(CHECKS), rng)
     assert cloud.error() <= 0.2
     # Each write goes to all sites.
     assert cloud.writes <= 3 * SITES
     before = cloud.writes
-    cloud.run([LOOKS], chance)
+    cloud.run([CHECKS], rng)
     assert cloud.writes - before <= SITES / 3
 
 
-def test_p7_who_lies_about_its_position_is_outvoted():
-    chance = random.Random(3)
-    cloud = Cloud(metro(chance), liars=range(0, SITES, 10))
-    cloud.run(range(LOOKS), chance)
+def test_p7_false_positions_are_outvoted():
+    rng = random.Random(3)
+    cloud = Cloud(metro(rng), liars=range(0, SITES, 10))
+    cloud.run(range(CHECKS), rng)
     assert cloud.error() <= 0.2
 
 
@@ -160,17 +170,23 @@ POSITIONS = st.lists(
     st.none() | POSITIONS,
     st.lists(st.tuples(st.floats(1e-6, 1e6), POSITIONS), max_size=8),
 )
-def test_p7_no_position_breaks_that_of_another_site(present, others):
-    """However they are, this one's can be told, and read again."""
+def test_p7_peer_positions_cannot_make_the_local_position_invalid(
+    present, others
+):
+    """For any positions of the peers, the new position can be encoded and
+    decoded.
+    """
     present = coordinates.decode_position(present)
     measured = [
-        RTTSample(rtt, coordinates.decode_position(found))
-        for rtt, found in others
+        RTTSample(rtt, coordinates.decode_position(position))
+        for rtt, position in others
     ]
-    found = coordinates.improve_position(present, measured, 'paris')
-    if found is not None:
-        told = coordinates.decode_position(coordinates.encode_position(found))
-        assert math.dist(told, found) < 1e-3
+    position = coordinates.improve_position(present, measured, 'paris')
+    if position is not None:
+        decoded = coordinates.decode_position(
+            coordinates.encode_position(position)
+        )
+        assert math.dist(decoded, position) < 1e-3
 
 
 @given(
@@ -179,16 +195,17 @@ def test_p7_no_position_breaks_that_of_another_site(present, others):
         lambda its: st.lists(its, max_size=4),
     )
 )
-def test_p7_what_is_no_position_is_none(said):
-    found = coordinates.decode_position(said)
-    assert found is None or (
-        isinstance(found, Position) and all(abs(each) <= 3.1 for each in found)
+def test_p7_an_invalid_position_decodes_to_none(said):
+    position = coordinates.decode_position(said)
+    assert position is None or (
+        isinstance(position, Position)
+        and all(abs(value) <= 3.1 for value in position)
     )
     assert coordinates.decode_position([1, 2, math.nan]) is None
     assert coordinates.decode_position([1, 2, -1]) is None
 
 
-def test_the_way_between_two_is_down_across_and_up():
+def test_distance_is_the_planar_distance_plus_both_heights():
     one, other = Position(0.0, 0.0, 0.5), Position(0.03, 0.04, 0.001)
     assert coordinates.distance(one, other) == pytest.approx(0.551)
     assert coordinates.distance(other, one) == pytest.approx(0.551)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: whatever was created under one key, at however many sites, deleted and
-created again, ends under the same keys at all of them."""
+"""P4: records that are created, deleted and recreated under one key at any
+number of sites end up under the same keys at all sites.
+"""
 
 import itertools
 import random
@@ -19,27 +20,29 @@ from tests.property import sync
 
 
 def absorb(store, record):
-    """Take a record into what a site has: key -> record."""
+    """Merge a record into a site's state, a dict of key -> record."""
     store.update(collisions.resolve(record, store.get))
 
 
-def absorbed(found):
-    """Return what a site has after records came in an order."""
+def absorbed(records):
+    """Return a site's state after merging the records in the given order."""
     store = {}
-    for record in found:
+    for record in records:
         absorb(store, record)
     return store
 
 
 @st.composite
 def families(draw):
-    """Return records as they were created at sites that met now and then:
-    for one key, where another was deleted, and, by somebody who had no
-    reason to, for a key that is kept for another."""
+    """Return records created at sites that sync occasionally.
+
+    The records are created under one key, often replacing an earlier record,
+    and sometimes under a key that is reserved for a displaced record.
+    """
     kind = draw(st.sampled_from(collisions.USER_KEYED_KINDS))
     key = 'k' * draw(st.sampled_from((1, 80)))
     sites = [{}, {}, {}]
-    made = []
+    records = []
     for number in range(draw(st.integers(2, 9))):
         store = draw(st.sampled_from(sites))
         for record in draw(st.sampled_from(sites)).copy().values():
@@ -50,10 +53,10 @@ def families(draw):
                 sorted({key, *(record.id for record in store.values())})
             )
         )
-        if draw(st.integers(0, 7)) == 0 and made:
-            id = collisions.displace(made[-1]).id
+        if draw(st.integers(0, 7)) == 0 and records:
+            id = collisions.displace(records[-1]).id
         present = store.get(f'{kind}/{id}')
-        # Later than what it replaces, at least by the clock of its site.
+        # Later than the replaced record, at least by the clock of its site.
         creation = Creation(
             draw(st.integers(1, 50))
             + (
@@ -74,30 +77,30 @@ def families(draw):
             collisions.replacement_entries(present, lambda record: False),
         )
         store[record.key] = record
-        made.append(record)
-    return made
+        records.append(record)
+    return records
 
 
 @given(families(), st.randoms(use_true_random=False))
-def test_p4_creations_of_one_key_end_the_same_in_every_order(made, order):
+def test_p4_creations_of_one_key_converge_in_any_order(made, order):
     outcomes = []
     for _ in range(4):
         shuffled = made + order.sample(made, order.randint(0, len(made)))
         order.shuffle(shuffled)
         outcomes.append(absorbed(shuffled))
-    # Sites that met in other orders, or took in each other's outcome.
+    # Sites that synced in different orders, or merged each other's results.
     a, b = outcomes[:2]
     outcomes.append(absorbed([*a.values(), *b.values()]))
     outcomes.append(absorbed([*b.values(), *a.values()]))
     encoded = [
-        {key: codec.encode(record) for key, record in found.items()}
-        for found in outcomes
+        {key: codec.encode(record) for key, record in state.items()}
+        for state in outcomes
     ]
-    assert all(found == encoded[0] for found in encoded[1:])
+    assert all(state == encoded[0] for state in encoded[1:])
 
 
-def test_p4_what_comes_back_to_a_key_that_it_left_is_there():
-    """Two creations of one site have their first key in common."""
+def test_p4_a_record_that_returns_to_a_former_key_is_kept():
+    """Two creations of one site are first displaced to the same key."""
     root, first, earlier, later, last = (
         Creation(1, 'nantes', '1'),
         Creation(14, 'paris', 'b'),
@@ -116,7 +119,7 @@ def test_p4_what_comes_back_to_a_key_that_it_left_is_there():
             {},
             {
                 collisions.REPLACES: [
-                    [each.hlc, each.site, each.nonce] for each in replaced
+                    [item.hlc, item.site, item.nonce] for item in replaced
                 ],
                 collisions.MOVED_FROM: 'M',
                 collisions.PLACE: place,
@@ -128,9 +131,9 @@ def test_p4_what_comes_back_to_a_key_that_it_left_is_there():
         made('M@paris.b', (first, earlier), ['b', 2]),
         made('M@paris', (root, last), ['4', 1]),
     ]
-    found = [absorbed(order) for order in itertools.permutations(records)]
-    assert all(each == found[0] for each in found)
-    assert sorted(each.creation.nonce for each in found[0].values()) == [
+    states = [absorbed(order) for order in itertools.permutations(records)]
+    assert all(item == states[0] for item in states)
+    assert sorted(item.creation.nonce for item in states[0].values()) == [
         '4',
         '5',
         'e',
@@ -138,20 +141,20 @@ def test_p4_what_comes_back_to_a_key_that_it_left_is_there():
 
 
 @given(families())
-def test_p4_only_what_was_replaced_goes(made):
+def test_p4_only_replaced_records_disappear(made):
     replaced = {
         creation.nonce
         for record in made
         for creation in collisions.lineage_of(record)[:-1]
     }
-    found = absorbed(made)
+    state = absorbed(made)
     assert {record.creation.nonce for record in made} - replaced <= {
-        record.creation.nonce for record in found.values()
+        record.creation.nonce for record in state.values()
     }
-    assert len({record.creation.nonce for record in found.values()}) == len(
-        found
+    assert len({record.creation.nonce for record in state.values()}) == len(
+        state
     )
-    assert all(len(record.id) <= 80 for record in found.values())
+    assert all(len(record.id) <= 80 for record in state.values())
 
 
 def history(rng, count, steps):
@@ -195,7 +198,7 @@ def history(rng, count, steps):
     return sites
 
 
-def has(site):
+def encoded_records(site):
     return {record.key: codec.encode(record) for record in site.everything()}
 
 
@@ -207,21 +210,21 @@ def check_history(seed):
         rng.shuffle(pairs)
         for to, source in pairs:
             sync.pull(to, source)
-    found = [has(site) for site in sites]
-    assert all(each == found[0] for each in found[1:]), (
+    states = [encoded_records(site) for site in sites]
+    assert all(state == states[0] for state in states[1:]), (
         seed,
-        [sorted(each) for each in found],
+        [sorted(state) for state in states],
     )
 
 
-def test_p4_namespaces_made_anew_at_five_sites_are_equal_by_syncs_alone(rng):
+def test_p4_recreated_namespaces_converge_by_sync_alone(rng):
     seed = rng.getrandbits(32)
     for number in range(100):
         check_history(seed + number)
 
 
 @pytest.mark.long
-def test_p4_namespaces_made_anew_are_equal_for_thousands_of_histories(rng):
+def test_p4_recreated_namespaces_converge_in_thousands_of_histories(rng):
     seed = rng.getrandbits(32)
     for number in range(5000):
         check_history(seed + number)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks as differences from others."""
+"""Delta encoding of chunks against similar base chunks."""
 
 import random
 
@@ -16,40 +16,44 @@ chunks = st.binary(max_size=4096)
 
 
 @given(chunks, st.lists(chunks, min_size=1, max_size=deltas.BASES))
-def test_p2_a_chunk_comes_back_from_its_difference(data, bases):
+def test_p2_delta_round_trip(data, bases):
     assert deltas.decode_delta(deltas.encode_delta(data, bases), bases) == data
 
 
 @given(st.integers(0, 2**32), st.integers(0, 24), st.integers(0, 31))
-def test_p5_a_chunk_that_changed_is_found_and_small(seed, changes, which):
+def test_p5_a_modified_chunk_matches_its_base_and_has_a_small_delta(
+    seed, changes, which
+):
     rng = random.Random(seed)
-    known = {bytes([n]) * 32: rng.randbytes(32768) for n in range(32)}
-    resemblance = deltas.SimilarityIndex(32)
-    for name, data in known.items():
-        resemblance.add(name, data)
+    base_chunks = {bytes([n]) * 32: rng.randbytes(32768) for n in range(32)}
+    index = deltas.SimilarityIndex(32)
+    for name, data in base_chunks.items():
+        index.add(name, data)
     name = bytes([which]) * 32
-    changed = bytearray(known[name])
+    changed = bytearray(base_chunks[name])
     for _ in range(changes):
         at = rng.randrange(len(changed))
         if rng.random() < 0.5:
             changed[at] ^= 1 << rng.randrange(8)
         else:
             changed[at:at] = rng.randbytes(rng.randrange(40))
-    found = resemblance.find(bytes(changed))
-    assert found[0] == name
-    delta = deltas.encode_delta(changed, [known[each] for each in found])
+    matches = index.find(bytes(changed))
+    assert matches[0] == name
+    delta = deltas.encode_delta(
+        changed, [base_chunks[match] for match in matches]
+    )
     assert len(delta) < 200 + 80 * changes
 
 
-def test_what_resembles_nothing_is_said_to():
-    resemblance = deltas.SimilarityIndex(32)
-    resemblance.add(b'a' * 32, random.Random(1).randbytes(32768))
-    assert resemblance.find(random.Random(2).randbytes(32768)) == []
-    assert resemblance.find(b'') == []
+def test_an_unrelated_chunk_matches_no_base():
+    index = deltas.SimilarityIndex(32)
+    index.add(b'a' * 32, random.Random(1).randbytes(32768))
+    assert index.find(random.Random(2).randbytes(32768)) == []
+    assert index.find(b'') == []
 
 
 @given(st.binary(max_size=200))
-def test_p7_bytes_that_are_no_difference_are_refused(delta):
+def test_p7_invalid_deltas_are_rejected(delta):
     try:
         deltas.decode_delta(delta, [b'base'])
     except errors.PeerMisbehaved:
@@ -64,6 +68,6 @@ def test_p7_bytes_that_are_no_difference_are_refused(delta):
     ],
     ids=['too long', 'of no length'],
 )
-def test_p7_a_difference_inflates_to_no_more_than_a_chunk(delta):
+def test_p7_a_delta_cannot_expand_beyond_the_maximum_chunk_size(delta):
     with pytest.raises(errors.PeerMisbehaved):
         deltas.decode_delta(delta, [b'base'])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks that come as the difference from others."""
+"""Frames that carry chunks as deltas against base chunks."""
 
 import pytest
 from hypothesis import given
@@ -12,7 +12,7 @@ from glance_geo.replication.rpc import delta_frames
 
 
 class Base:
-    """An image of one table."""
+    """Fake base image with one chunk table."""
 
     image, manifest = 'image', b'm' * 32
 
@@ -31,45 +31,47 @@ chunks = st.binary(min_size=1, max_size=500)
 BASES = [Base([b'one', b'two' * 100]), Base([b'three' * 50, None])]
 
 
-def joined(*frames):
+def decode_frames(*frames):
     return list(delta_frames.DeltaFrameReader(frames, BASES))
 
 
 @given(st.lists(st.tuples(chunks, st.integers(0, deltas.BASES))))
-def test_p2_chunks_come_back_from_their_frames(wanted):
-    places = [(0, 1, 1), (1, 1, 0)]
+def test_p2_delta_frames_round_trip(wanted):
+    positions = [(0, 1, 1), (1, 1, 0)]
     frames = [b'']
     for data, count in wanted:
-        told = places[:count]
-        if told:
-            bases = [BASES[which].read(*at) for which, *at in told]
+        base_positions = positions[:count]
+        if base_positions:
+            bases = [BASES[which].read(*at) for which, *at in base_positions]
             data = deltas.encode_delta(data, bases)
-        frames.append(delta_frames.frame(data, told))
-    assert joined(*frames) == [b'', *(data for data, _ in wanted)]
+        frames.append(delta_frames.frame(data, base_positions))
+    assert decode_frames(*frames) == [b'', *(data for data, _ in wanted)]
 
 
 @given(st.binary(min_size=1, max_size=100))
-def test_p7_whatever_a_frame_has_it_is_a_chunk_or_refused(frame):
+def test_p7_any_frame_decodes_to_a_chunk_or_is_rejected(frame):
     try:
-        (found,) = joined(frame)
+        (chunk,) = decode_frames(frame)
     except (errors.PeerMisbehaved, errors.DeltaBaseMissing):
         return
-    assert len(found) <= MAXIMUM
+    assert len(chunk) <= MAXIMUM
 
 
 @pytest.mark.parametrize('place', [(2, 1, 0), (0, 2, 0), (0, 1, 2)])
-def test_p7_nothing_is_told_by_what_was_not_named(place):
+def test_p7_a_reference_outside_the_requested_bases_is_rejected(place):
     delta = deltas.encode_delta(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='outside the bases named'):
-        joined(delta_frames.frame(delta, [place]))
+        decode_frames(delta_frames.frame(delta, [place]))
 
 
-def test_p7_nor_by_more_chunks_than_help():
+def test_p7_a_frame_with_too_many_bases_is_rejected():
     delta = deltas.encode_delta(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='too many'):
-        joined(delta_frames.frame(delta, [(0, 1, 0)] * (deltas.BASES + 1)))
+        decode_frames(
+            delta_frames.frame(delta, [(0, 1, 0)] * (deltas.BASES + 1))
+        )
 
 
-def test_a_base_that_went_is_no_fault_of_the_provider():
+def test_a_missing_base_is_not_blamed_on_the_provider():
     with pytest.raises(errors.DeltaBaseMissing):
-        joined(delta_frames.frame(b'x', [(1, 1, 1)]))
+        decode_frames(delta_frames.frame(b'x', [(1, 1, 1)]))

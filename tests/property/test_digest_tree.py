@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What two sites can tell from the sums of their records' digests."""
+"""Two sites find their differing records by comparing sums of record digests."""
 
 import hashlib
 import random
@@ -23,49 +23,56 @@ some_digests = st.one_of(
 )
 
 
-def hashed(found):
-    """Return digests as records have them: each depends on its key, and sums
-    of different ones are equal by chance only (1 + 3 is 2 + 2)."""
+def hashed(digests_by_key):
+    """Return realistic digests that each depend on the key.
+
+    Sums of different digests are then equal only by chance, whereas 1 + 3 is 2
+    + 2.
+    """
     return {
         key: digest
         and hashlib.sha256(digest + key.encode()).digest()[: digests.BYTES]
-        for key, digest in found.items()
+        for key, digest in digests_by_key.items()
     }
 
 
 records = st.dictionaries(keys, some_digests, max_size=300).map(hashed)
 
 
-def tree_of(found, order=None):
-    made = DigestTree()
-    for key in (order or random.Random(0)).sample(sorted(found), len(found)):
-        made.set(key, found[key])
-    return made
+def tree_of(digests_by_key, order=None):
+    tree = DigestTree()
+    for key in (order or random.Random(0)).sample(
+        sorted(digests_by_key), len(digests_by_key)
+    ):
+        tree.set(key, digests_by_key[key])
+    return tree
 
 
 def differing(one, other, name=''):
-    """Return the keys that differ, by going down where sums do; and how many
-    ranges were looked at."""
+    """Return the differing keys and the number of ranges compared.
+
+    The search descends only into ranges whose sums differ.
+    """
     if len(name) == DEPTH or max(one.count(name), other.count(name)) <= 8:
-        mine, theirs = one.records(name), other.records(name)
+        left, right = one.records(name), other.records(name)
         return {
             key
-            for key in mine.keys() | theirs.keys()
-            if mine.get(key) != theirs.get(key)
+            for key in left.keys() | right.keys()
+            if left.get(key) != right.get(key)
         }, 1
-    found, looked = set(), 1
-    for digit, mine, theirs in zip(
+    differing_keys, compared = set(), 1
+    for digit, left, right in zip(
         DIGITS, one.sums(name), other.sums(name), strict=True
     ):
-        if mine != theirs:
+        if left != right:
             more, steps = differing(one, other, name + digit)
-            found |= more
-            looked += steps
-    return found, looked
+            differing_keys |= more
+            compared += steps
+    return differing_keys, compared
 
 
 @given(records, records, st.randoms())
-def test_what_differs_is_found_and_nothing_else(one, other, order):
+def test_exactly_the_differing_keys_are_found(one, other, order):
     assert differing(tree_of(one), tree_of(other, order))[0] == {
         key
         for key in one.keys() | other.keys()
@@ -74,22 +81,22 @@ def test_what_differs_is_found_and_nothing_else(one, other, order):
 
 
 @given(records, st.lists(st.tuples(keys, st.none() | some_digests)))
-def test_a_tree_tells_only_what_is_in_it(found, changes):
-    """Not in which order it came, nor what was there before."""
-    made = tree_of(found)
+def test_a_tree_depends_only_on_its_contents(found, changes):
+    """Neither the insertion order nor earlier contents affect the tree."""
+    tree = tree_of(found)
     for key, digest in changes:
         if digest is None:
-            made.remove(key)
+            tree.remove(key)
             found.pop(key, None)
         else:
-            made.set(key, digest)
+            tree.set(key, digest)
             found[key] = digest
-    anew = tree_of(found)
-    assert made.records('') == found and len(made) == len(found)
+    rebuilt = tree_of(found)
+    assert tree.records('') == found and len(tree) == len(found)
     for name in ('', *DIGITS, *(key_hash(key)[:3] for key in found)):
-        assert made.sums(name) == anew.sums(name)
-        assert made.count(name) == anew.count(name)
-        assert made.records(name) == {
+        assert tree.sums(name) == rebuilt.sums(name)
+        assert tree.count(name) == rebuilt.count(name)
+        assert tree.records(name) == {
             key: digest
             for key, digest in found.items()
             if key_hash(key).startswith(name)
@@ -97,25 +104,27 @@ def test_a_tree_tells_only_what_is_in_it(found, changes):
 
 
 def test_one_difference_among_many_takes_a_few_small_steps(rng):
-    found = {
+    digests_by_key = {
         f'image/{rng.getrandbits(128):032x}': rng.randbytes(16)
         for _ in range(20_000)
     }
-    one, other = tree_of(found), tree_of(found)
-    key = rng.choice(sorted(found))
+    one, other = tree_of(digests_by_key), tree_of(digests_by_key)
+    key = rng.choice(sorted(digests_by_key))
     other.set(key, digests.UNREADABLE)
     keys_found, steps = differing(one, other)
     assert keys_found == {key} and steps <= 5
     assert len(msgpack.packb(one.sums(''))) < 200
 
 
-def test_keys_whose_hashes_begin_alike_make_no_large_range(rng):
-    """A user may choose ids, and so places: the tree is deeper there."""
-    alike = {}
-    while len(alike) < 300:
+def test_keys_with_a_common_hash_prefix_create_no_large_range(rng):
+    """Users can choose ids, and therefore hash prefixes; the tree grows deeper
+    there.
+    """
+    same_prefix = {}
+    while len(same_prefix) < 300:
         key = f'image/{rng.getrandbits(128):032x}'
         if key_hash(key).startswith('0'):
-            alike[key] = rng.randbytes(16)
-    made = tree_of(alike)
-    assert made.records('0') == alike
-    assert all(len(path.records) <= 64 for path in made._path(key_hash(key)))
+            same_prefix[key] = rng.randbytes(16)
+    tree = tree_of(same_prefix)
+    assert tree.records('0') == same_prefix
+    assert all(len(path.records) <= 64 for path in tree._path(key_hash(key)))

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4, P7: what a removed site wrote is taken out of the records at all sites
-alike, in whatever order they hear of it, and nothing else is."""
+"""P4, P7: reverting a removed site removes its writes, and no others, at all
+sites and in any sync order.
+"""
 
 import itertools
 
@@ -27,8 +28,8 @@ from tests.support.record_histories import changes
 EVIL = 'nantes'
 HONEST = ('paris', 'rennes', 'lyon')
 RECORDS = tuple((kind, id) for kind in ('image', 'namespace') for id in 'ij')
-#: What nothing of a hostile site is left in, as long as the record lives.
-GOES = {
+#: Fields that keep no value of a reverted site, unless the record is deleted.
+REVERTED_FIELDS = {
     'image': (
         'name',
         'visibility',
@@ -39,7 +40,7 @@ GOES = {
     ),
     'namespace': ('visibility', 'updated_at'),
 }
-GIVEN = {
+INITIAL_FIELDS = {
     'image': {
         'owner': 'p',
         'data': {'status': 'queued'},
@@ -59,15 +60,17 @@ GIVEN = {
 
 
 def is_deleted(record):
-    """Say whether it is, or waits for a scrubber."""
+    """Return whether the record is deleted or pending deletion by the
+    scrubber.
+    """
     values = resolved_values(record)
     return bool(
         values.get('deleted') or (values.get('deletion') or {}).get('deleted')
     )
 
 
-class Disowning(RuleBasedStateMachine):
-    """Sites write and meet; one is hostile, and at some time shut out."""
+class RevertMachine(RuleBasedStateMachine):
+    """Sites write and sync; one site is hostile and is eventually blocked."""
 
     @initialize()
     def start(self):
@@ -76,13 +79,14 @@ class Disowning(RuleBasedStateMachine):
             for site in (*HONEST, EVIL)
         }
         self.shut_out = False
-        #: (key, field, dot) of what honest sites wrote, and replaced
+        #: (creation, field, dot) of the writes of honest sites, and of
+        #: replaced values
         self.told, self.replaced = set(), set()
         for site, (kind, id) in zip(
             (EVIL, 'paris', 'paris'), RECORDS, strict=False
         ):
             self.sites[site].create(
-                kind, id, lambda present, kind=kind: GIVEN[kind]
+                kind, id, lambda present, kind=kind: INITIAL_FIELDS[kind]
             )
         self.heal(list(self.sites.values()))
 
@@ -101,9 +105,11 @@ class Disowning(RuleBasedStateMachine):
         to=st.sampled_from(HONEST),
     )
     def clash(self, site, record, change, to):
-        """Write the same at a site and at the hostile one, at once."""
-        for each in (site, EVIL):
-            self.write_at(each, record, change)
+        """Write the same change concurrently at an honest site and at the
+        hostile site.
+        """
+        for writer in (site, EVIL):
+            self.write_at(writer, record, change)
         self.meet(to, EVIL)
 
     def write_at(self, site, record, change):
@@ -120,7 +126,7 @@ class Disowning(RuleBasedStateMachine):
         ):
             return
         if before is None:
-            change = {**GIVEN[kind], **change}
+            change = {**INITIAL_FIELDS[kind], **change}
         if change.get('deletion') not in (None, REMOVED):
             change = {
                 **change,
@@ -131,7 +137,7 @@ class Disowning(RuleBasedStateMachine):
                 },
             }
         after = store.update(kind, id, lambda present: change)
-        # What an image of the same name loses its key for is another test's.
+        # Key collisions between images are covered by another test.
         for field, value in change.items():
             if before is not None:
                 self.replaced |= {
@@ -167,7 +173,7 @@ class Disowning(RuleBasedStateMachine):
         for record in list(store.everything()):
             done = site_writes.revert_in_record(store, record.key, EVIL)
             after = store.get(record.kind, record.id)
-            # Once more does no harm, and nothing.
+            # A second revert changes nothing.
             again = site_writes.revert_in_record(store, record.key, EVIL)
             assert all(row.effect == revert.STAYS for row in again)
             assert len(again) <= len(done)
@@ -181,14 +187,14 @@ class Disowning(RuleBasedStateMachine):
         self.heal(honest)
         self.drop_at(honest[0])
         self.heal(honest)
-        shows = [
+        states = [
             {record.key: codec.encode(record) for record in store.everything()}
             for store in honest
         ]
-        assert shows[0] == shows[1] == shows[2]
-        held = set()
+        assert states[0] == states[1] == states[2]
+        stored = set()
         for record in honest[1].everything():
-            held |= {
+            stored |= {
                 (record.creation, field, dot)
                 for field, siblings in record.fields.items()
                 for dot in siblings
@@ -200,10 +206,10 @@ class Disowning(RuleBasedStateMachine):
             ), record
             assert is_deleted(record) or not any(
                 dot[0].startswith(f'{EVIL}.')
-                for field in GOES[record.kind]
+                for field in REVERTED_FIELDS[record.kind]
                 for dot in record.fields.get(field, ())
             ), record
-        assert not self.told - self.replaced - held
+        assert not self.told - self.replaced - stored
 
     @staticmethod
     def heal(stores):
@@ -213,9 +219,9 @@ class Disowning(RuleBasedStateMachine):
 
 
 @pytest.mark.generated
-def test_p4_what_a_removed_site_wrote_goes_everywhere_and_nothing_else():
+def test_p4_revert_removes_only_the_removed_sites_writes_at_all_sites():
     run_state_machine_as_test(
-        Disowning,
+        RevertMachine,
         settings=settings(
             max_examples=150, stateful_step_count=25, deadline=None
         ),

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Pages of holdings tell what single holdings told, whoever meets whom."""
+"""Replica index pages carry the same information as individual reports, in any
+sync order.
+"""
 
 import uuid
 
@@ -39,10 +41,10 @@ IMAGES = [str(uuid.UUID(int=n, version=4)) for n in range(5)]
 MANIFESTS = ['ab' * 32, 'cd' * 32]
 
 
-# -- packing --------------------------------------------------------------
-marks = st.binary(min_size=8, max_size=8)
-wholes = st.dictionaries(
-    marks,
+# -- encoding -------------------------------------------------------------
+fingerprints = st.binary(min_size=8, max_size=8)
+complete_replicas = st.dictionaries(
+    fingerprints,
     st.builds(
         CompleteReplica,
         st.integers(0, (1 << 32) - 1),
@@ -53,43 +55,47 @@ wholes = st.dictionaries(
 )
 
 
-@given(wholes, st.sets(st.binary(min_size=5, max_size=5), max_size=5))
-def test_a_page_tells_what_was_put_in(told, apart):
+@given(
+    complete_replicas, st.sets(st.binary(min_size=5, max_size=5), max_size=5)
+)
+def test_page_round_trip(told, apart):
     value = report_compaction.encode_page(told, {'paris.1': 5}, apart, IMAGES)
     assert fields.is_value('holding', FIELD, value)
     page = IndexPage(NODE, value)
     assert len(page) == len(told)
-    found = page.replicas()
-    assert found.keys() == told.keys()
-    for mark, whole in told.items():
-        its = found[mark]
-        assert (its.since, its.source) == (whole.since, whole.source)
-        assert whole.stored <= its.stored <= whole.stored * 1.002 + 1
+    decoded = page.replicas()
+    assert decoded.keys() == told.keys()
+    for fingerprint, replica in told.items():
+        actual = decoded[fingerprint]
+        assert (actual.since, actual.source) == (replica.since, replica.source)
+        assert replica.stored <= actual.stored <= replica.stored * 1.002 + 1
     assert page.excluded == apart
     assert page.compacted_images == sorted(IMAGES)
     assert page.seen == {'paris.1': 5}
 
 
-@given(wholes)
-def test_a_page_that_is_split_tells_the_same(told):
+@given(complete_replicas)
+def test_splitting_a_page_preserves_its_replicas(told):
     page = IndexPage(NODE, report_compaction.encode_page(told, {'paris.1': 5}))
     parts = report_compaction.split_page(page, '')
     assert len(parts) == 16
-    found = {}
+    combined = {}
     for part, value in parts.items():
-        its = IndexPage(NODE, value).replicas()
-        assert all(mark.hex().startswith(part) for mark in its)
-        assert not found.keys() & its.keys()
-        found |= its
-    assert found == page.replicas()
+        part_replicas = IndexPage(NODE, value).replicas()
+        assert all(
+            fingerprint.hex().startswith(part) for fingerprint in part_replicas
+        )
+        assert not combined.keys() & part_replicas.keys()
+        combined |= part_replicas
+    assert combined == page.replicas()
 
 
 @given(st.uuids() | st.text(min_size=1))
-def test_an_image_is_in_the_page_of_its_part(image):
+def test_an_image_belongs_to_the_page_of_its_prefix(image):
     image = str(image)
-    mark = replica_index.fingerprint(image, MANIFESTS[0])
-    assert mark.hex().startswith(replica_index.image_prefix(image))
-    assert mark.startswith(replica_index.image_hash(image))
+    fingerprint = replica_index.fingerprint(image, MANIFESTS[0])
+    assert fingerprint.hex().startswith(replica_index.image_prefix(image))
+    assert fingerprint.startswith(replica_index.image_hash(image))
     assert len({*replica_index.keys(NODE, image)}) == 1 + replica_index.DEPTH
 
 
@@ -126,14 +132,14 @@ GOOD = report_compaction.encode_page(
     ],
     ids=str,
 )
-def test_p7_what_is_no_page_is_refused(changes):
+def test_p7_invalid_pages_are_rejected(changes):
     assert fields.is_value('holding', FIELD, GOOD)
     assert fields.is_value('holding', FIELD, {**GOOD, 'later': 1})
     assert not fields.is_value('holding', FIELD, {**GOOD, **changes})
 
 
-def test_p7_a_page_has_a_bound():
-    most = replica_index.IMAGES_MAXIMUM
+def test_p7_page_size_is_limited():
+    maximum = replica_index.IMAGES_MAXIMUM
 
     def of(count):
         return report_compaction.encode_page(
@@ -144,11 +150,11 @@ def test_p7_a_page_has_a_bound():
             {},
         )
 
-    assert fields.is_value('holding', FIELD, of(most))
-    assert not fields.is_value('holding', FIELD, of(most + 1))
+    assert fields.is_value('holding', FIELD, of(maximum))
+    assert not fields.is_value('holding', FIELD, of(maximum + 1))
 
 
-# -- what is told, with pages and without ---------------------------------
+# -- reported replicas, with and without index pages ----------------------
 class Site:
     """A site whose agent follows its records."""
 
@@ -158,7 +164,7 @@ class Site:
         self.begin()
 
     def begin(self):
-        """Start the agent again."""
+        """Start or restart the agent."""
         self.telling = reporter.ReplicaReporter(self.log, NODE)
         self.telling._acquire_token = lambda *_: True
         self.gatherer = replicas_report_compaction.ReportCompactor(
@@ -184,7 +190,7 @@ class Site:
         self.log.advance(vector)
 
     def audit(self, other):
-        """Take what another one has, as an audit does."""
+        """Merge all records of another site, as an audit does."""
         for record in list(other.log.everything()):
             if self.log.get(
                 record.kind, record.id
@@ -192,33 +198,37 @@ class Site:
                 self.log.merge(record)
 
     def shown(self):
-        """What is told of each image: its bits, and how much is there."""
-        found = {}
+        """Return each image's reported replicas: the manifest and how much is
+        stored.
+        """
+        reports = {}
         for image in IMAGES:
-            bits = _bits(image)
-            found[image] = {
+            image_info = _image_info(image)
+            reports[image] = {
                 (
-                    its['manifest'],
-                    'whole' if is_complete_replica(its) else its['here'],
-                    its['stored'] and bool(its['stored']),
+                    report['manifest'],
+                    'whole' if is_complete_replica(report) else report['here'],
+                    report['stored'] and bool(report['stored']),
                 )
-                for its in (
-                    each.report
-                    for each in replicas.read_reports(self.log, bits, [NODE])
+                for report in (
+                    entry.report
+                    for entry in replicas.read_reports(
+                        self.log, image_info, [NODE]
+                    )
                 )
-                if not is_empty(its)
+                if not is_empty(report)
             }
-        return found
+        return reports
 
     def whole(self):
-        """The same, asked for all images at once."""
-        found = replicas.ReplicaMap(
-            self.log, map(_bits, IMAGES), self.log.list('holding')
+        """Return the images that have a complete replica, queried in bulk."""
+        replica_map = replicas.ReplicaMap(
+            self.log, map(_image_info, IMAGES), self.log.list('holding')
         )
-        return {image for image in IMAGES if found.complete_at(image)}
+        return {image for image in IMAGES if replica_map.complete_at(image)}
 
 
-def _bits(image):
+def _image_info(image):
     return ImageInfo(
         image,
         None,
@@ -229,8 +239,10 @@ def _bits(image):
         True,
         False,
         frozenset(
-            GeoLocation('geo', image, '0' * 16, 'k', 's', bytes.fromhex(each))
-            for each in MANIFESTS
+            GeoLocation(
+                'geo', image, '0' * 16, 'k', 's', bytes.fromhex(manifest)
+            )
+            for manifest in MANIFESTS
         ),
         {},
     )
@@ -262,7 +274,7 @@ steps = st.one_of(
 )
 
 
-GONE = [
+WITHDRAWN_REPLICA = [
     ('tell', IMAGES[0], MANIFESTS[0], 3),
     ('copy',),
     ('end', IMAGES[0], None),
@@ -275,19 +287,23 @@ GONE = [
 ]
 
 
-@example(GONE)
-@example([GONE[0], ('gather',), ('follow',), *GONE[1:]])
+@example(WITHDRAWN_REPLICA)
+@example(
+    [WITHDRAWN_REPLICA[0], ('gather',), ('follow',), *WITHDRAWN_REPLICA[1:]]
+)
 @given(st.lists(steps, max_size=40))
-def test_p9_pages_tell_what_was_told(history):
-    """By a node that gathers, and by one that never does; to a site that
-    hears of it, and beside one that has an old copy of all that."""
+def test_p9_compaction_preserves_the_reported_replicas(history):
+    """Compare a node that compacts its reports with one that never does. A
+    second site pulls the records, and a third site holds an outdated copy of
+    them.
+    """
     paris, plain = Site('paris', NODE), Site('paris')
     rennes, old = Site('rennes'), Site('nantes')
     plain.gatherer = None
     paris.log.update('site', 'paris', lambda p: {'site': {'pages': True}})
-    for step, *how in history:
+    for step, *arguments in history:
         if step == 'tell':
-            image, manifest, here = how
+            image, manifest, here = arguments
             for site in (paris, plain):
                 site.telling.publish(
                     {
@@ -301,7 +317,7 @@ def test_p9_pages_tell_what_was_told(history):
                     }
                 )
         elif step == 'end':
-            image, manifest = how
+            image, manifest = arguments
             for site in (paris, plain):
                 site.telling.withdraw(
                     image, manifest and bytes.fromhex(manifest)
@@ -333,14 +349,14 @@ def test_p9_pages_tell_what_was_told(history):
             assert rennes.shown() == paris.shown()
             rennes.follow()
             assert rennes.shown() == paris.shown()
-        assert paris.shown() == plain.shown(), (step, how)
+        assert paris.shown() == plain.shown(), (step, arguments)
         assert paris.complete_sites() == plain.complete_sites()
     rennes.pull(paris)
     rennes.follow()
     assert rennes.shown() == plain.shown()
 
 
-def test_a_record_of_a_page_is_one_like_any_other():
+def test_a_page_record_is_an_ordinary_record():
     record = Record('holding', replica_index.page_id(NODE, 'a3'))
     assert replica_index.owner_of(record.id) == NODE
     assert replica_index.page_prefix(record.id) == 'a3'

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The planner finds exactly the images that filtering all of them finds, in
-that order, on every kind of engine, in few round trips."""
+"""The query planner returns the same images, in the same order, as a full
+scan, on every kind of backend and in few round trips.
+"""
 
 import datetime
 import itertools
@@ -118,7 +119,7 @@ def fill(data_api, wanted):
 
 
 def reference(data_api, context, wanted, keys, directions, member_status):
-    """Every image, filtered and sorted: what a list must be."""
+    """Return the expected list by filtering and sorting all images."""
     wanted = dict(wanted)
     visibility = wanted.pop('visibility', None)
     checks = compile_filters(wanted, None)
@@ -131,16 +132,16 @@ def reference(data_api, context, wanted, keys, directions, member_status):
         member_status,
         lambda row: members[row['id']],
     )
-    found = []
+    matches = []
     for record in data_api.records.list('image'):
         row = rows.image_row(record, 'local', True, with_tags=True)
         members[record.id] = [
             m for m in image_fields.memberships(record) if not m['deleted']
         ]
         if listed(row) and all(check(row) for check in checks):
-            found.append(row)
-    order.sort(found)
-    return [row['id'] for row in found]
+            matches.append(row)
+    order.sort(matches)
+    return [row['id'] for row in matches]
 
 
 @settings(
@@ -166,56 +167,67 @@ def reference(data_api, context, wanted, keys, directions, member_status):
 def test_pages_add_up_to_the_whole_list(wanted, requests):
     data_api = api.load('memory://')
     fill(data_api, wanted)
-    for asked, keys, way, owner, member_status, few, size in requests:
+    for (
+        query_filters,
+        keys,
+        direction,
+        owner,
+        member_status,
+        max_candidates,
+        size,
+    ) in requests:
         context = ADMIN if owner is None else caller(owner)
-        ways = (
-            [way]
-            if way != 'mixed'
+        directions = (
+            [direction]
+            if direction != 'mixed'
             else list(
                 itertools.islice(itertools.cycle(('asc', 'desc')), len(keys))
             )
         )
         expected = reference(
-            data_api, context, asked, keys, ways, member_status
+            data_api, context, query_filters, keys, directions, member_status
         )
-        found, marker = [], None
-        # However few count as few, the answer is the same.
-        planner.MAX_CANDIDATES, usual = few, planner.MAX_CANDIDATES
+        paged_ids, marker = [], None
+        # The result must not depend on the candidate limit.
+        planner.MAX_CANDIDATES, default_limit = (
+            max_candidates,
+            planner.MAX_CANDIDATES,
+        )
         try:
             while True:
                 page = data_api.image_get_all(
                     context,
-                    filters=dict(asked),
+                    filters=dict(query_filters),
                     marker=marker,
                     limit=size,
                     sort_key=list(keys),
-                    sort_dir=list(ways),
+                    sort_dir=list(directions),
                     member_status=member_status,
                 )
                 if not page:
                     break
-                found += [row['id'] for row in page]
-                marker = found[-1]
-                assert len(found) <= len(wanted), (found, expected)
-            whole = data_api.image_get_all(
+                paged_ids += [row['id'] for row in page]
+                marker = paged_ids[-1]
+                assert len(paged_ids) <= len(wanted), (paged_ids, expected)
+            unpaged = data_api.image_get_all(
                 context,
-                filters=dict(asked),
+                filters=dict(query_filters),
                 sort_key=list(keys),
-                sort_dir=list(ways),
+                sort_dir=list(directions),
                 member_status=member_status,
             )
         finally:
-            planner.MAX_CANDIDATES = usual
-        assert found == expected
-        assert [row['id'] for row in whole] == expected
+            planner.MAX_CANDIDATES = default_limit
+        assert paged_ids == expected
+        assert [row['id'] for row in unpaged] == expected
 
 
-class Counted(MetadataBackend):
-    """An engine that counts what it is asked."""
+class CountingBackend(MetadataBackend):
+    """Backend wrapper that counts calls and the keys read."""
 
-    def __init__(self, engine):
-        self._engine = engine
-        self.traits = engine.traits
+    def __init__(self, backend):
+        self._engine = backend
+        self.traits = backend.traits
         self.calls, self.touched = 0, 0
 
     def count(self):
@@ -235,9 +247,9 @@ class Counted(MetadataBackend):
 
     def fetch_many(self, ranges):
         self.calls += 1
-        found = self._engine.fetch_many(ranges)
-        self.touched += sum(len(part) for part in found)
-        return found
+        results = self._engine.fetch_many(ranges)
+        self.touched += sum(len(part) for part in results)
+        return results
 
     def put(self, *arguments, **options):
         self.calls += 1
@@ -288,26 +300,27 @@ SORT_KEYS = (
 
 @pytest.fixture(scope='module')
 def many():
-    """An engine of many images: one in a thousand is project one's, the
-    others belong to a hundred others."""
+    """A backend with many images: project ``one`` owns one in a thousand, and
+    a hundred other projects own the rest.
+    """
     from glance_geo.db.api import DataAPI, NoAgent
 
-    engine = Counted(MemoryBackend())
-    assert Trait.COMPARE_AND_SET in engine.traits
-    store = RecordStore(engine, 'local')
-    # What a project has is counted anew every ten seconds: no call here is to
-    # meet that by chance.
+    backend = CountingBackend(MemoryBackend())
+    assert Trait.COMPARE_AND_SET in backend.traits
+    store = RecordStore(backend, 'local')
+    # Project usage is recounted every ten seconds. Freeze the clock so that no
+    # measured call triggers a recount.
     store._limiter._now = lambda: 0.0
     data_api = DataAPI(store, NoAgent())
     for number in range(20_000):
-        mine = number % 1000 == 7
+        is_owned = number % 1000 == 7
         data_api.image_create(
             ADMIN,
             {
                 'id': f'00000000-0000-4000-8000-{number:012d}',
                 'name': f'image-{number * 7919 % 20_000}',
                 'status': 'active',
-                'owner': 'one' if mine else f'p{number % 100}',
+                'owner': 'one' if is_owned else f'p{number % 100}',
                 'visibility': 'public' if number % 50 == 0 else 'private',
                 'size': number * 31 % 1000,
                 'disk_format': 'raw',
@@ -318,7 +331,7 @@ def many():
                 },
             },
         )
-    return data_api, engine
+    return data_api, backend
 
 
 @pytest.mark.parametrize(
@@ -326,22 +339,22 @@ def many():
 )
 @pytest.mark.parametrize('way', ['asc', 'desc'])
 @pytest.mark.parametrize('key', SORT_KEYS)
-def test_a_page_costs_the_page(many, key, way, context):
-    data_api, engine = many
-    asked = {'deleted': False, 'os_hidden': False}
+def test_the_cost_of_a_page_is_bounded_by_its_size(many, key, way, context):
+    data_api, backend = many
+    query_filters = {'deleted': False, 'os_hidden': False}
     marker = None
     for _ in range(3):
-        engine.count()
+        backend.count()
         page = data_api.image_get_all(
             context,
-            filters=asked,
+            filters=query_filters,
             marker=marker,
             limit=25,
             sort_key=[key],
             sort_dir=[way],
             return_tag=True,
         )
-        calls, touched = engine.count()
+        calls, touched = backend.count()
         assert len(page) == 25
         assert calls <= 2 and touched <= 200, (calls, touched)
         marker = page[-1]['id']
@@ -364,9 +377,9 @@ def test_a_page_costs_the_page(many, key, way, context):
     ],
 )
 @pytest.mark.parametrize('key', ['created_at', 'name', 'size'])
-def test_a_filter_costs_what_it_finds(many, asked, key):
-    data_api, engine = many
-    engine.count()
+def test_the_cost_of_a_filter_is_bounded_by_its_matches(many, asked, key):
+    data_api, backend = many
+    backend.count()
     page = data_api.image_get_all(
         ADMIN,
         filters={'deleted': False, 'os_hidden': False, **asked},
@@ -374,22 +387,22 @@ def test_a_filter_costs_what_it_finds(many, asked, key):
         sort_key=[key],
         sort_dir=['asc'],
     )
-    calls, touched = engine.count()
+    calls, touched = backend.count()
     assert calls <= 2 and touched <= 200, (len(page), calls, touched)
 
 
 def test_calls_take_few_round_trips(many):
-    data_api, engine = many
+    data_api, backend = many
     id = '00000000-0000-4000-8000-aaaaaaaaaaaa'
     user = caller('one')
 
     def cost(call, *arguments, **options):
-        engine.count()
-        found = call(*arguments, **options)
-        return found, engine.count()[0]
+        backend.count()
+        result = call(*arguments, **options)
+        return result, backend.count()[0]
 
     new = {'status': 'queued', 'owner': 'one', 'visibility': 'shared'}
-    # What the project has is counted now and then, by whoever comes.
+    # The first write triggers the periodic count of the project's usage.
     data_api.image_create(user, {**new, 'id': f'{id[:-1]}b'})
     assert cost(data_api.image_create, user, {**new, 'id': id})[1] <= 2
     assert cost(data_api.image_get, user, id)[1] == 1
@@ -423,13 +436,13 @@ def test_calls_take_few_round_trips(many):
         )[1]
         <= 2
     )
-    space, calls = cost(data_api.metadef_namespace_get, ADMIN, 'N')
+    namespace, calls = cost(data_api.metadef_namespace_get, ADMIN, 'N')
     assert calls == 1
     assert (
         cost(
             data_api.metadef_namespace_update,
             ADMIN,
-            space['id'],
+            namespace['id'],
             {'namespace': 'N', 'description': 'd'},
         )[1]
         <= 2
@@ -438,13 +451,13 @@ def test_calls_take_few_round_trips(many):
         cost(data_api.metadef_object_create, ADMIN, 'N', {'name': 'o'})[1] <= 2
     )
     assert cost(data_api.metadef_object_get, ADMIN, 'N', 'o')[1] == 1
-    thing = data_api.metadef_object_get(ADMIN, 'N', 'o')
+    metadef_object = data_api.metadef_object_get(ADMIN, 'N', 'o')
     assert (
         cost(
             data_api.metadef_object_update,
             ADMIN,
             'N',
-            thing['id'],
+            metadef_object['id'],
             {'description': 'd'},
         )[1]
         <= 2

@@ -26,9 +26,10 @@ any_cid = st.builds(
 links = st.lists(st.builds(Link, any_cid, st.integers(0, 2**40)), max_size=20)
 
 
-def test_known_names():
-    """As Kubo 0.43 names them (``add --raw-leaves --cid-version 1``, and
-    ``block put --mhtype blake3``)."""
+def test_cids_match_kubo():
+    """The expected CIDs come from Kubo 0.43 (``add --raw-leaves --cid-version
+    1`` and ``block put --mhtype blake3``).
+    """
     assert str(cids.of_leaf(b'')) == (
         'bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku'
     )
@@ -38,13 +39,13 @@ def test_known_names():
 
 
 @given(any_cid)
-def test_a_cid_is_one_text_and_one_run_of_bytes(cid):
+def test_cid_round_trips_as_text_and_binary(cid):
     assert cids.parse(str(cid)) == cid
     assert cids.from_binary(cid.binary) == cid
 
 
 @given(st.text(max_size=120))
-def test_p7_other_texts_are_no_cids(text):
+def test_p7_non_canonical_cid_text_is_rejected(text):
     try:
         assert str(cids.parse(text)) == text
     except errors.CIDInvalid:
@@ -52,7 +53,7 @@ def test_p7_other_texts_are_no_cids(text):
 
 
 @given(st.binary(max_size=50))
-def test_other_bytes_are_no_cids(data):
+def test_non_canonical_cid_bytes_are_rejected(data):
     try:
         assert cids.from_binary(data).binary == data
     except errors.CIDInvalid:
@@ -75,10 +76,10 @@ def test_p2_a_changed_block_is_noticed(data, bit):
 
 
 @given(links)
-def test_a_file_s_node_comes_back(given_links):
-    found = unixfs.parse_file(unixfs.file_node(given_links))
-    assert found.links == tuple(given_links)
-    assert found.size == sum(link.size for link in given_links)
+def test_file_node_round_trip(given_links):
+    node = unixfs.parse_file(unixfs.file_node(given_links))
+    assert node.links == tuple(given_links)
+    assert node.size == sum(link.size for link in given_links)
 
 
 @given(st.binary(max_size=300))
@@ -90,20 +91,20 @@ def test_any_bytes_parse_or_are_refused(data):
 
 
 @given(links, st.data())
-def test_a_damaged_node_is_never_another_size(given_links, data):
-    """Truncation at least: other damage is what CIDs are for."""
+def test_a_truncated_node_is_rejected(given_links, data):
+    """Only truncation is tested: the CID detects other corruption."""
     block = unixfs.file_node(given_links)
     cut = data.draw(st.integers(0, len(block) - 1))
     with pytest.raises(errors.CIDInvalid):
         unixfs.parse_file(block[:cut])
 
 
-def test_what_is_no_file_is_refused():
+def test_directories_and_inconsistent_file_nodes_are_rejected():
     with pytest.raises(errors.CIDInvalid, match='directory'):
         unixfs.parse_file(unixfs.directory([('a', cids.of_chunk(bytes(32)))]))
     node = unixfs.file_node([Link(cids.of_chunk(bytes(32)), 5)])
     with pytest.raises(errors.CIDInvalid, match='does not match the sizes'):
-        # The file's size, not its block's, is made larger.
+        # Increase the file size, but not the block size.
         unixfs.parse_file(
             node.replace(b'\x18\x05\x20\x05', b'\x18\x06\x20\x05')
         )
@@ -116,28 +117,30 @@ blocks = st.lists(
 
 
 @given(blocks, st.integers(1, 500))
-def test_a_car_stream_comes_back_however_it_is_cut_up(given_blocks, step):
+def test_a_car_stream_round_trips_in_pieces_of_any_size(given_blocks, step):
     data = b''.join(car.write(given_blocks))
     pieces = [data[at : at + step] for at in range(0, len(data), step)]
     assert list(car.read(pieces)) == given_blocks
 
 
 @given(blocks.filter(bool), st.data())
-def test_p2_a_car_stream_cut_short_is_noticed_or_ends_at_a_block(
+def test_p2_a_truncated_car_stream_fails_or_ends_at_a_block(
     given_blocks, data
 ):
     stream = b''.join(car.write(given_blocks))
     cut = data.draw(st.integers(0, len(stream) - 1))
-    got = []
+    received = []
     try:
         for block in car.read([stream[:cut]]):
-            got.append(block)
+            received.append(block)
     except (errors.PeerMisbehaved, errors.CIDInvalid):
         pass
-    assert got == given_blocks[: len(got)] and len(got) < len(given_blocks)
+    assert received == given_blocks[: len(received)] and len(received) < len(
+        given_blocks
+    )
 
 
-def test_p7_a_car_stream_can_not_claim_endless_blocks():
+def test_p7_invalid_car_block_lengths_are_rejected():
     head = next(car.write([]))
     for length in (2**34, cids.BLOCK_MAXIMUM + 37, 3):
         with pytest.raises(errors.PeerMisbehaved):
@@ -145,7 +148,7 @@ def test_p7_a_car_stream_can_not_claim_endless_blocks():
 
 
 def _read(cid, store):
-    """Return a file's bytes from its blocks, as any node of IPFS would."""
+    """Return a file's bytes from its blocks, as any IPFS node would."""
     block = store[cid]
     cids.verify(cid, block)
     if cid.codec == cids.RAW:
@@ -166,27 +169,27 @@ extents = st.lists(
 
 
 @given(extents, extents)
-def test_a_publication_is_the_image(first, second):
-    """Holes of any length, and chunks that come twice."""
+def test_a_publication_reads_back_as_the_image(first, second):
+    """Covers holes of any length and repeated chunks."""
     store, parts = {}, []
     for pieces in (first, second):
-        made = []
+        segment_extents = []
         for piece in pieces:
             if isinstance(piece, bytes):
                 store[cids.of_chunk(name_of(piece))] = piece
-                made.append(Extent(len(piece), name_of(piece)))
+                segment_extents.append(Extent(len(piece), name_of(piece)))
             else:
-                made.append(Extent(piece, None))
-        link, nodes = publication.build_segment(made)
+                segment_extents.append(Extent(piece, None))
+        link, nodes = publication.build_segment(segment_extents)
         store.update(nodes)
         parts.append(link)
     image, nodes = publication.build_file(parts)
     store.update(nodes)
-    wanted = b''.join(
+    expected = b''.join(
         piece if isinstance(piece, bytes) else bytes(piece)
         for piece in itertools.chain(first, second)
     )
-    assert _read(image.cid, store) == wanted and image.size == len(wanted)
+    assert _read(image.cid, store) == expected and image.size == len(expected)
 
 
 def test_a_hole_of_a_tebibyte_is_a_few_blocks():
@@ -204,6 +207,6 @@ def test_the_root_links_all_that_another_site_needs():
         name, refs, Link(cids.of_leaf(b'x'), 1)
     )
     cids.verify(cid, block)
-    for each in (name, *(ref.name for ref in refs)):
-        assert cids.of_chunk(each).binary in block
+    for chunk_name in (name, *(ref.name for ref in refs)):
+        assert cids.of_chunk(chunk_name).binary in block
     assert hashlib.sha256(b'x').digest() in block

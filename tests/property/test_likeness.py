@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many chunks images have in common."""
+"""Sketches estimate the fraction of chunks that two images share."""
 
 import random
 
@@ -12,23 +12,25 @@ names = st.sets(st.binary(min_size=32, max_size=32), max_size=60)
 
 
 @given(names, names)
-def test_of_few_chunks_it_is_known(some, others):
-    found = similarity.shared_fraction(
+def test_the_fraction_is_exact_for_few_chunks(some, others):
+    fraction = similarity.shared_fraction(
         similarity.sketch([some]), similarity.sketch([others, some & others])
     )
-    assert found == (len(some & others) / len(some) if some else 0.0)
+    assert fraction == (len(some & others) / len(some) if some else 0.0)
 
 
 @given(st.integers(0, 2**32), st.integers(0, 10), st.integers(1, 5))
-def test_of_many_it_is_told_about_by_any_part_of_an_image(seed, tenths, parts):
+def test_any_part_of_a_large_image_approximates_the_fraction(
+    seed, tenths, parts
+):
     rng = random.Random(seed)
     other = [rng.randbytes(32) for _ in range(4_000)]
     image = [
         rng.choice(other) if rng.random() * 10 < tenths else rng.randbytes(32)
         for _ in range(4_000 // parts)
     ]
-    found = similarity.shared_fraction(
+    fraction = similarity.shared_fraction(
         similarity.sketch([image]),
         similarity.sketch([other[:1500], other[1500:]]),
     )
-    assert abs(found - tenths / 10) < 0.35
+    assert abs(fraction - tenths / 10) < 0.35

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image lists are those that Glance's own SQL data API gives, on SQLite: the
-same images, the same queries, the same answers and errors."""
+"""Image lists match those of Glance's own SQL data API on SQLite: the same
+images and queries give the same results and errors.
+"""
 
 import datetime
 
@@ -106,7 +107,7 @@ TEXTS = (
     '5',
     'queued',
 )
-MOMENTS = tuple(
+TIME_FILTERS = tuple(
     f'{op}{time}'
     for op in ('', 'gt:', 'gte:', 'lt:', 'lte:', 'eq:', 'neq:', 'in:', 'no:')
     for time in (
@@ -172,7 +173,8 @@ pairs = st.one_of(
         st.sampled_from(TEXTS),
     ),
     st.tuples(
-        st.sampled_from(('created_at', 'updated_at')), st.sampled_from(MOMENTS)
+        st.sampled_from(('created_at', 'updated_at')),
+        st.sampled_from(TIME_FILTERS),
     ),
     st.tuples(
         st.sampled_from(
@@ -262,7 +264,7 @@ def fill(data_api, wanted):
     for number, image in enumerate(wanted):
         values = dict(image)
         tags, members = values.pop('tags'), values.pop('members')
-        gone, id = values.pop('destroyed'), image_id(number)
+        is_destroyed, id = values.pop('destroyed'), image_id(number)
         data_api.image_create(
             ADMIN,
             {**values, 'properties': dict(values['properties']), 'id': id},
@@ -272,13 +274,14 @@ def fill(data_api, wanted):
             data_api.image_member_create(
                 ADMIN, {'image_id': id, 'member': member, 'status': status}
             )
-        if gone:
+        if is_destroyed:
             data_api.image_destroy(ADMIN, id)
 
 
-def asked(query):
-    """Return the filters as the API hands them on: the last of a repeated
-    one is what looking it up gives."""
+def build_filters(query):
+    """Return the filters as the API passes them; for a repeated filter, a
+    lookup returns the last value.
+    """
     filters = MultiDict(query['pairs'])
     for name, value in query['also'].items():
         filters[name] = value
@@ -288,12 +291,13 @@ def asked(query):
 
 
 def answer(data_api, query, **page):
-    """Return the images of a list, or with what status Glance's API answers
-    the error."""
+    """Return the listed images, or the HTTP status to which Glance's API maps
+    the error.
+    """
     try:
-        found = data_api.image_get_all(
+        rows = data_api.image_get_all(
             query['who'],
-            filters=asked(query),
+            filters=build_filters(query),
             sort_key=list(query['keys']),
             sort_dir=[query['way']],
             member_status=query['member_status'],
@@ -314,7 +318,7 @@ def answer(data_api, query, **page):
         return '403'
     except Exception as error:
         return f'500: {error!r}'
-    return [(row['id'], row['name'], sorted(row['tags'])) for row in found]
+    return [(row['id'], row['name'], sorted(row['tags'])) for row in rows]
 
 
 def compare(stock, wanted, requests):
@@ -327,51 +331,56 @@ def compare(stock, wanted, requests):
 
 
 def check(stock, ours, query):
-    """Compare one list: whole, then by pages, then behind a marker.
+    """Compare one list without paging, then page by page, then after a marker.
 
-    Glance loses rows where it pages past one without a value: what follows
-    a marker is held against the whole list, and errors against errors.
+    Glance loses rows when it pages past a row whose sort key is null. Pages
+    are therefore compared with the full list, and for a marker only the errors
+    are compared.
     """
     marker = query['marker']
     if isinstance(marker, int):
         marker = image_id(marker)
-    whole = answer(stock, query)
-    planner.MAX_CANDIDATES, usual = query['few'], planner.MAX_CANDIDATES
+    full_list = answer(stock, query)
+    planner.MAX_CANDIDATES, default_limit = (
+        query['few'],
+        planner.MAX_CANDIDATES,
+    )
     try:
-        found = answer(ours, query)
-        if failed(whole):
-            assert not failed(found), (query, whole, found)
+        actual = answer(ours, query)
+        if failed(full_list):
+            assert not failed(actual), (query, full_list, actual)
             return
-        assert found == whole, (found, whole, query)
-        if isinstance(whole, str):
+        assert actual == full_list, (actual, full_list, query)
+        if isinstance(full_list, str):
             return
-        check_pages(ours, query, whole)
-        theirs = answer(stock, query, marker=marker, limit=2)
-        mine = answer(ours, query, marker=marker, limit=2)
-        if isinstance(theirs, str) or isinstance(mine, str):
-            assert mine == theirs, (mine, theirs, query)
+        check_pages(ours, query, full_list)
+        stock_page = answer(stock, query, marker=marker, limit=2)
+        our_page = answer(ours, query, marker=marker, limit=2)
+        if isinstance(stock_page, str) or isinstance(our_page, str):
+            assert our_page == stock_page, (our_page, stock_page, query)
     finally:
-        planner.MAX_CANDIDATES = usual
+        planner.MAX_CANDIDATES = default_limit
 
 
 def failed(answer):
     return isinstance(answer, str) and answer.startswith('500')
 
 
-def check_pages(data_api, query, whole):
-    found, marker = [], None
-    # A marker must be visible by itself: only an administrator sees all.
+def check_pages(data_api, query, full_list):
+    rows, marker = [], None
+    # The marker image must itself be visible, and only an administrator sees
+    # all images.
     while page := answer(data_api, query, marker=marker, limit=query['size']):
         if isinstance(page, str):
             return
-        found += page
+        rows += page
         marker = page[-1][0]
-        assert len(found) <= len(whole), query
-    assert found == whole, query
+        assert len(rows) <= len(full_list), query
+    assert rows == full_list, query
 
 
 def plain(*pairs, **options):
-    """Return a query that asks for some filters only."""
+    """Return a default query with the given filters."""
     return {
         'pairs': list(pairs),
         'also': {},

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists of tasks and of namespaces are those that Glance's own SQL data API
-gives, on SQLite."""
+"""Task and namespace lists match those of Glance's own SQL data API on SQLite."""
 
 import datetime
 
@@ -84,8 +83,8 @@ namespace_queries = st.fixed_dictionaries(
 contexts = st.sampled_from((ADMIN, *(caller(owner) for owner in OWNERS)))
 
 
-def asked(*filters):
-    """Return the request of an administrator for some filters only."""
+def admin_request(*filters):
+    """Return an administrator's default request with the given filters."""
     return ADMIN, {
         'filters': list(filters),
         'marker': None,
@@ -95,12 +94,14 @@ def asked(*filters):
     }
 
 
-def answer(call, context, query, name, **found):
-    """Return a list by the names of what it shows, or Glance's error."""
-    # As the API hands them on: a client may repeat one.
+def answer(call, context, query, name, **overrides):
+    """Return the field ``name`` of each listed row, or the name of Glance's
+    error.
+    """
+    # Pass the filters as the API does: a client may repeat a filter.
     query = {**query, 'filters': MultiDict(query['filters'])}
     try:
-        return [row[name] for row in call(context, **{**query, **found})]
+        return [row[name] for row in call(context, **{**query, **overrides})]
     except exception.GlanceException as error:
         return type(error).__name__
     except (HTTPException, DBError, InvalidSortKey):
@@ -117,14 +118,14 @@ def answer(call, context, query, name, **found):
             'created_at': stock_comparison.TIMES[0],
         }
     ],
-    [asked(('status', 'success'), ('status', 'pending'))],
+    [admin_request(('status', 'success'), ('status', 'pending'))],
 )
 @given(
     st.lists(tasks, max_size=6),
     st.lists(st.tuples(contexts, task_queries), min_size=5, max_size=15),
 )
 @settings(max_examples=15, phases=PHASES, suppress_health_check=SUPPRESSED)
-def test_tasks_are_listed_as_by_glances_sql(stock, wanted, requests):
+def test_task_lists_match_stock_glance(stock, wanted, requests):
     ours = api.load('memory://')
     stock_comparison.clear(stock)
     for data_api in (stock, ours):
@@ -136,23 +137,23 @@ def test_tasks_are_listed_as_by_glances_sql(stock, wanted, requests):
             **query,
             'marker': f't{marker}' if isinstance(marker, int) else marker,
         }
-        theirs, mine = (
-            answer(each.task_get_all, context, query, 'id')
-            for each in (stock, ours)
+        expected, actual = (
+            answer(implementation.task_get_all, context, query, 'id')
+            for implementation in (stock, ours)
         )
-        assert mine == theirs, (context, query)
+        assert actual == expected, (context, query)
 
 
 @example(
     [{'visibility': 'public', 'owner': 'one', 'types': set()}],
-    [asked(('visibility', 'x'), ('visibility', 'public'))],
+    [admin_request(('visibility', 'x'), ('visibility', 'public'))],
 )
 @given(
     st.lists(namespaces, max_size=5),
     st.lists(st.tuples(contexts, namespace_queries), min_size=5, max_size=15),
 )
 @settings(max_examples=15, phases=PHASES, suppress_health_check=SUPPRESSED)
-def test_namespaces_are_listed_as_by_glances_sql(stock, wanted, requests):
+def test_namespace_lists_match_stock_glance(stock, wanted, requests):
     ours = api.load('memory://')
     engine = stock.get_engine()
     models_metadef.BASE_DICT.metadata.drop_all(engine)
@@ -174,22 +175,22 @@ def test_namespaces_are_listed_as_by_glances_sql(stock, wanted, requests):
                     {'name': name, 'prefix': 'p', 'properties_target': 't'},
                 )
     for context, query in requests:
-        theirs, mine = (
+        expected, actual = (
             answer(
-                each.metadef_namespace_get_all,
+                implementation.metadef_namespace_get_all,
                 context,
                 query,
                 'namespace',
                 marker=(
                     None
                     if query['marker'] is None
-                    else ids.get((each, query['marker']), 12345)
+                    else ids.get((implementation, query['marker']), 12345)
                 ),
             )
-            for each in (stock, ours)
+            for implementation in (stock, ours)
         )
-        if query['sort_key'] == 'id' and isinstance(theirs, list):
+        if query['sort_key'] == 'id' and isinstance(expected, list):
             if query['limit'] is None and query['marker'] is None:
-                assert sorted(mine) == sorted(theirs)
-            continue  # ids are each one's own
-        assert mine == theirs, (context, query)
+                assert sorted(actual) == sorted(expected)
+            continue  # each implementation assigns its own ids
+        assert actual == expected, (context, query)

@@ -42,20 +42,20 @@ def sealed_histories(draw):
     states = draw(histories())
     for number, state in enumerate(states):
         if draw(st.booleans()):
-            whole = codec.encode(state)
-            states[number] = codec.decode(b'\2' + whole[1:])
+            encoded = codec.encode(state)
+            states[number] = codec.decode(b'\2' + encoded[1:])
     return states
 
 
 @given(sealed_histories())
-def test_p4_merging_what_can_not_be_read_follows_the_same_laws(states):
+def test_p4_unreadable_states_follow_the_merge_laws(states):
     a, b, c = states
     same(merge(a, b), merge(b, a))
     same(merge(merge(a, b), c), merge(a, merge(b, c)))
     once = merge(a, b)
     same(merge(once, b), once)
-    # Nothing that was seen is forgotten, and nothing sealed is lost but to
-    # something that has seen all of it.
+    # The merged context covers both inputs, and a sealed part is dropped only
+    # if another context includes all of it.
     assert once.seen == join(a.seen, b.seen)
     parts = [once.context, *(part.context for part in once.sealed)]
     for part in (*a.sealed, *b.sealed):
@@ -81,9 +81,12 @@ def test_p4_every_kind_of_record_merges_alike(states, kind):
             state.creation if kind in collisions.USER_KEYED_KINDS else None
         )
     a, b, c = states
-    (here,), (there,) = collisions.reconcile(a, b), collisions.reconcile(b, a)
-    same(here, there)
-    (left,) = collisions.reconcile(here, c)
+    (forward,), (backward,) = (
+        collisions.reconcile(a, b),
+        collisions.reconcile(b, a),
+    )
+    same(forward, backward)
+    (left,) = collisions.reconcile(forward, c)
     (right,) = collisions.reconcile(a, collisions.reconcile(b, c)[0])
     same(left, right)
 
@@ -112,8 +115,8 @@ def test_p4_merge_is_idempotent(states):
 def test_p4_merge_keeps_every_value_that_no_write_saw(states):
     a, b, _ = states
     merged = merge(a, b)
-    for mine, other in ((a, b), (b, a)):
-        for field, siblings in mine.fields.items():
+    for state, other in ((a, b), (b, a)):
+        for field, siblings in state.fields.items():
             for dot, value in siblings.items():
                 if not covers(other.context, dot):
                     assert merged.fields[field][dot] == value
@@ -121,25 +124,27 @@ def test_p4_merge_keeps_every_value_that_no_write_saw(states):
 
 @given(histories())
 def test_p4_equal_outcomes_are_no_conflict(states):
-    """Found by copying an image at both sides of a cut: both took the lock
-    of their import away, and nobody could settle null against null."""
+    """Regression: an image was copied on both sides of a partition. Both sides
+    removed their import lock, and the conflict of null with null could not be
+    resolved.
+    """
     merged = merge_all(states)
-    found = resolution.conflicts(merged)
+    conflicts = resolution.conflicts(merged)
     for field, siblings in merged.fields.items():
         outcomes = [
             resolution.visible_content(value.data)
             for value in siblings.values()
         ]
         if all(outcome == outcomes[0] for outcome in outcomes):
-            assert field not in found
+            assert field not in conflicts
         elif field in ('name', 'visibility', 'prop:os'):
-            assert [value['shown'] for value in found[field]] == [
+            assert [value['shown'] for value in conflicts[field]] == [
                 True,
                 *[False] * (len(siblings) - 1),
             ]
-    # Whatever the order in which the sites met.
+    # The result does not depend on the merge order.
     for order in itertools.permutations(states):
-        assert resolution.conflicts(merge_all(order)) == found
+        assert resolution.conflicts(merge_all(order)) == conflicts
 
 
 @given(
@@ -168,15 +173,16 @@ def test_codec_round_trip_keeps_unknown_entries(states):
 
 
 def test_equal_records_have_equal_bytes():
-    """Found by the state machine: unknown entries that came in another
-    order made the sites' digests differ for ever."""
+    """Regression: unknown entries in a different order made the digests of two
+    sites differ permanently.
+    """
     a = Record('image', 'i', extra={'x': 1, 'y': 2})
     b = Record('image', 'i', extra={'y': 2, 'x': 1})
     assert a == b and codec.encode(a) == codec.encode(b)
 
 
 @given(histories())
-def test_p4_moving_aside_and_merging_commute(states):
+def test_p4_displacing_and_merging_commute(states):
     a, b, _ = states
     same(
         collisions.displace(merge(a, b)),
@@ -185,7 +191,7 @@ def test_p4_moving_aside_and_merging_commute(states):
 
 
 @given(histories(), histories())
-def test_p4_two_creations_of_one_id_end_the_same_everywhere(one, two):
+def test_p4_two_creations_of_one_id_converge(one, two):
     first, second = one[0], two[0]
     second = second.copy()
     second.creation = Creation(2, 'rennes', 'm')
@@ -198,16 +204,18 @@ def test_p4_two_creations_of_one_id_end_the_same_everywhere(one, two):
     }
     if not first.context or not second.context:
         return
-    here = collisions.reconcile(first, second)
-    there = collisions.reconcile(second, first)
-    assert [codec.encode(r) for r in here] == [codec.encode(r) for r in there]
-    kept, moved = here
+    forward = collisions.reconcile(first, second)
+    backward = collisions.reconcile(second, first)
+    assert [codec.encode(r) for r in forward] == [
+        codec.encode(r) for r in backward
+    ]
+    kept, moved = forward
     assert kept.creation == first.creation and kept.id == 'i'
     assert moved.id != 'i'
     assert resolution.resolved_values(moved)['visibility'] == 'private'
 
 
-def test_p4_news_spread_between_sites_that_never_meet():
+def test_p4_writes_propagate_through_an_intermediate_site():
     a, b, c = (RecordStore(MemoryBackend(), site) for site in SITES)
     a.create('image', 'i', lambda present: {'name': 'x'})
     for target, origin in ((b, a), (c, b)):
@@ -226,8 +234,8 @@ def test_p4_concurrent_values_are_kept_until_a_write_that_saw_them():
     a.update('image', 'i', lambda present: {'name': 'by-a'})
     b.update('image', 'i', lambda present: {'name': 'by-b'})
     a.merge(b.get('image', 'i'))
-    found = resolution.conflicts(a.get('image', 'i'))['name']
-    assert {value['value'] for value in found} == {'by-a', 'by-b'}
+    siblings = resolution.conflicts(a.get('image', 'i'))['name']
+    assert {value['value'] for value in siblings} == {'by-a', 'by-b'}
     a.update('image', 'i', lambda present: {'name': 'settled'})
     b.merge(a.get('image', 'i'))
     assert not resolution.conflicts(b.get('image', 'i'))
@@ -248,9 +256,10 @@ def test_p4_a_namespace_deleted_and_created_again_replaces_the_old():
         assert resolution.resolved_values(record) == {'owner': 'two'}
 
 
-def test_p4_a_key_written_after_its_first_holder_moved_aside():
-    """Found by the state machine: the later writes of a site must not pass
-    for having seen what that site wrote under the key before."""
+def test_p4_writing_a_key_after_a_displacement_keeps_both_records():
+    """Regression: a site's later writes must not count as having seen its
+    earlier writes under the same key.
+    """
     stores = {}
     for number, site in enumerate(SITES):
         stores[site] = RecordStore(
@@ -291,9 +300,9 @@ def test_p4_a_key_written_after_its_first_holder_moved_aside():
         max_size=14,
     )
 )
-def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
-    """... and by nothing that was written in knowledge of a deletion, unless
-    the bits were in the trash already: then they stay to be on the safe side.
+def test_p4_only_concurrent_writes_override_a_deletion(steps):
+    """A write made with knowledge of a deletion never overrides it, unless the
+    image data was already in the trash; the data is then kept for safety.
     """
     stores = {site: RecordStore(MemoryBackend(), site) for site in SITES}
     stores['paris'].create('image', 'i', lambda present: {'name': 'first'})
@@ -348,13 +357,13 @@ def test_p4_a_deletion_is_overtaken_by_what_no_deletion_knew(steps):
         if not before & deletions.keys()
         and not any(change in known for known in deletions.values())
     ]
-    found = resolution.conflicting_deletion_time(
+    conflict_time = resolution.conflicting_deletion_time(
         stores['paris'].get('image', 'i')
     )
     if deletions and unknown:
-        assert found is not None
+        assert conflict_time is not None
     elif not in_trash:
-        assert found is None
+        assert conflict_time is None
 
 
 ANYTHING = (
@@ -380,7 +389,7 @@ ANYTHING = (
 )
 
 
-def can_be_meant(kind, field, data):
+def is_valid_value(kind, field, data):
     creation = (
         Creation(1, 'paris', 'n')
         if kind in collisions.USER_KEYED_KINDS
@@ -401,8 +410,10 @@ def can_be_meant(kind, field, data):
     return True
 
 
-def test_p4_all_that_a_peer_may_send_can_be_compared():
-    """Two sites' values that nobody can choose from would end every read."""
+def test_p4_all_valid_values_can_be_compared():
+    """Two values that cannot be compared would make every read of the record
+    fail.
+    """
     fields = {
         'image': (
             *FIELDS,
@@ -422,10 +433,10 @@ def test_p4_all_that_a_peer_may_send_can_be_compared():
     count = 0
     for kind, names in fields.items():
         for field in names:
-            sound = [
-                data for data in ANYTHING if can_be_meant(kind, field, data)
+            valid_values = [
+                data for data in ANYTHING if is_valid_value(kind, field, data)
             ]
-            for pair in itertools.permutations(sound, 2):
+            for pair in itertools.permutations(valid_values, 2):
                 resolution.resolve(
                     field,
                     {

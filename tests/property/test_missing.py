@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: an image lacks copies just when fewer sites that are there told that
-they have all of it than should."""
+"""P9: an image is under-replicated exactly when fewer live sites than required
+report a complete replica.
+"""
 
 from types import SimpleNamespace
 
@@ -27,29 +28,33 @@ NODES = {site: [f'{site}/{site}'] for site in SITES}
 NOW = 1_800_000_000_000_000
 
 
-def hold(log, site, here, pull=None):
+def report_replica(records, site, chunk_count, pull=None):
     node = f'{site}/{site}'
-    holding = {
+    report = {
         'image': ID,
         'site': site,
         'node': node,
         'manifest': bytes(32).hex(),
-        'here': here,
+        'here': chunk_count,
         'total': 4,
-        'stored': here,
+        'stored': chunk_count,
         **({'pull': pull} if pull else {}),
     }
-    log.update('holding', report_id(ID, node), lambda _: {'holding': holding})
+    records.update(
+        'holding', report_id(ID, node), lambda _: {'holding': report}
+    )
 
 
-def made(told, **properties):
-    """Return the records of a site that was told what others hold."""
-    log = RecordStore(MemoryBackend(), 'paris')
-    uploads.record(log, 'paris', ID, bytes(32), 9, **properties)
-    for site, here in told.items():
-        if here is not None:
-            hold(log, site, here)
-    return log
+def store_with_reports(chunk_counts, **properties):
+    """Return a record store with one image and the given chunk counts per
+    site.
+    """
+    records = RecordStore(MemoryBackend(), 'paris')
+    uploads.record(records, 'paris', ID, bytes(32), 9, **properties)
+    for site, chunk_count in chunk_counts.items():
+        if chunk_count is not None:
+            report_replica(records, site, chunk_count)
+    return records
 
 
 @given(
@@ -59,55 +64,69 @@ def made(told, **properties):
     absent=st.frozensets(st.sampled_from(SITES)),
     copies=st.integers(1, 4),
 )
-def test_p9_copies_are_missing_when_fewer_are_good(told, absent, copies):
-    log = made(told, geo_policy='replicas', geo_replicas=str(copies))
+def test_p9_too_few_healthy_replicas_are_under_replication(
+    told, absent, copies
+):
+    records = store_with_reports(
+        told, geo_policy='replicas', geo_replicas=str(copies)
+    )
     decision = ReplicaSet(SITES[:copies], 'so it is', copies)
-    log.update(
+    records.update(
         'placement',
         ID,
         lambda _: {replica_set.FIELD: replica_set.to_document(decision)},
     )
     good = {site for site in SITES if told[site] == 4} - absent
-    found = find_under_replication(
-        log,
-        read_image_info(log.get('image', ID)),
+    shortfall = find_under_replication(
+        records,
+        read_image_info(records.get('image', ID)),
         NODES,
         dict.fromkeys(absent, 90_000.0),
         NOW,
     )
-    assert (found is None) == (len(good) >= copies)
-    if found is not None:
-        assert (found.healthy, found.required) == (len(good), copies)
-        assert found.sites.keys() == {*SITES[:copies]} - good
-        assert found.since <= NOW and found.text()
+    assert (shortfall is None) == (len(good) >= copies)
+    if shortfall is not None:
+        assert (shortfall.healthy, shortfall.required) == (len(good), copies)
+        assert shortfall.sites.keys() == {*SITES[:copies]} - good
+        assert shortfall.since <= NOW and shortfall.text()
 
 
-def test_p9_with_named_sites_no_other_one_stands_in():
-    log = made(
+def test_p9_other_sites_do_not_substitute_for_named_sites():
+    records = store_with_reports(
         {'paris': 4, 'lyon': 4}, geo_policy='sites', geo_sites='rennes,nantes'
     )
-    hold(log, 'rennes', 3, {'state': 'failed', 'since': 7, 'error': 'x'})
-    found = find_under_replication(
-        log, read_image_info(log.get('image', ID)), NODES, {}, NOW
+    report_replica(
+        records, 'rennes', 3, {'state': 'failed', 'since': 7, 'error': 'x'}
     )
-    assert (found.healthy, found.required, found.since) == (1, 3, 7)
-    assert found.reason == 'nantes: waiting; rennes: failed (x)'
-
-
-def test_p7_what_a_site_tells_of_its_clock_is_no_time_to_come():
-    log = made({'paris': 4}, geo_policy='everywhere')
-    hold(log, 'rennes', 0, {'state': 'waiting', 'since': 1 << 57})
-    found = find_under_replication(
-        log, read_image_info(log.get('image', ID)), NODES, {}, NOW
+    shortfall = find_under_replication(
+        records, read_image_info(records.get('image', ID)), NODES, {}, NOW
     )
-    assert found.since == NOW
-    assert found.text()
+    assert (shortfall.healthy, shortfall.required, shortfall.since) == (
+        1,
+        3,
+        7,
+    )
+    assert shortfall.reason == 'nantes: waiting; rennes: failed (x)'
 
 
-def test_a_site_that_is_to_have_it_early_stands_in_for_none():
-    log = made({'paris': 4}, geo_policy='replicas', geo_replicas='2')
+def test_p7_a_reported_future_time_is_clamped_to_now():
+    records = store_with_reports({'paris': 4}, geo_policy='everywhere')
+    report_replica(
+        records, 'rennes', 0, {'state': 'waiting', 'since': 1 << 57}
+    )
+    shortfall = find_under_replication(
+        records, read_image_info(records.get('image', ID)), NODES, {}, NOW
+    )
+    assert shortfall.since == NOW
+    assert shortfall.text()
+
+
+def test_a_prefetch_counts_as_a_replica_only_when_complete():
+    records = store_with_reports(
+        {'paris': 4}, geo_policy='replicas', geo_replicas='2'
+    )
     decision = ReplicaSet(('paris', 'rennes'), 'so it is', 2)
-    log.update(
+    records.update(
         'placement',
         ID,
         lambda _: {
@@ -117,36 +136,45 @@ def test_a_site_that_is_to_have_it_early_stands_in_for_none():
             ),
         },
     )
-    found = find_under_replication(
-        log, read_image_info(log.get('image', ID)), NODES, {}, NOW
+    shortfall = find_under_replication(
+        records, read_image_info(records.get('image', ID)), NODES, {}, NOW
     )
-    assert found.sites.keys() == {'rennes'}
-    # Once it is there, it is a copy like any other.
-    hold(log, 'lyon', 4)
-    bits = read_image_info(log.get('image', ID))
-    assert find_under_replication(log, bits, NODES, {}, NOW) is None
+    assert shortfall.sites.keys() == {'rennes'}
+    # Once complete, the prefetched replica counts like any other.
+    report_replica(records, 'lyon', 4)
+    image_info = read_image_info(records.get('image', ID))
+    assert find_under_replication(records, image_info, NODES, {}, NOW) is None
 
 
-def test_who_says_that_an_image_does_not_fit_is_not_given_up():
-    """It would get no copy of any other."""
-    log = made({'paris': 4}, geo_policy='sites', geo_sites='rennes,nantes')
-    hold(log, 'rennes', 0, {'state': 'does not fit', 'since': 7, 'error': 'x'})
+def test_a_site_without_space_for_an_image_is_not_excluded():
+    """An excluded site would receive no replicas of other images either."""
+    records = store_with_reports(
+        {'paris': 4}, geo_policy='sites', geo_sites='rennes,nantes'
+    )
+    report_replica(
+        records,
+        'rennes',
+        0,
+        {'state': 'does not fit', 'since': 7, 'error': 'x'},
+    )
     for site in SITES:
-        log.update('site', site, lambda _, site=site: {'site': {'name': site}})
-    given_up = []
+        records.update(
+            'site', site, lambda _, site=site: {'site': {'name': site}}
+        )
+    excluded = []
     absent = SimpleNamespace(
         look=lambda sites: {}, known=lambda: {}, dead_after=1e-9
     )
-    keeper = ReplicaHealthMonitor(
-        coordinator('paris', log),
+    monitor = ReplicaHealthMonitor(
+        coordinator('paris', records),
         absent,
         lambda sites: None,
-        lambda image, site: given_up.append(site),
+        lambda image, site: excluded.append(site),
     )
-    record = log.get('image', ID)
-    keeper.image_changed(record, read_image_info(record))
-    keeper.run_once()
-    keeper.run_once()
-    assert given_up == ['nantes']
-    (its,) = keeper.status()['oldest'].values()
-    assert 'rennes: does not fit (x)' in its['reason']
+    record = records.get('image', ID)
+    monitor.image_changed(record, read_image_info(record))
+    monitor.run_once()
+    monitor.run_once()
+    assert excluded == ['nantes']
+    (entry,) = monitor.status()['oldest'].values()
+    assert 'rennes: does not fit (x)' in entry['reason']

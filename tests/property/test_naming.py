@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P7: sites let in whom they would if each named all of its ``peers``, and
-hundreds that have each other there name few."""
+"""P7: listing only a few peers admits the same sites as listing all ``peers``,
+and keeps the lists short in a large full mesh.
+"""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,7 +13,7 @@ SITES = [f's{number:02}' for number in range(24)]
 
 
 def record(name, peers, retired=False):
-    """Return what a site says of itself."""
+    """Return the site record that a site publishes."""
     fields = {'site': {'peers': sorted(peers)}}
     if retired:
         fields['retired'] = {'by': name}
@@ -27,18 +28,20 @@ def record(name, peers, retired=False):
     )
 
 
-def announce(peers, found, order):
-    """Let some sites say anew whom they name."""
+def announce(peers, records, order):
+    """Let the sites in ``order`` publish their peer lists again."""
     for site in order:
-        named = admission.peers_to_list(site, peers[site], found.values())
+        named = admission.peers_to_list(site, peers[site], records.values())
         assert {*named} <= {*peers[site]}
-        found[site] = record(site, named)
+        records[site] = record(site, named)
 
 
-def let_in(peers, found):
+def admitted_sites(peers, records):
     return {
-        site: admission.trusted_sites(site, its, found.values()).keys()
-        for site, its in peers.items()
+        site: admission.trusted_sites(
+            site, site_peers, records.values()
+        ).keys()
+        for site, site_peers in peers.items()
     }
 
 
@@ -51,40 +54,54 @@ def let_in(peers, found):
     st.sets(st.sampled_from(SITES), max_size=8),
     st.randoms(use_true_random=False),
 )
-def test_p7_nobody_is_shut_out_for_being_left_out(peers, gone, random):
-    """Whatever ``peers`` are, whoever is retired, in whatever order sites
-    learn of each other: also beside sites that name all their peers."""
-    whole = {
-        site: record(site, its, site in gone) for site, its in peers.items()
+def test_p7_short_peer_lists_admit_the_same_sites(peers, gone, random):
+    """This holds for any ``peers``, any retired sites and any sync order, also
+    together with sites that list all their peers.
+    """
+    full_records = {
+        site: record(site, site_peers, site in gone)
+        for site, site_peers in peers.items()
     }
-    expected = let_in(peers, whole)
-    for found in (
-        dict(whole),
-        {site: whole[site] for site in gone & {*peers}},
+    expected = admitted_sites(peers, full_records)
+    for records in (
+        dict(full_records),
+        {site: full_records[site] for site in gone & {*peers}},
     ):
         for _ in range(4):
             order = [site for site in peers if site not in gone]
             random.shuffle(order)
-            announce(peers, found, order)
-        assert let_in(peers, found) == expected
+            announce(peers, records, order)
+        assert admitted_sites(peers, records) == expected
         some = random.sample(order, len(order) // 2)
         assert (
-            let_in(peers, {**found, **{site: whole[site] for site in some}})
+            admitted_sites(
+                peers,
+                {**records, **{site: full_records[site] for site in some}},
+            )
             == expected
         )
 
 
-def test_p7_who_has_hundreds_of_peers_names_few():
+def test_p7_a_site_with_many_peers_lists_few():
     sites = [f's{number:03}' for number in range(60)]
-    peers = {site: [each for each in sites if each != site] for site in sites}
-    found = {site: record(site, its) for site, its in peers.items()}
-    announce(peers, found, sites)
+    peers = {
+        site: [other for other in sites if other != site] for site in sites
+    }
+    records = {site: record(site, entry) for site, entry in peers.items()}
+    announce(peers, records, sites)
     assert (
-        max(len({*admission.vouched_sites(its)}) for its in found.values())
+        max(
+            len({*admission.vouched_sites(entry)})
+            for entry in records.values()
+        )
         == 8
     )
-    assert len(admission.trusted_sites('new', ['s007'], found.values())) == 61
-    # Also when many go at once, before anybody says anything anew.
+    assert (
+        len(admission.trusted_sites('new', ['s007'], records.values())) == 61
+    )
+    # This also holds if many sites retire at once, before any list is updated.
     for site in sites[::3]:
-        found[site] = record(site, (), True)
-    assert len(admission.trusted_sites('new', ['s007'], found.values())) == 61
+        records[site] = record(site, (), True)
+    assert (
+        len(admission.trusted_sites('new', ['s007'], records.values())) == 61
+    )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: what one of hundreds of sites writes reaches all, in few hops."""
+"""P4: a write at one of hundreds of sites reaches all sites in few hops."""
 
 import pytest
 from hypothesis import given
@@ -9,7 +9,7 @@ from glance_geo.core import overlay
 
 
 def cloud(count, rng):
-    """Return site -> distance to each other one: sites on a map."""
+    """Return site -> distances to all other sites, for random points on a map."""
     places = {f's{n}': (rng.random(), rng.random()) for n in range(count)}
     return {
         site: {
@@ -22,40 +22,46 @@ def cloud(count, rng):
 
 
 def hops(chosen, start):
-    """Return how far news goes, and to how many: partners tell each other."""
-    both = {site: set(found) for site, found in chosen.items()}
-    for site, found in chosen.items():
-        for other in found & both.keys():
-            both[other].add(site)
-    reached, edge, count = {start}, {start}, 0
+    """Return the hop count and the number of sites reached; gossip is
+    bidirectional.
+    """
+    neighbours = {site: set(peers) for site, peers in chosen.items()}
+    for site, peers in chosen.items():
+        for other in peers & neighbours.keys():
+            neighbours[other].add(site)
+    reached, frontier, count = {start}, {start}, 0
     while (
-        edge := {other for site in edge for other in both[site] & both.keys()}
+        frontier := {
+            other
+            for site in frontier
+            for other in neighbours[site] & neighbours.keys()
+        }
         - reached
     ):
-        reached, count = reached | edge, count + 1
+        reached, count = reached | frontier, count + 1
     return count, len(reached)
 
 
 @pytest.mark.parametrize('count', [20, 100, 500])
 @pytest.mark.parametrize('dead', [0.0, 0.3])
-def test_p4_news_reaches_all_that_live(count, dead, rng):
+def test_p4_gossip_reaches_all_live_sites(count, dead, rng):
     distances = cloud(count, rng)
-    away = set(rng.sample(sorted(distances), int(count * dead)))
+    unreachable = set(rng.sample(sorted(distances), int(count * dead)))
     chosen = {
-        site: overlay.select_gossip_peers(site, found, away - {site}, 7)
-        for site, found in distances.items()
-        if site not in away
+        site: overlay.select_gossip_peers(site, peers, unreachable - {site}, 7)
+        for site, peers in distances.items()
+        if site not in unreachable
     }
-    most = max(len(found) for found in chosen.values())
-    assert most <= overlay.degree(count) + 1
+    max_degree = max(len(peers) for peers in chosen.values())
+    assert max_degree <= overlay.degree(count) + 1
     for start in rng.sample(sorted(chosen), 5):
-        far, reached = hops(chosen, start)
+        hop_count, reached = hops(chosen, start)
         assert reached == len(chosen)
-        assert far <= 5
+        assert hop_count <= 5
 
 
 @given(st.integers(1, 12), st.integers())
-def test_p4_in_a_small_cloud_all_exchange(count, draw):
+def test_p4_a_small_cloud_is_a_full_mesh(count, draw):
     sites = {f's{n}': None for n in range(count)}
     if count <= overlay.degree(count + 1):
         assert (
@@ -64,16 +70,19 @@ def test_p4_in_a_small_cloud_all_exchange(count, draw):
         )
 
 
-def test_p4_a_site_that_is_away_is_tried_now_and_then():
+def test_p4_unreachable_sites_are_retried_occasionally():
     sites = {f's{n}': None for n in range(100)}
-    away = {f's{n}' for n in range(3)}
+    unreachable = {f's{n}' for n in range(3)}
     tried = set()
     for draw in range(50):
-        tried |= overlay.select_gossip_peers('me', sites, away, draw) & away
-    assert tried == away
+        tried |= (
+            overlay.select_gossip_peers('me', sites, unreachable, draw)
+            & unreachable
+        )
+    assert tried == unreachable
 
 
-def test_p4_all_others_away_leaves_somebody_to_ask(rng):
+def test_p4_peers_are_selected_even_if_all_are_unreachable(rng):
     sites = {f's{n}': None for n in range(100)}
     assert overlay.select_gossip_peers(
         'me', sites, frozenset(sites), rng.random()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: plans say where images should be: within every rule, near to all sites,
-and the same at each site; and they change only when they have to."""
+"""P9: placement plans obey every rule, keep replicas near all sites, are
+identical at each site, and change only when necessary.
+"""
 
 import collections
 import dataclasses
@@ -24,7 +25,7 @@ ZONES = ['', 'eu-north', 'eu-south', 'us']
 
 places = st.tuples(st.integers(0, 99), st.integers(0, 99))
 maps = st.fixed_dictionaries({name: places for name in NAMES})
-some = st.frozensets(st.sampled_from(NAMES), max_size=4)
+site_subsets = st.frozensets(st.sampled_from(NAMES), max_size=4)
 sites = st.lists(
     st.builds(
         PlannerSite,
@@ -41,7 +42,7 @@ rules = st.builds(
     PlacementRule,
     st.sampled_from(POLICIES),
     st.integers(1, 5),
-    some.map(sorted).map(tuple),
+    site_subsets.map(sorted).map(tuple),
     st.sampled_from([(), (), ('eu-*',), ('us', 'eu-south'), ('mars',)]),
 )
 images = st.builds(
@@ -50,9 +51,9 @@ images = st.builds(
     st.integers(1, 20),
     st.sampled_from(NAMES),
     rules,
-    some,
-    some.map(sorted).map(tuple),
-    some,
+    site_subsets,
+    site_subsets.map(sorted).map(tuple),
+    site_subsets,
     st.none() | st.sampled_from(NAMES),
 ).map(
     lambda image: dataclasses.replace(
@@ -61,28 +62,29 @@ images = st.builds(
 )
 
 
-def planner(found, on_map, error=lambda pair: 1.0):
-    """Return the planner of some sites on a map.
+def planner(planner_sites, on_map, error=lambda pair: 1.0):
+    """Return a planner for sites on a map.
 
-    :param error: pair of sites -> factor by which it was measured wrongly
+    :param error: function from a pair of sites to the error factor of its
+        measurement
     """
 
     def distance(one, other):
-        far = 0.002 + math.dist(on_map[one], on_map[other]) / 1000
-        return far * error(frozenset([one, other]))
+        rtt = 0.002 + math.dist(on_map[one], on_map[other]) / 1000
+        return rtt * error(frozenset([one, other]))
 
-    return Planner(found, distance)
+    return Planner(planner_sites, distance)
 
 
-def copies(count, decided=(), name='i'):
-    """Return an image that has room everywhere."""
+def replicated_image(count, decided=(), name='i'):
+    """Return a small image that fits at every site."""
     rule = PlacementRule('replicas', count)
     return PlannerImage(
         name, 1, None, rule, frozenset(decided), tuple(decided)
     )
 
 
-def roomy(names):
+def sites_with_space(names):
     return [PlannerSite(name, free=1 << 40) for name in names]
 
 
@@ -97,44 +99,46 @@ def farthest(on_map, names, chosen):
 @given(sites, maps, images)
 def test_p9_no_plan_breaks_a_rule(found, on_map, image):
     plan = planner(found, on_map).plan(image)
-    rule, known = image.rule, {site.name: site for site in found}
+    rule, sites_by_name = image.rule, {site.name: site for site in found}
     assert plan.reason and plan.shortfall >= 0
     assert list(plan.sites) == sorted(set(plan.sites))
-    may = {
+    allowed = {
         site.name
         for site in found
         if not site.draining and rule.allows(site.name, site.zone)
     }
-    assert may.issuperset(plan.sites)
-    able = {
+    assert allowed.issuperset(plan.sites)
+    with_capacity = {
         name
-        for name in may
+        for name in allowed
         if image.fits(
-            name, plan.bytes_per_site, {name: known[name].available_bytes}
+            name,
+            plan.bytes_per_site,
+            {name: sites_by_name[name].available_bytes},
         )
     }
     if rule.policy in ('local', 'on-demand'):
         assert len(plan.sites) <= 1
         return
-    assert able.issuperset(plan.sites)
+    assert with_capacity.issuperset(plan.sites)
     if rule.policy == 'everywhere':
-        assert able == {*plan.sites}
+        assert with_capacity == {*plan.sites}
     elif rule.policy == 'sites':
-        assert able & {*rule.sites, image.home} == {*plan.sites}
+        assert with_capacity & {*rule.sites, image.home} == {*plan.sites}
     elif rule.policy == 'replicas':
         assert (
             image.pinned_site in {*plan.sites, None}
-            or image.pinned_site not in may
+            or image.pinned_site not in allowed
         )
-        assert len(plan.sites) == min(rule.replicas, len(able))
+        assert len(plan.sites) == min(rule.replicas, len(with_capacity))
         assert plan.shortfall == rule.replicas - len(plan.sites)
-        zones = {known[name].zone for name in able}
-        assert len({known[name].zone for name in plan.sites}) == min(
+        zones = {sites_by_name[name].zone for name in with_capacity}
+        assert len({sites_by_name[name].zone for name in plan.sites}) == min(
             len(plan.sites), len(zones)
         )
     else:
         assert plan.primary is None or plan.primary in plan.sites
-        # Every byte has its place.
+        # The sites together store all replicas of every byte.
         assert not plan.sites or (
             plan.replicas * image.size <= len(plan.sites) * plan.bytes_per_site
         )
@@ -153,23 +157,23 @@ def test_p9_plans_never_fill_a_site(found, on_map, many):
 
 @given(sites, maps, st.lists(images, max_size=5), st.randoms())
 def test_p9_each_site_makes_the_same_plan(found, on_map, many, chance):
-    one = list(planner(found, on_map).plan_all(many))
+    plans = list(planner(found, on_map).plan_all(many))
     first = planner(found, on_map)
     alone = [first.plan(image) for image in many]
-    turned = dict(zip(map(id, many), alone, strict=True))
+    plans_by_image = dict(zip(map(id, many), alone, strict=True))
     chance.shuffle(found)
     other = planner(found, on_map)
-    again = many.copy()
-    chance.shuffle(again)
-    assert [other.plan(image) for image in again] == [
-        turned[id(image)] for image in again
+    shuffled = many.copy()
+    chance.shuffle(shuffled)
+    assert [other.plan(image) for image in shuffled] == [
+        plans_by_image[id(image)] for image in shuffled
     ]
     if len({image.id for image in many}) == len(many):
-        assert list(planner(found, on_map).plan_all(again)) == one
+        assert list(planner(found, on_map).plan_all(shuffled)) == plans
 
 
 @given(sites, maps, images)
-def test_p9_a_plan_that_was_followed_stays(found, on_map, image):
+def test_p9_an_applied_plan_is_stable(found, on_map, image):
     first = planner(found, on_map)
     sites = first.plan(image).sites
     followed = dataclasses.replace(
@@ -181,16 +185,18 @@ def test_p9_a_plan_that_was_followed_stays(found, on_map, image):
 @given(maps, st.integers(1, 4), st.randoms(use_true_random=False))
 def test_p9_small_errors_of_measurements_move_nothing(on_map, count, chance):
     wrong = collections.defaultdict(lambda: chance.uniform(0.97, 1.03))
-    found = roomy(NAMES)
-    sites = planner(found, on_map).plan(copies(count)).sites
+    found = sites_with_space(NAMES)
+    sites = planner(found, on_map).plan(replicated_image(count)).sites
     measured = planner(found, on_map, wrong.__getitem__)
-    assert measured.plan(copies(count, sites)).sites == sites
+    assert measured.plan(replicated_image(count, sites)).sites == sites
 
 
 @given(maps, st.integers(1, 4), st.sampled_from(NAMES))
-def test_p9_other_copies_make_up_for_a_home_that_is_far(on_map, count, home):
-    image = dataclasses.replace(copies(count, [home]), pinned_site=home)
-    plan = planner(roomy(NAMES), on_map).plan(image)
+def test_p9_other_replicas_compensate_for_a_remote_home(on_map, count, home):
+    image = dataclasses.replace(
+        replicated_image(count, [home]), pinned_site=home
+    )
+    plan = planner(sites_with_space(NAMES), on_map).plan(image)
     assert home in plan.sites
     assert farthest(on_map, NAMES, plan.sites) <= 1.15 * min(
         farthest(on_map, NAMES, {home, *chosen})
@@ -199,8 +205,10 @@ def test_p9_other_copies_make_up_for_a_home_that_is_far(on_map, count, home):
 
 
 @given(maps, st.integers(1, 4), st.uuids())
-def test_p9_copies_are_nearly_as_near_as_they_can_be(on_map, count, name):
-    sites = planner(roomy(NAMES), on_map).plan(copies(count, (), f'{name}'))
+def test_p9_replica_distances_are_nearly_optimal(on_map, count, name):
+    sites = planner(sites_with_space(NAMES), on_map).plan(
+        replicated_image(count, (), f'{name}')
+    )
     assert farthest(on_map, NAMES, sites.sites) <= 1.15 * min(
         farthest(on_map, NAMES, chosen)
         for chosen in itertools.combinations(NAMES, count)
@@ -208,34 +216,42 @@ def test_p9_copies_are_nearly_as_near_as_they_can_be(on_map, count, name):
 
 
 @given(maps, st.integers(1, 4), st.sampled_from(NAMES))
-def test_p9_who_comes_or_goes_moves_little(on_map, count, one):
-    """Copies that are not lost stay, or the farthest site gains by it."""
+def test_p9_adding_or_removing_a_site_moves_few_replicas(on_map, count, one):
+    """Surviving replicas stay in place, unless moving them benefits the
+    farthest site.
+    """
     rest = [name for name in NAMES if name != one]
     for before, after in (NAMES, rest), (rest, NAMES):
-        old = planner(roomy(before), on_map).plan(copies(count)).sites
-        plan = planner(roomy(after), on_map).plan(copies(count, old))
-        left = {*old} & {*after}
-        if not left.issubset(plan.sites):
-            # As near as all could be that keep what is left.
+        old = (
+            planner(sites_with_space(before), on_map)
+            .plan(replicated_image(count))
+            .sites
+        )
+        plan = planner(sites_with_space(after), on_map).plan(
+            replicated_image(count, old)
+        )
+        surviving = {*old} & {*after}
+        if not surviving.issubset(plan.sites):
+            # The best distance of any plan that keeps the surviving replicas.
             others = itertools.combinations(
-                sorted({*after} - left), count - len(left)
+                sorted({*after} - surviving), count - len(surviving)
             )
-            kept = min(
-                farthest(on_map, after, {*left, *more}) for more in others
+            best_distance = min(
+                farthest(on_map, after, {*surviving, *more}) for more in others
             )
-            assert farthest(on_map, after, plan.sites) <= 0.9 * kept
+            assert farthest(on_map, after, plan.sites) <= 0.9 * best_distance
 
 
-@given(st.binary(min_size=32, max_size=32), some, st.integers(1, 4))
+@given(st.binary(min_size=32, max_size=32), site_subsets, st.integers(1, 4))
 def test_p9_a_chunk_moves_only_with_its_sites(chunk, names, count):
-    keepers = shards.sites_for_chunk(chunk, names, count)
-    assert len(keepers) == min(count, len(names))
-    for gone in names:
-        left = shards.sites_for_chunk(chunk, names - {gone}, count)
-        assert {*keepers} - {gone} <= {*left}
+    owners = shards.sites_for_chunk(chunk, names, count)
+    assert len(owners) == min(count, len(names))
+    for removed in names:
+        new_owners = shards.sites_for_chunk(chunk, names - {removed}, count)
+        assert {*owners} - {removed} <= {*new_owners}
 
 
-def test_p9_the_choice_among_many_sites_is_near(rng):
+def test_p9_selection_among_many_sites_beats_random_sampling(rng):
     on_map = {f's{n}': (rng.random(), rng.random()) for n in range(200)}
     region = centres.Region.from_distances(
         dict.fromkeys(on_map, ''),

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What other sites need stays, whatever sites add and remove."""
+"""An image keeps a location that all sites can read, whichever locations the
+sites add and remove.
+"""
 
 import itertools
 

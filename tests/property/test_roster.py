@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One node of a site leads at a time, whatever stands still, and where.
+"""At most one node of a site is the leader, wherever a node is paused.
 
-Generated: nodes tell, stop, start again and stand still, also between what
-they read and what they write, on clocks that agree in nothing but their pace.
+In the generated histories, nodes send heartbeats, stop, restart and pause,
+also between a read and a write. Their clocks agree only in rate.
 """
 
 from hypothesis import settings
@@ -27,7 +27,7 @@ class Nodes(RuleBasedStateMachine):
         super().__init__()
         self.site = site_nodes.Nodes(self.make_engine())
         self.leases = {}
-        #: nodes whose virtual machine stood still, clock and all
+        #: nodes whose virtual machine was paused, including its clock
         self.late = set()
         for name in NAMES:
             self.site.start(name)
@@ -81,7 +81,7 @@ class Nodes(RuleBasedStateMachine):
 
     @invariant()
     def one_leads(self):
-        leaders = [each for each in self.site.leaders if each not in self.late]
+        leaders = [name for name in self.site.leaders if name not in self.late]
         assert len(leaders) <= 1
 
     @invariant()
@@ -95,12 +95,15 @@ class Nodes(RuleBasedStateMachine):
 
 
 class NodesWithSiblings(Nodes):
-    """Where each write is taken, also of what was read long ago."""
+    """The same on a backend that accepts every write, even one based on a
+    stale read.
+    """
 
     make_engine = site_nodes.Siblings
 
     def find_image_id(self, node):
-        return node  # a number may be taken by two, of whom one leads
+        # two nodes may take the same number, but only one of them leads
+        return node
 
 
 CASES = settings(max_examples=150, stateful_step_count=40, deadline=None)

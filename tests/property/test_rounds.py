@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: rounds find out what all sites have, in whatever order they meet."""
+"""P4: stability rounds find the writes that all sites have, in any gossip
+order.
+"""
 
 import itertools
 
@@ -23,22 +25,24 @@ entries = st.builds(
     vectors,
     st.dictionaries(st.sampled_from(NAMES), st.sampled_from([b'a', b'b'])),
 )
-copies = st.lists(entries, max_size=4, unique_by=lambda entry: entry.site)
+entry_lists = st.lists(entries, max_size=4, unique_by=lambda entry: entry.site)
 
 
-def of(entered):
-    found = Round(1, 'paris')
-    for entry in entered:
-        found = found.enter(entry)
-    return found
+def round_of(round_entries):
+    result = Round(1, 'paris')
+    for entry in round_entries:
+        result = result.enter(entry)
+    return result
 
 
-@given(copies, copies, copies)
-def test_copies_unite_in_any_order(one, two, three):
+@given(entry_lists, entry_lists, entry_lists)
+def test_rounds_merge_in_any_order(one, two, three):
     a, b, c = (
-        # What a site says of itself is one thing.
-        of([entry for entry in each if entry.site in SITES[place:]])
-        for place, each in enumerate((one, two, three))
+        # A site has only one entry in a round.
+        round_of(
+            [entry for entry in site_entries if entry.site in SITES[place:]]
+        )
+        for place, site_entries in enumerate((one, two, three))
     )
     assert a.merge(a) == a
     assert a.merge(b) == b.merge(a)
@@ -46,69 +50,87 @@ def test_copies_unite_in_any_order(one, two, three):
 
 
 @given(st.data())
-def test_p4_nothing_counts_as_passed_that_a_site_lacks(data):
-    """Generated: sites write, read each other's writes, and talk of rounds,
-    in any order."""
-    has = {site: {f'{site}.1': 1} for site in SITES}
-    kept = dict.fromkeys(SITES, RoundHistory())
+def test_p4_a_write_is_stable_only_if_all_sites_have_it(data):
+    """Random histories: sites write, pull each other's writes and gossip about
+    rounds in any order.
+    """
+    site_vectors = {site: {f'{site}.1': 1} for site in SITES}
+    histories = dict.fromkeys(SITES, RoundHistory())
 
-    def enter(site, theirs, begins=False):
-        kept[site] = stability_rounds.advance(
-            kept[site], theirs, RoundEntry(site, has[site], {}), SITES, begins
+    def enter(site, peer_round, begins=False):
+        histories[site] = stability_rounds.advance(
+            histories[site],
+            peer_round,
+            RoundEntry(site, site_vectors[site], {}),
+            SITES,
+            begins,
         )
-        return kept[site].current
+        return histories[site].current
 
     for _ in range(data.draw(st.integers(0, 60))):
-        act = data.draw(st.sampled_from(['write', 'read', 'talk', 'talk']))
+        action = data.draw(st.sampled_from(['write', 'read', 'talk', 'talk']))
         site, other = data.draw(
             st.sampled_from(list(itertools.permutations(SITES, 2)))
         )
-        if act == 'write':
-            number = has[site][f'{site}.1'] + 1
-            has[site] = {**has[site], f'{site}.1': number}
-        if act == 'read':
-            has[site] = {
-                name: max(has[site].get(name, 0), has[other].get(name, 0))
-                for name in has[site].keys() | has[other].keys()
+        if action == 'write':
+            number = site_vectors[site][f'{site}.1'] + 1
+            site_vectors[site] = {**site_vectors[site], f'{site}.1': number}
+        if action == 'read':
+            site_vectors[site] = {
+                name: max(
+                    site_vectors[site].get(name, 0),
+                    site_vectors[other].get(name, 0),
+                )
+                for name in site_vectors[site].keys()
+                | site_vectors[other].keys()
             }
-        if act == 'talk':
+        if action == 'talk':
             enter(site, enter(other, enter(site, None, begins=True)))
-        for each in SITES:
-            passed = stability_rounds.stable_vector(
-                kept[each].done, kept[each].current, has[each], SITES
+        for observer in SITES:
+            stable = stability_rounds.stable_vector(
+                histories[observer].done,
+                histories[observer].current,
+                site_vectors[observer],
+                SITES,
             )
-            assert passed is None or all(
-                includes(vector, passed) for vector in has.values()
+            assert stable is None or all(
+                includes(vector, stable) for vector in site_vectors.values()
             )
-        # No round overtakes the news of the one before, however much is
-        # written.
+        # A round starts only after all sites know the result of the previous
+        # one, regardless of the write rate.
         newest = max(
-            its.current.number if its.current else 0 for its in kept.values()
+            history.current.number if history.current else 0
+            for history in histories.values()
         )
         assert all(
-            newest <= 1 + (its.done.number if its.done else 0)
-            for its in kept.values()
+            newest <= 1 + (history.done.number if history.done else 0)
+            for history in histories.values()
         )
-    # In the end all know what all have.
-    everything = {f'{site}.1': has[site][f'{site}.1'] for site in SITES}
-    has = dict.fromkeys(SITES, everything)
+    # Eventually every site knows that all writes are stable.
+    everything = {
+        f'{site}.1': site_vectors[site][f'{site}.1'] for site in SITES
+    }
+    site_vectors = dict.fromkeys(SITES, everything)
     for _ in range(3):
         for site, other in itertools.permutations(SITES, 2):
-            begins = kept[
+            begins = histories[
                 site
             ].entered_digest != stability_rounds.vectors.digest(everything)
             enter(site, enter(other, enter(site, None, begins=begins)))
-    for each in SITES:
+    for observer in SITES:
         assert (
             stability_rounds.stable_vector(
-                kept[each].done, kept[each].current, has[each], SITES
+                histories[observer].done,
+                histories[observer].current,
+                site_vectors[observer],
+                SITES,
             )
             == everything
         )
 
 
-@given(vectors, st.builds(of, copies))
-def test_a_round_is_read_as_it_was_sent(base, its):
+@given(vectors, st.builds(round_of, entry_lists))
+def test_a_round_survives_encoding_and_decoding(base, its):
     assert (
         stability_rounds.from_document(
             stability_rounds.to_document(its, base), base

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance saves whole images: a save must not undo what came since its read.
+"""Glance saves whole images, but a save must not undo changes made since the
+image was read.
 
-The requests go through Glance's own repository, so that a release which hands
-back something else than it got is noticed.
+The requests go through Glance's own repository, so these tests detect a Glance
+release that passes back other objects than it received.
 """
 
 import contextlib
@@ -27,7 +28,7 @@ def setting(name, value):
     return lambda image: setattr(image, name, value)
 
 
-# No two of them touch the same.
+# No two edits change the same value.
 EDITS = {
     'rename': setting('name', 'new'),
     'make private': setting('visibility', 'private'),
@@ -46,8 +47,10 @@ EDITS = {
 
 @contextlib.contextmanager
 def sites():
-    made = [api.load('memory://', site=name) for name in ('paris', 'rennes')]
-    made[0].image_create(
+    data_apis = [
+        api.load('memory://', site=name) for name in ('paris', 'rennes')
+    ]
+    data_apis[0].image_create(
         ADMIN,
         {
             'id': ID,
@@ -57,38 +60,38 @@ def sites():
             'locations': [location('one'), location('two')],
         },
     )
-    made[0].image_tag_set_all(ADMIN, ID, ['old'])
-    merge_all(*made)
-    yield made, [db.ImageRepo(ADMIN, each) for each in made]
-    for each in made:
-        each.close()
+    data_apis[0].image_tag_set_all(ADMIN, ID, ['old'])
+    merge_all(*data_apis)
+    yield data_apis, [db.ImageRepo(ADMIN, data_api) for data_api in data_apis]
+    for data_api in data_apis:
+        data_api.close()
 
 
 def view(image):
     return (
         (image.name, image.visibility, image.protected, image.status),
         (image.checksum, dict(image.extra_properties), image.tags),
-        sorted(each['url'] for each in image.locations),
+        sorted(entry['url'] for entry in image.locations),
     )
 
 
 @given(st.dictionaries(st.sampled_from(list(EDITS)), st.integers(0, 1)))
-def test_p4_a_save_undoes_nothing_that_came_since_its_read(edits):
+def test_p4_a_save_keeps_changes_made_since_its_read(edits):
     if 'remove a location' in edits:
-        edits['remove a location'] = 0  # Only an image's home may.
-    with sites() as (made, repositories):
+        edits['remove a location'] = 0  # Only an image's home may remove it.
+    with sites() as (data_apis, repositories):
         expected = repositories[0].get(ID)
         read = {name: repositories[at].get(ID) for name, at in edits.items()}
         for name, at in edits.items():
             EDITS[name](expected)
             EDITS[name](read[name])
             repositories[at].save(read[name])
-            merge_all(*made)
+            merge_all(*data_apis)
         for repository in repositories:
             assert view(repository.get(ID)) == view(expected)
 
 
-def test_what_was_saved_is_taken_back_by_the_next_save():
+def test_a_second_save_can_revert_the_first():
     with sites() as (_, (repository, _)):
         image, before = repository.get(ID), view(repository.get(ID))
         for name in ('protect', 'add a property', 'tag', 'add a location'):
@@ -101,7 +104,7 @@ def test_what_was_saved_is_taken_back_by_the_next_save():
         assert view(repository.get(ID)) == before
 
 
-def test_a_save_whose_answer_was_lost_is_taken_back_too():
+def test_a_save_whose_response_was_lost_can_be_reverted():
     with sites() as ((paris, _), (repository, _)):
         update = paris.records.update
 

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P5, P6: what a node asks of whom, and whom it refers to whom."""
+"""P5, P6: which chunks a node requests from which source, and where it
+redirects other nodes.
+"""
 
 import collections
 import itertools
@@ -19,7 +21,7 @@ from glance_geo.replication.rpc.messages import NAMES_MAXIMUM
 
 
 # -- the schedule -------------------------------------------------------------
-def test_p6_a_request_goes_on_the_account_of_the_most_urgent():
+def test_p6_a_request_has_the_priority_of_the_most_urgent_demand():
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
 
@@ -39,7 +41,7 @@ def test_p6_a_request_goes_on_the_account_of_the_most_urgent():
     assert priority() is Priority.PLACEMENT
 
 
-def test_p6_others_take_over_what_a_full_link_does_not_let_through():
+def test_p6_other_sources_take_over_from_a_saturated_link():
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):
         schedule.providers.register(name, SourceRank.COMPLETE)
@@ -50,14 +52,16 @@ def test_p6_others_take_over_what_a_full_link_does_not_let_through():
     assert schedule.next_request('paris', 1, 2.0) is None
     request = schedule.next_request('nantes', 1, 2.0)
     assert request.positions == {1: 1}
-    # It did not fail, nor is it said to lack anything.
+    # The first source is treated neither as failed nor as lacking chunks.
     assert request.excluded_nodes == frozenset()
     schedule.finish_request(request, 2.1, failed=False)
     assert schedule.next_request('paris', 1, 3.0).positions == {1: 1}
 
 
-def test_p5_no_request_names_more_than_may_be_asked():
-    """Where others have some of it, more is offered than is to come."""
+def test_p5_no_request_exceeds_the_chunk_limit():
+    """If other sources have some chunks, a request names more chunks than it
+    expects.
+    """
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
     schedule.providers.register('nantes', SourceRank.PARTIAL)
@@ -67,7 +71,7 @@ def test_p5_no_request_names_more_than_may_be_asked():
     assert bitmaps.validate_positions(request.positions, NAMES_MAXIMUM)
 
 
-def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
+def test_p6_read_ahead_does_not_delay_another_reader():
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
     schedule.demand.set_reader_window(
@@ -80,27 +84,28 @@ def test_p6_what_is_read_ahead_of_one_reader_holds_up_no_other_one():
 
 
 @given(st.lists(st.floats(0, 0.5), min_size=20, max_size=40))
-def test_p5_no_chunk_is_asked_for_more_than_twice_at_once(pauses):
-    """On a node that is busy itself every request is late, a hedge too."""
+def test_p5_no_chunk_has_more_than_two_requests_in_flight(pauses):
+    """On an overloaded node every request is late, including the hedges."""
     schedule, now = Schedule(random.Random(1)), 0.0
     for name in ('paris', 'nantes'):
         schedule.providers.register(name, SourceRank.COMPLETE)
         schedule.providers[name].record_request(2, -1.0, now)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
-    asked = collections.Counter()
+    request_counts = collections.Counter()
     for name, pause in zip(itertools.cycle(('paris', 'nantes')), pauses):
-        if any(each.unresponsive for each in schedule.providers):
-            break  # What was asked of it counts as lost.
-        assert max(asked.values(), default=0) <= 2
+        if any(provider.unresponsive for provider in schedule.providers):
+            break  # Requests to an unresponsive source count as lost.
+        assert max(request_counts.values(), default=0) <= 2
         now += pause
         if request := schedule.next_request(name, 8, now):
-            asked.update(bitmaps.iter_positions(request.positions))
+            request_counts.update(bitmaps.iter_positions(request.positions))
 
 
 @given(st.data())
-def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
-    """Whoever waits for a processor, here or there, makes requests late, and
-    then all of their chunks come at once."""
+def test_p5_hedges_stay_within_their_quota(data):
+    """CPU contention at either end delays requests, and then all their chunks
+    arrive at once.
+    """
     schedule, now = Schedule(random.Random(1)), 0.0
     names = 'paris', 'nantes', 'brest'
     for name in names:
@@ -111,26 +116,28 @@ def test_p5_what_is_asked_for_twice_keeps_to_a_budget(data):
     schedule.demand.set_reader_window(
         'a reader', dict.fromkeys(range(3), bitmaps.ALL)
     )
-    under_way, asked = [], 0
+    in_flight, requested = [], 0
     while schedule.demand:
         for name in data.draw(st.permutations(names)) * 8:
             if request := schedule.next_request(name, 8, now):
-                under_way.append(request)
-                asked += bitmaps.count(request.positions)
-        # Nobody is silent for so long that he may have gone.
+                in_flight.append(request)
+                requested += bitmaps.count(request.positions)
+        # No source is silent long enough to count as unresponsive.
         now = min(now + data.draw(st.floats(0, 1)), 2.9)
-        request = under_way.pop(data.draw(st.integers(0, len(under_way) - 1)))
-        for place in bitmaps.iter_positions(request.positions):
-            schedule.record_received(request, *place, now)
+        request = in_flight.pop(data.draw(st.integers(0, len(in_flight) - 1)))
+        for position in bitmaps.iter_positions(request.positions):
+            schedule.record_received(request, *position, now)
         schedule.finish_request(request, now, failed=False)
     assert (
-        asked
+        requested
         <= hedges.HEDGE_QUOTA + (1 + hedges.HEDGE_QUOTA_FRACTION) * 3 * 64
     )
 
 
 def _slow_and_fast(chunks):
-    """Return a schedule, and a request for all to the slower of two."""
+    """Return a schedule with two sources, and a request to the slower one for
+    all chunks.
+    """
     schedule = Schedule(random.Random(1))
     for name, speed in (('slow', chunks), ('fast', 1000)):
         schedule.providers.register(name, SourceRank.COMPLETE)
@@ -139,7 +146,7 @@ def _slow_and_fast(chunks):
     return schedule, schedule.next_request('slow', 2 * chunks, 0.0)
 
 
-def test_p5_a_hedge_takes_the_end_of_a_request_which_is_left_there():
+def test_p5_a_hedge_takes_the_tail_and_the_first_request_stops_there():
     schedule, first = _slow_and_fast(12)
     hedge = schedule.next_request('fast', 50, 2.0)
     assert hedge.positions == {1: 0xFF0}
@@ -148,14 +155,14 @@ def test_p5_a_hedge_takes_the_end_of_a_request_which_is_left_there():
     assert schedule.record_received(first, 1, 0x8, 2.3)
 
 
-def test_p5_a_request_that_brought_all_is_read_to_its_end():
-    """Its connection is kept then, and what its last frame tells is heard."""
+def test_p5_a_completed_request_is_read_to_its_end():
+    """This keeps the connection reusable and delivers the last frame."""
     schedule, first = _slow_and_fast(12)
     assert schedule.next_request('fast', 50, 2.0)
     assert not schedule.record_received(first, 1, 0xFFF, 2.1)
 
 
-def test_p5_no_budget_leaves_a_reader_to_a_source_that_drips():
+def test_p5_the_hedge_quota_does_not_tie_a_reader_to_a_very_slow_source():
     schedule, first = _slow_and_fast(60)
     for second in range(1, 7):
         schedule.record_received(first, 1, 1 << second - 1, second)
@@ -173,7 +180,9 @@ def test_p6_a_source_that_was_fast_once_is_not_waited_for():
 
 
 def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
-    """It seems as fast as it was, since none of its requests has ended."""
+    """The straggler's speed estimate is outdated, because none of its requests
+    has finished.
+    """
     schedule = Schedule(random.Random(1))
     for name in ('slow', 'fast'):
         schedule.providers.register(name, SourceRank.COMPLETE)
@@ -185,13 +194,15 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     assert schedule.next_request('slow', 20, 6.0) is None
     second = schedule.next_request('fast', 20, 6.0)
     assert second.positions == {1: 0xFE}
-    # The straggler is left when it brings what is here.
+    # The straggler's request is cancelled when it delivers a duplicate chunk.
     assert not schedule.record_received(second, 1, 2, 6.1)
     assert schedule.record_received(first, 1, 2, 6.2)
 
 
-def test_p5_a_member_takes_nothing_over_from_an_origin_that_a_crowd_shares():
-    """Its request would be left, with chunks that others were referred to."""
+def test_p5_a_swarm_peer_does_not_hedge_a_shared_origin():
+    """The origin's request would be cancelled, although other nodes were
+    redirected here for its chunks.
+    """
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
     schedule.providers.register('nantes', SourceRank.PARTIAL)
@@ -202,20 +213,20 @@ def test_p5_a_member_takes_nothing_over_from_an_origin_that_a_crowd_shares():
     assert not schedule.next_request('nantes', 20, 6.0).positions
 
 
-def test_p5_what_has_come_is_not_hedged():
+def test_p5_received_chunks_are_not_hedged():
     schedule, first = _slow_and_fast(12)
     schedule.demand.discard(1, 0xF00)
     assert schedule.next_request('fast', 50, 2.0).positions == {1: 0xFF}
 
 
-def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
-    """One short answer of it says little of how fast it is."""
+def test_p5_chunks_in_flight_from_a_peer_are_not_requested_from_the_origin():
+    """One short response from the peer says little about its speed."""
     schedule = Schedule(random.Random(1))
-    for name, standing, speed in (
+    for name, rank, speed in (
         ('paris', SourceRank.COMPLETE, 100),
         ('nantes', SourceRank.PARTIAL, 1),
     ):
-        schedule.providers.register(name, standing)
+        schedule.providers.register(name, rank)
         schedule.providers[name].record_request(speed, -1.0, 0.0)
     schedule.providers.record_announced('nantes', 1, bitmaps.ALL)
     schedule.demand.set_reader_window('a reader', {1: bitmaps.ALL})
@@ -225,8 +236,10 @@ def test_p5_what_a_member_is_bringing_is_not_asked_of_the_origin_too():
 
 
 @pytest.mark.parametrize('how', ['passes', 'ends', 'fails'])
-def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
-    """It is still on its way, so nobody is asked for the same."""
+def test_p5_an_empty_hedge_keeps_the_first_request_in_flight(how):
+    """The first request is still in flight, so its chunks are not requested
+    again.
+    """
     schedule = Schedule(random.Random(1))
     for name, speed in (('paris', 2), ('liar', 100)):
         schedule.providers.register(name, SourceRank.COMPLETE)
@@ -243,8 +256,8 @@ def test_p5_a_hedge_that_brings_nothing_leaves_the_first_request(how):
 
 
 @pytest.mark.parametrize('is_held_back', [True, False])
-def test_p5_what_waits_for_the_own_budget_is_not_asked_again(is_held_back):
-    """A second request would be paid from the same budget."""
+def test_p5_a_locally_throttled_request_is_not_hedged(is_held_back):
+    """A second request would be subject to the same rate limit."""
     schedule = Schedule(random.Random(1))
     schedule.providers.register('paris', SourceRank.COMPLETE)
     schedule.providers['paris'].record_request(10, -1.0, 0.0)
@@ -255,22 +268,24 @@ def test_p5_what_waits_for_the_own_budget_is_not_asked_again(is_held_back):
     assert (schedule.next_request('paris', 20, 3.0) is None) is is_held_back
 
 
-def test_p5_one_connection_that_hangs_does_not_make_a_provider_silent():
-    """Others would be asked for all that its other connections bring."""
+def test_p5_one_hung_connection_does_not_make_a_provider_unresponsive():
+    """Otherwise, the chunks on its other connections would be requested from
+    other sources.
+    """
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):
         schedule.providers.register(name, SourceRank.COMPLETE)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     schedule.next_request('paris', 20, 0.0)
     schedule.demand.set_reader_window('another', {2: 0xFF})
-    sound = schedule.next_request('paris', 20, 0.0)
-    schedule.record_received(sound, 2, 1, 59.0)
+    healthy = schedule.next_request('paris', 20, 0.0)
+    schedule.record_received(healthy, 2, 1, 59.0)
     for now, is_silent in ((60.0, False), (120.0, True)):
         schedule.next_request('nantes', 20, now)
         assert schedule.providers['paris'].unresponsive is is_silent
 
 
-def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
+def test_p5_a_stalled_request_is_cancelled_once_others_delivered_its_chunks():
     schedule = Schedule(random.Random(1))
     for name in ('paris', 'nantes'):
         schedule.providers.register(name, SourceRank.COMPLETE)
@@ -282,72 +297,81 @@ def test_p5_what_others_brought_during_a_silence_is_not_waited_for():
     assert schedule.record_received(first, 1, 1, 62.0)
 
 
-# -- the ledger ---------------------------------------------------------------
+# -- the seeding log ----------------------------------------------------------
 wants = st.dictionaries(
     st.integers(0, 3), st.integers(1, bitmaps.ALL), max_size=4
 )
 
 
 @given(st.lists(st.tuples(st.sampled_from('abc'), wants), max_size=12))
-def test_p5_a_ledger_gives_a_chunk_to_one_and_names_it_to_the_others(asked):
-    ledger, holders = SeedingLog('own'), {}
+def test_p5_a_seeding_log_allocates_a_chunk_once_and_redirects_other_nodes(
+    asked,
+):
+    seeding_log, holders = SeedingLog('own'), {}
     for now, (node, wanted) in enumerate(asked):
-        given_now, elsewhere = ledger.allocate(node, wanted, 100, (), now / 10)
-        assert bitmaps.count(given_now) <= 100
-        for place in bitmaps.iter_positions(given_now):
-            # Again only to whom it was given, and so was lost there.
-            assert holders.setdefault(place, node) == node
-        for other, part, mask in elsewhere:
+        allocated, redirects = seeding_log.allocate(
+            node, wanted, 100, (), now / 10
+        )
+        assert bitmaps.count(allocated) <= 100
+        for position in bitmaps.iter_positions(allocated):
+            # A chunk is sent again only to the same node, which must have lost
+            # it.
+            assert holders.setdefault(position, node) == node
+        for other, part, mask in redirects:
             assert other != node
             for bit in bitmaps.iter_bits(mask):
                 assert holders[part, bit] == other
                 assert wanted[part] & bit
-    # Who asked there in vain gets it.
+    # A node that failed to get the chunk from that peer receives it directly.
     for (part, bit), node in holders.items():
         other = 'b' if node == 'a' else 'a'
-        again, _ = ledger.allocate(other, {part: bit}, 1, {node}, 2.0)
+        again, _ = seeding_log.allocate(other, {part: bit}, 1, {node}, 2.0)
         assert again == {part: bit}
 
 
-def test_a_ledger_tells_its_news_once():
-    ledger = SeedingLog('own')
-    ledger.allocate('a', {1: 3}, 9, (), 0.0)
-    news, seen = ledger.entries_since('b', 0)
-    assert news == [('a', 1, 3)]
-    ledger.record_received(1, 4)
-    ledger.record_received(1, 8)
-    news, seen = ledger.entries_since('b', seen)
-    assert news == [('own', 1, 12)]
-    assert ledger.entries_since('b', seen) == ([], seen)
+def test_a_seeding_log_returns_each_entry_once():
+    seeding_log = SeedingLog('own')
+    seeding_log.allocate('a', {1: 3}, 9, (), 0.0)
+    entries, seen = seeding_log.entries_since('b', 0)
+    assert entries == [('a', 1, 3)]
+    seeding_log.record_received(1, 4)
+    seeding_log.record_received(1, 8)
+    entries, seen = seeding_log.entries_since('b', seen)
+    assert entries == [('own', 1, 12)]
+    assert seeding_log.entries_since('b', seen) == ([], seen)
 
 
-def test_a_ledger_that_began_anew_tells_all_of_its_news():
-    ledger = SeedingLog('own')
-    ledger.allocate('a', {1: 3}, 9, (), 0.0)
-    assert ledger.entries_since('b', 1000) == ([('a', 1, 3)], 1)
+def test_a_restarted_seeding_log_returns_all_entries():
+    seeding_log = SeedingLog('own')
+    seeding_log.allocate('a', {1: 3}, 9, (), 0.0)
+    assert seeding_log.entries_since('b', 1000) == ([('a', 1, 3)], 1)
 
 
-# -- places -------------------------------------------------------------------
+# -- chunk positions ----------------------------------------------------------
 @given(st.integers(0, 99), st.sets(st.integers(0, 5000)))
-def test_places_are_told_in_few_bytes_and_found_again(table, indexes):
-    found = {}
+def test_positions_round_trip_through_bitmaps(table, indexes):
+    positions = {}
     for index in indexes:
-        bitmaps.add(found, *bitmaps.position_of(table, index))
-    assert bitmaps.count(found) == len(indexes)
+        bitmaps.add(positions, *bitmaps.position_of(table, index))
+    assert bitmaps.count(positions) == len(indexes)
     assert {
-        bitmaps.table_index(*place) for place in bitmaps.iter_positions(found)
+        bitmaps.table_index(*position)
+        for position in bitmaps.iter_positions(positions)
     } == indexes
-    assert {bitmaps.table_of(part) for part in found} <= {table}
-    assert bitmaps.validate_positions(found, max(1, len(indexes))) == found
+    assert {bitmaps.table_of(part) for part in positions} <= {table}
+    assert (
+        bitmaps.validate_positions(positions, max(1, len(indexes)))
+        == positions
+    )
 
 
 @given(wants, st.integers(0, 300))
-def test_the_last_of_some_places_are_in_their_order(places, most):
-    every = list(bitmaps.iter_positions(places))
-    found = bitmaps.last_positions(places.items(), most)
+def test_last_positions_keeps_the_order(places, most):
+    all_positions = list(bitmaps.iter_positions(places))
+    positions = bitmaps.last_positions(places.items(), most)
     assert (
-        list(bitmaps.iter_positions(found))
-        == every[max(0, len(every) - most) :]
+        list(bitmaps.iter_positions(positions))
+        == all_positions[max(0, len(all_positions) - most) :]
     )
 
 
@@ -356,6 +380,6 @@ def test_the_last_of_some_places_are_in_their_order(places, most):
     [None, [], {'1': 1}, {1: 0}, {1: -1}, {1: 1 << 64}, {-1: 1}, {1 << 45: 1}]
     + [{1: True}, {1: 3}, {1: 1, 2: 1}],
 )
-def test_p7_places_that_a_peer_names_are_checked(places):
+def test_p7_positions_from_a_peer_are_validated(places):
     with pytest.raises(errors.PeerMisbehaved):
         bitmaps.validate_positions(places, 1)

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The scope's grammar, the sites that it means, and their joined answers."""
+"""The scope grammar, the selection of sites, and the merging of their
+responses.
+"""
 
 import contextlib
 import json
@@ -27,11 +29,11 @@ def scopes(terms):
     )
 
 
-def written(scope, blank=' '):
+def format_scope(scope, blank=' '):
     if isinstance(scope, Around):
         return f'around({scope.centre},{blank}{scope.rtt_ms}ms)'
     if isinstance(scope, Group):
-        parts = (written(part, blank) for part in scope.parts)
+        parts = (format_scope(part, blank) for part in scope.parts)
         return '(' + f'{blank}{scope.operator}{blank}'.join(parts) + ')'
     return scope
 
@@ -43,14 +45,14 @@ def written(scope, blank=' '):
     ),
     st.sampled_from(['', ' ', '\n\t']),
 )
-def test_a_scope_is_read_as_it_was_written_in_both_forms(scope, blank):
-    text = written(scope, blank)
+def test_a_scope_round_trips_as_text_and_json(scope, blank):
+    text = format_scope(scope, blank)
     assert parse(text) == parse(text.replace('|', '||')) == scope
     assert grammar.configured_scope(json.dumps({'image': text}), {}) == scope
 
 
 @given(st.text() | st.text('ab&|%(), {}":1'))
-def test_any_text_is_read_or_refused(text):
+def test_any_text_is_parsed_or_rejected(text):
     with contextlib.suppress(errors.UsageInvalid):
         grammar.configured_scope(text, {})
 
@@ -77,12 +79,12 @@ def test_operators_bind_from_left_to_right():
         pytest.param('a&a|' * 5000 + 'a', 'nesting', id='alternating'),
     ],
 )
-def test_a_refusal_says_what_is_wrong(text, said):
+def test_a_parse_error_names_the_problem(text, said):
     with pytest.raises(errors.UsageInvalid, match=said):
         grammar.configured_scope(text, {})
 
 
-def test_the_option_goes_before_the_variables():
+def test_the_option_overrides_the_environment():
     both = {'OS_SCOPE_IMAGE': 'b', 'OS_SCOPE': 'c'}
     assert grammar.configured_scope('a', both) == 'a'
     assert grammar.configured_scope('', both) is None
@@ -97,17 +99,17 @@ def test_the_option_goes_before_the_variables():
 @given(scopes(SITES), st.sets(SITES))
 def test_the_chosen_sites_meet_the_scope_whenever_any_can(scope, down):
     def holds(up):
-        text = written(scope).replace('%', '&')
+        text = format_scope(scope).replace('%', '&')
         return eval(text, {site: site in up for site in 'abcde'})
 
-    # Sites are found to be down only by asking them.
+    # A site is detected as down only when it is queried.
     failed = set()
     while more := set(selection.select_sites(scope, failed)) & down - failed:
         failed |= more
     answered = set(selection.select_sites(scope, failed)) - down
     up = set('abcde') - down
     assert selection.is_met(scope, failed) == holds(answered) == holds(up)
-    assert bool(answered) == bool(up & set(written(scope)))
+    assert bool(answered) == bool(up & set(format_scope(scope)))
 
 
 @pytest.mark.parametrize(
@@ -134,9 +136,12 @@ def test_an_image_is_not_both_copied_and_spread():
 
 
 @given(st.dictionaries(SITES, st.dictionaries(SITES, SITES), min_size=1))
-def test_joined_images_are_each_there_once_and_in_order(held):
+def test_merged_images_are_unique_and_sorted(held):
     _, rows = merge.images(
-        {site: (('ID', 'Name'), [*its.items()]) for site, its in held.items()},
+        {
+            site: (('ID', 'Name'), [*site_images.items()])
+            for site, site_images in held.items()
+        },
         'name:desc',
     )
     assert sorted(row[0] for row in rows) == sorted(
@@ -151,16 +156,19 @@ def test_joined_images_are_each_there_once_and_in_order(held):
 
 
 @given(st.dictionaries(SITES, st.lists(SITES), min_size=1))
-def test_each_sites_list_can_be_told_from_the_joined_one(held):
+def test_each_sites_list_can_be_recovered_from_the_merged_list(held):
     _, rows = merge.rows(
-        {site: (['X'], [[x] for x in its]) for site, its in held.items()}
+        {
+            site: (['X'], [[x] for x in site_images])
+            for site, site_images in held.items()
+        }
     )
-    for site, its in held.items():
-        found = [x for x, sites in rows if site in cells.raw_value(sites)]
-        assert sorted(found) == sorted(its)
+    for site, site_images in held.items():
+        recovered = [x for x, sites in rows if site in cells.raw_value(sites)]
+        assert sorted(recovered) == sorted(site_images)
 
 
-def test_differences_are_marked_and_the_order_of_tags_is_none():
+def test_differences_are_marked_and_tag_order_is_ignored():
     names = 'tags', 'properties'
     answers = {
         'a': (names, (['x', 'y'], {'os': 'linux', 'v': '1'})),

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: vectors do not grow with each boot and each restore, and say of no write
-that it is here which is not."""
+"""P4: version vectors do not grow with each boot or restore, and never cover a
+write that the site lacks.
+"""
 
 import itertools
 
@@ -33,22 +34,27 @@ def identity(record):
     return record.creation.nonce if record.creation else record.key
 
 
-def check_settled(made):
-    """Whoever counts an incarnation as settled has all that any site has."""
-    incarnations = {store.incarnation for store in made.values()}
-    for store in made.values():
-        mine = store.vector()
+def check_pruned(stores):
+    """Assert that a site which has pruned an incarnation has all its writes
+    that exist at any site.
+    """
+    incarnations = {store.incarnation for store in stores.values()}
+    for store in stores.values():
+        vector = store.vector()
         # A record that lost a collision has another key at a site that has
         # seen the collision, so records are matched by their creation.
-        seen = {identity(each): each.seen for each in store.everything()}
-        for other in made.values():
+        seen = {
+            identity(local_record): local_record.seen
+            for local_record in store.everything()
+        }
+        for other in stores.values():
             for record in other.everything():
-                here = seen.get(identity(record), {})
+                local_context = seen.get(identity(record), {})
                 for name, number in record.seen.items():
-                    if mine.get(name) != vectors.PRUNED:
+                    if vector.get(name) != vectors.PRUNED:
                         continue
                     assert name not in incarnations
-                    assert here.get(name, 0) >= number, (
+                    assert local_context.get(name, 0) >= number, (
                         store.site,
                         other.site,
                         record.key,
@@ -59,7 +65,7 @@ def check_settled(made):
 def has_abandoned_incarnation(store):
     """Return whether a restore took the site back to before an incarnation.
 
-    Incarnations are settled in order, so such an incarnation stays in the
+    Incarnations are pruned in order, so such an incarnation stays in the
     vectors until later boots of the site have passed its order.
     """
     return any(
@@ -71,131 +77,132 @@ def has_abandoned_incarnation(store):
     )
 
 
-def boot_past_abandoned_incarnations(made):
-    for store in made.values():
+def boot_past_abandoned_incarnations(stores):
+    for store in stores.values():
         while has_abandoned_incarnation(store):
             store.renew_incarnation()
-            sync_stores(made, rounds=8)
-            check_settled(made)
+            sync_stores(stores, rounds=8)
+            check_pruned(stores)
 
 
-def run_random_history(made, rng, restores):
+def run_random_history(stores, rng, restores):
     """Let sites write, boot, pull, gossip and be restored, in any order.
 
     :returns: whether a restored site wrote under an incarnation whose order it
-        had settled before the restore; only an audit always finds that write
+        had pruned before the restore; only an audit always finds that write
     """
-    acts = ['write', 'write', 'boot', 'bring', 'bring', 'bring', 'gossip']
-    kept = {name: snapshot(store) for name, store in made.items()}
-    last_settled = dict.fromkeys(made, 0)
+    actions = ['write', 'write', 'boot', 'bring', 'bring', 'bring', 'gossip']
+    snapshots = {name: snapshot(store) for name, store in stores.items()}
+    last_pruned = dict.fromkeys(stores, 0)
     needs_audit = False
     for _ in range(rng.randint(20, 120)):
-        act = rng.choice([*acts, *(['put back', 'leak'] * restores)])
-        site, other = rng.sample(list(made), 2)
-        store = made[site]
-        if act == 'write' and not store.stale_reason:
+        action = rng.choice([*actions, *(['put back', 'leak'] * restores)])
+        site, other = rng.sample(list(stores), 2)
+        store = stores[site]
+        if action == 'write' and not store.stale_reason:
             write(store, f'i{rng.randint(0, 4)}', f'{rng.random()}')
             order = incarnation_order(store.incarnation)
-            needs_audit |= order <= last_settled[site]
-        if act == 'boot':
+            needs_audit |= order <= last_pruned[site]
+        if action == 'boot':
             store.renew_incarnation()
-        if act == 'bring':
-            pull_unless_retired(made, site, other)
-        if act == 'gossip':
-            gossip(made, site, other)
-        if act == 'leak':
-            leak(made, site, other, f'image/i{rng.randint(0, 4)}')
-        if act == 'put back' and rng.random() < 0.3:
-            last_settled[site] = max(
-                last_settled[site], store.vector().get(pruned_key(site), 0)
+        if action == 'bring':
+            pull_unless_retired(stores, site, other)
+        if action == 'gossip':
+            gossip(stores, site, other)
+        if action == 'leak':
+            leak(stores, site, other, f'image/i{rng.randint(0, 4)}')
+        if action == 'put back' and rng.random() < 0.3:
+            last_pruned[site] = max(
+                last_pruned[site], store.vector().get(pruned_key(site), 0)
             )
-            restore_snapshot(made, site, kept[site])
-            store = made[site]
+            restore_snapshot(stores, site, snapshots[site])
+            store = stores[site]
             store.renew_incarnation()
         if rng.random() < 0.1:
-            kept[site] = snapshot(store)
+            snapshots[site] = snapshot(store)
         if not restores:
-            check_settled(made)
+            check_pruned(stores)
     return needs_audit
 
 
 @pytest.mark.parametrize('restores', (False, True))
 def test_p4_vectors_do_not_grow_with_boots(rng, restores):
     for _ in range(20):
-        made = sites(*SITES[: rng.randint(2, 4)])
-        needs_audit = run_random_history(made, rng, restores)
-        sync_stores(made, rounds=8)
+        stores = sites(*SITES[: rng.randint(2, 4)])
+        needs_audit = run_random_history(stores, rng, restores)
+        sync_stores(stores, rounds=8)
         if needs_audit:
-            for store, peer in itertools.permutations(made.values(), 2):
+            for store, peer in itertools.permutations(stores.values(), 2):
                 audit(store, Peer(peer))
-            sync_stores(made, rounds=8)
-        check_settled(made)
+            sync_stores(stores, rounds=8)
+        check_pruned(stores)
         if restores:
-            boot_past_abandoned_incarnations(made)
-        assert not pending_transfers(made)
-        assert len({repr(store.digests()) for store in made.values()}) == 1
-        for store in made.values():
+            boot_past_abandoned_incarnations(stores)
+        assert not pending_transfers(stores)
+        assert len({repr(store.digests()) for store in stores.values()}) == 1
+        for store in stores.values():
             per_site = [incarnation_site(name) for name in store.vector()]
             assert max(map(per_site.count, per_site)) <= 2, store.vector()
 
 
-def test_p4_an_incarnation_that_no_vector_names_is_not_settled_too_early():
+def test_p4_an_incarnation_in_no_vector_is_not_pruned_too_early():
     """A restore loses an incarnation of which one peer has a single write."""
-    made = sites('paris', 'rennes')
-    kept = snapshot(made['paris'])
-    made['paris'].renew_incarnation()
-    write(made['paris'], 'i0')
-    leak(made, 'rennes', 'paris', 'image/i0')
-    restore_snapshot(made, 'paris', kept)
+    stores = sites('paris', 'rennes')
+    backup = snapshot(stores['paris'])
+    stores['paris'].renew_incarnation()
+    write(stores['paris'], 'i0')
+    leak(stores, 'rennes', 'paris', 'image/i0')
+    restore_snapshot(stores, 'paris', backup)
     for _ in range(2):
-        made['paris'].renew_incarnation()
+        stores['paris'].renew_incarnation()
     for _ in range(8):  # paris does not pull, so the write stays at rennes
-        pull_unless_retired(made, 'rennes', 'paris')
-        gossip(made, 'paris', 'rennes')
-        gossip(made, 'rennes', 'paris')
-    sync_stores(made, rounds=8)
-    assert made['paris'].get('image', 'i0')
-    check_settled(made)
-    assert not pending_transfers(made)
+        pull_unless_retired(stores, 'rennes', 'paris')
+        gossip(stores, 'paris', 'rennes')
+        gossip(stores, 'rennes', 'paris')
+    sync_stores(stores, rounds=8)
+    assert stores['paris'].get('image', 'i0')
+    check_pruned(stores)
+    assert not pending_transfers(stores)
 
 
-def test_p4_a_round_from_before_a_restore_settles_no_later_incarnation():
-    made = sites('paris', 'rennes')
-    sync_stores(made, rounds=8)  # no round is in progress afterwards
-    made['paris'].renew_incarnation()
-    pull_unless_retired(made, 'rennes', 'paris')
-    finished = made['rennes'].join_round(
-        made['paris'].join_round(None, begin=True)
+def test_p4_a_round_from_before_a_restore_prunes_no_later_incarnation():
+    stores = sites('paris', 'rennes')
+    sync_stores(stores, rounds=8)  # no round is in progress afterwards
+    stores['paris'].renew_incarnation()
+    pull_unless_retired(stores, 'rennes', 'paris')
+    finished = stores['rennes'].join_round(
+        stores['paris'].join_round(None, begin=True)
     )
-    kept = snapshot(made['paris'])
-    write(made['paris'], 'i0')
-    pull_unless_retired(made, 'rennes', 'paris')
-    restore_snapshot(made, 'paris', kept)
-    made['paris'].renew_incarnation()
-    made['paris'].join_round(finished, 'rennes')
-    sync_stores(made, rounds=8)
-    assert made['paris'].get('image', 'i0')
-    check_settled(made)
+    backup = snapshot(stores['paris'])
+    write(stores['paris'], 'i0')
+    pull_unless_retired(stores, 'rennes', 'paris')
+    restore_snapshot(stores, 'paris', backup)
+    stores['paris'].renew_incarnation()
+    stores['paris'].join_round(finished, 'rennes')
+    sync_stores(stores, rounds=8)
+    assert stores['paris'].get('image', 'i0')
+    check_pruned(stores)
 
 
-def test_p4_the_present_name_is_never_settled():
-    """Though a site made up a later one: what is written next would pass for
-    seen everywhere."""
-    made = sites(*SITES[:2])
-    site = made[SITES[0]]
+def test_p4_the_current_incarnation_is_never_pruned():
+    """This holds even if a peer invents a later incarnation; otherwise new
+    writes would count as seen at all sites.
+    """
+    stores = sites(*SITES[:2])
+    site = stores[SITES[0]]
     write(site, 'i0', 'x')
     former = site.incarnation
     site.renew_incarnation()
     write(site, 'i1', 'x')
     later = f'{SITES[0]}.9-{0:012x}'
-    for store in made.values():
+    for store in stores.values():
         store.advance({later: 1})
-    sync_stores(made, rounds=8)
+    sync_stores(stores, rounds=8)
     assert site.vector().get(former) == vectors.PRUNED
-    check_settled(made)
+    check_pruned(stores)
 
 
-def test_a_vector_says_of_what_is_settled_that_all_is_there():
+def test_a_vector_covers_all_writes_of_pruned_incarnations():
     one, two, three = (next_incarnation('paris', order) for order in range(3))
     vector = vectors.Vector({'paris.': 2, three: 7, 'lyon.0af': 4})
     assert vector.get(one) == vector.get(two) == vectors.PRUNED

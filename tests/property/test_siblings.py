@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4 on an engine that takes every write: no value is lost, whatever replica
-a writer reads from. Run on the Riak of ``GLANCE_GEO_TEST_RIAK``, or on a
-stand-in for its interface."""
+"""P4 on a backend that accepts every write: no value is lost, whichever
+replica a writer reads from.
+
+The tests run on the Riak at ``GLANCE_GEO_TEST_RIAK``, or on a fake of its
+interface.
+"""
 
 import random
 
@@ -15,25 +18,25 @@ from tests.support import metadata_backends
 SITES = ('paris', 'rennes', 'nantes')
 
 
-class Stale(MetadataBackend):
-    """A replica that may answer with what was there before."""
+class StaleBackend(MetadataBackend):
+    """Backend wrapper that may return stale values, like a lagging replica."""
 
-    def __init__(self, engine, rng):
-        self._engine, self._rng = engine, rng
-        self.traits = engine.traits
+    def __init__(self, backend, rng):
+        self._engine, self._rng = backend, rng
+        self.traits = backend.traits
         self._before = {}
 
     def get_many(self, keys):
-        found = self._engine.get_many(keys)
+        values = self._engine.get_many(keys)
         for key in keys:
             history = self._before.setdefault(key, [None])
-            history.append(found.get(key))
+            history.append(values.get(key))
             chosen = self._rng.choice(history[-3:])
             if chosen is None:
-                found.pop(key, None)
+                values.pop(key, None)
             else:
-                found[key] = chosen
-        return found
+                values[key] = chosen
+        return values
 
     def put(self, *arguments, **options):
         return self._engine.put(*arguments, **options)
@@ -68,17 +71,18 @@ class Stale(MetadataBackend):
 
 @pytest.mark.parametrize('seed', range(20))
 def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
-    """Writers on one Riak, each reading from replicas that are behind."""
+    """Several writers share one Riak, and each reads from lagging replicas."""
     rng = random.Random(seed)
     url = metadata_backends.url('riak', None)
     plain = RecordStore(open_backend(url), 'judge')
     writers = [
-        RecordStore(Stale(open_backend(url), rng), site) for site in SITES
+        RecordStore(StaleBackend(open_backend(url), rng), site)
+        for site in SITES
     ]
     for store in writers:
         store._writer.remember = rng.choice((1, 2, 50))
     writers[0].update('image', 'i', lambda present: {'name': 'first'})
-    told, superseded = {}, set()
+    acknowledged, superseded = {}, set()
     for number in range(40):
         store = rng.choice(writers)
         field = rng.choice(('prop:a', 'prop:b'))
@@ -91,17 +95,17 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
         store.update('image', 'i', change)
         superseded.update(seen)
         counter = store._writer._states.get()._counter
-        told[store.incarnation, counter] = (field, number)
-    found = {}
-    for _ in range(3):  # reads unite siblings, and what moved aside
+        acknowledged[store.incarnation, counter] = (field, number)
+    values = {}
+    for _ in range(3):  # reads merge siblings and displaced records
         records_now = list(plain.everything())
     for record in records_now:
         for siblings in record.fields.values():
-            found.update(siblings)
+            values.update(siblings)
     lost = {
         dot: value
-        for dot, value in told.items()
-        if dot not in found and dot not in superseded
+        for dot, value in acknowledged.items()
+        if dot not in values and dot not in superseded
     }
     assert not lost, (seed, lost)
     plain.backend.close()

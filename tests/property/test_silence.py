@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P9: a link that loses packets makes no site come and go, and one that is cut
-is noticed in time; over simulated links, for days."""
+"""P9: packet loss does not make a site flap, and a partition is detected in
+time.
+
+The tests simulate links for several days.
+"""
 
 import dataclasses
 
@@ -8,42 +11,46 @@ import pytest
 
 from glance_geo.core.failure_detector import FailureDetector
 
-# As an agent has them: between exchanges, between tries of one that is silent,
-# and until a call is given up.
+# The agent's defaults in seconds: the sync interval, the retry interval for an
+# unresponsive peer, and the request timeout.
 _EXCHANGE, _RETRY, _TIMEOUT = 10.0, 2.0, 10.0
 _HOUR = 3600.0
 
 
 @dataclasses.dataclass
 class Link:
-    """A link, with TCP over it.
+    """A simulated link that carries TCP.
 
-    :ivar trip: seconds there and back
-    :ivar loss: share of the packets that it loses
+    :ivar trip: round-trip time in seconds
+    :ivar loss: fraction of packets that are lost
     """
 
     trip: float
     loss: float
 
     def took(self, rng, is_new):
-        """Return the seconds until an answer came; None: it did not in time.
-        A connection that is new has to be made, and secured, first."""
+        """Return the seconds until the response arrives, or None on a timeout.
+
+        A new connection needs the TCP and TLS handshakes first.
+        """
         lost = 1 - (1 - self.loss) ** 2
         total = 0.0
         for step in range(4 if is_new else 1):
-            again = 1.0 if is_new and not step else 0.2 + 1.5 * self.trip
+            retransmit_timeout = (
+                1.0 if is_new and not step else 0.2 + 1.5 * self.trip
+            )
             while rng.random() < lost and total < _TIMEOUT:
-                total += again
-                again *= 2
+                total += retransmit_timeout
+                retransmit_timeout *= 2
             total += self.trip
         return total if total < _TIMEOUT else None
 
 
-class Watch:
-    """One peer, as an agent watches it.
+class PeerMonitor:
+    """One peer, as an agent monitors it.
 
-    :ivar wrong: how often it was taken to be away, and was not
-    :ivar missed: how often one try got no answer, after one that had
+    :ivar false_alarms: how often the live peer was suspected
+    :ivar missed: how often a request failed after a successful one
     """
 
     def __init__(self, link, rng):
@@ -53,35 +60,35 @@ class Watch:
         self.wrong = self.missed = 0
 
     def run(self, seconds):
-        """Let it answer for a while, as far as the link allows."""
+        """Let the peer respond for some seconds, as far as the link allows."""
         ends = self.now + seconds
-        is_new, was = False, True
+        is_new, was_answered = False, True
         while self.now < ends:
-            took = self.link.took(self.rng, is_new)
-            is_new = took is None
-            if took is None:
-                self.missed += was
+            duration = self.link.took(self.rng, is_new)
+            is_new = duration is None
+            if duration is None:
+                self.missed += was_answered
                 self.miss(_TIMEOUT)
             else:
                 self.silence.record_success()
-                self.now += max(took, _EXCHANGE)
-            was = took is not None
+                self.now += max(duration, _EXCHANGE)
+            was_answered = duration is not None
 
-    def miss(self, took):
+    def miss(self, duration):
         before = self.silence.is_suspicious
-        self.silence.record_failure('a', self.now, self.now + took)
+        self.silence.record_failure('a', self.now, self.now + duration)
         self.wrong += self.silence.is_suspicious and not before
-        self.now += took + _RETRY
+        self.now += duration + _RETRY
 
-    def cut(self, took=_TIMEOUT):
-        """Let it answer no more; return how many seconds it took to see that.
+    def cut(self, duration=_TIMEOUT):
+        """Partition the peer and return the seconds until it is suspected.
 
-        :param took: until a try fails
+        :param duration: seconds until a request fails
         """
         wrong, began = self.wrong, self.now
         self.now += self.rng.random() * _EXCHANGE
         while not self.silence.is_suspicious:
-            self.miss(took)
+            self.miss(duration)
         self.wrong = wrong
         return self.now - _RETRY - began
 
@@ -91,15 +98,18 @@ class Watch:
     [
         (Link(0.002, 0.0), 0, 32),
         (Link(0.3, 0.05), 0, 45),
-        # Until it is known what the link is like, it may happen once.
+        # One flap is possible before the detector has learnt the link's
+        # quality.
         (Link(0.6, 0.1), 1, 70),
-        # Every thirtieth try gets no answer: hundreds a day.
+        # One request in thirty gets no response, which is hundreds per day.
         (Link(0.3, 0.2), 3, 95),
     ],
     ids=['good', 'far', 'by satellite', 'bad'],
 )
-def test_p9_nothing_flaps_and_what_is_cut_is_seen(link, flaps, seconds, rng):
-    watch = Watch(link, rng)
+def test_p9_lossy_links_do_not_flap_and_partitions_are_detected(
+    link, flaps, seconds, rng
+):
+    watch = PeerMonitor(link, rng)
     watch.run(3 * 24 * _HOUR)
     assert watch.wrong <= flaps
     if link.loss >= 0.1:
@@ -109,8 +119,8 @@ def test_p9_nothing_flaps_and_what_is_cut_is_seen(link, flaps, seconds, rng):
         watch.run(_HOUR)
 
 
-def test_p9_an_agent_that_is_started_again_was_never_away(rng):
-    watch = Watch(Link(0.002, 0.0), rng)
+def test_p9_a_restarting_agent_is_not_suspected(rng):
+    watch = PeerMonitor(Link(0.002, 0.0), rng)
     watch.run(_HOUR)
     for _ in range(4):
         watch.miss(0.0)  # refused at once
@@ -120,21 +130,21 @@ def test_p9_an_agent_that_is_started_again_was_never_away(rng):
     assert watch.cut(0.0) < _EXCHANGE + _TIMEOUT + _RETRY
 
 
-def test_p9_who_never_answered_is_away_at_once():
-    silence = FailureDetector(_TIMEOUT)
-    silence.record_failure('a', 0.0, 0.0)
-    assert silence.is_suspicious
-    silence.record_success()
-    assert not silence.is_suspicious and not silence.is_doubtful
+def test_p9_a_peer_that_never_responded_is_suspected_immediately():
+    detector = FailureDetector(_TIMEOUT)
+    detector.record_failure('a', 0.0, 0.0)
+    assert detector.is_suspicious
+    detector.record_success()
+    assert not detector.is_suspicious and not detector.is_doubtful
 
 
 @pytest.mark.parametrize('nodes', [2, 5, 16])
-def test_p3_a_site_is_away_only_if_none_of_its_nodes_answers(nodes):
-    silence, now = FailureDetector(_TIMEOUT), 0.0
-    silence.record_success()
+def test_p3_a_site_is_suspected_only_if_none_of_its_nodes_responds(nodes):
+    detector, now = FailureDetector(_TIMEOUT), 0.0
+    detector.record_success()
     for down in range(nodes):
-        silence.record_failure(f'node {down}', now, now + _TIMEOUT)
+        detector.record_failure(f'node {down}', now, now + _TIMEOUT)
         now += _TIMEOUT + _RETRY
-        assert silence.is_doubtful
-    silence.record_failure('node 0', now, now + _TIMEOUT)
-    assert silence.is_suspicious
+        assert detector.is_doubtful
+    detector.record_failure('node 0', now, now + _TIMEOUT)
+    assert detector.is_suspicious
