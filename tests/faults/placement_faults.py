@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What fails while images are placed: each fault by itself, to be plugged into
-a round of ``placement_rounds``; see ``transfer_faults``."""
+"""Faults to inject into a round of ``placement_rounds``.
+
+Each fault is a generator, as described in ``transfer_faults``.
+"""
 
 import shutil
 import subprocess
@@ -27,16 +29,16 @@ sys.exit(main())
 
 
 def _cut(stage, sites, is_cut=True):
-    """Part some sites from the others, or bring them together."""
-    for (asks, asked), link in stage.sites.links.items():
-        if (asks in sites) != (asked in sites):
+    """Partition ``sites`` from the other sites, or heal the partition."""
+    for (client, server), link in stage.sites.links.items():
+        if (client in sites) != (server in sites):
             link.there.is_cut = link.back.is_cut = is_cut
             if is_cut:
                 link.break_connections()
 
 
 def parted(stage):
-    """Some sites reach the others no more, and go on by themselves."""
+    """Partition some sites from the others while all keep working."""
     some = stage.rng.sample(sorted(ZONES), stage.rng.randrange(1, 3))
     _cut(stage, some)
     yield 1.0 + stage.some_seconds(_LONGEST)
@@ -44,17 +46,18 @@ def parted(stage):
 
 
 def disk_full(stage):
-    """Something takes the disk of one site, to which others send images."""
+    """Fill the disk of a site that receives replicas."""
     stage.clients['rennes'].may_fail = True
-    folder = stage.sites['rennes'].folder / 'chunks'
-    taken = fill(folder, RESERVE + stage.rng.randrange(MB))
+    directory = stage.sites['rennes'].folder / 'chunks'
+    filler = fill(directory, RESERVE + stage.rng.randrange(MB))
     yield stage.some_seconds(_LONGEST)
-    taken.unlink()
+    filler.unlink()
 
 
 def two_decide(stage):
-    """Sites are parted for so long that others decide for those that they
-    don't reach; and these decide, too."""
+    """Partition sites until both sides make placement decisions for the same
+    images.
+    """
     some = stage.rng.sample(sorted(ZONES), 2)
     _cut(stage, some)
     yield 25.0 + stage.some_seconds(_LONGEST)
@@ -62,7 +65,7 @@ def two_decide(stage):
 
 
 def clocks_apart(stage):
-    """One site's agent is an hour ahead, and another's behind."""
+    """Run one agent an hour ahead and another an hour behind."""
     some = stage.rng.sample(sorted(stage.sites.nodes), 2)
     for name, seconds in zip(some, (_HOUR, -_HOUR), strict=True):
         node = stage.sites[name]
@@ -85,23 +88,25 @@ def clocks_apart(stage):
         node.wait()
 
 
-def _command(node, *words):
-    """Run a command of ours at a node, as its operator does."""
+def _command(node, *arguments):
+    """Run a ``glance-geo`` command on a node."""
     log = node.folder / 'command.log'
     with open(log, 'w') as file:
-        done = preloaded.start(
-            ['glance-geo', *node.arguments(), *words], stdout=file, stderr=file
+        process = preloaded.start(
+            ['glance-geo', *node.arguments(), *arguments],
+            stdout=file,
+            stderr=file,
         )
-        assert done.wait() == 0, (words, log.read_text())
+        assert process.wait() == 0, (arguments, log.read_text())
 
 
 def restored(stage):
-    """A site loses its disk, and gets what an older backup has."""
+    """Wipe the data of a site and restore an older backup."""
     node = stage.sites[stage.rng.choice(sorted(ZONES))]
-    client, folder = stage.clients[node.site], node.folder / 'backup'
-    shutil.rmtree(folder, ignore_errors=True)
+    client, directory = stage.clients[node.site], node.folder / 'backup'
+    shutil.rmtree(directory, ignore_errors=True)
     began = time.monotonic()
-    _command(node, 'backup', 'create', folder)
+    _command(node, 'backup', 'create', directory)
     yield stage.some_seconds(_LONGEST)
     with client.turn:  # its glance-api is stopped, too
         node.kill()
@@ -114,11 +119,11 @@ def restored(stage):
                 shutil.rmtree(lost)
             else:
                 lost.unlink()
-        _command(node, 'backup', 'restore', folder)
+        _command(node, 'backup', 'restore', directory)
         for image in client.images:
-            # Others may have had no time to hear of it.
+            # The change may not have reached another site.
             image.is_certain &= image.changed < began
-        client.may_fail = True  # until it has heard of what it missed
+        client.may_fail = True  # until the site has caught up
         node.start()
         node.wait()
     yield stage.some_seconds(_LONGEST)
@@ -126,7 +131,7 @@ def restored(stage):
 
 
 def never_returns(stage):
-    """A site is lost, and an operator at another one says so."""
+    """Kill a site for good and retire it from another site."""
     name, other = stage.rng.sample(sorted(ZONES), 2)
     client = stage.clients[name]
     with client.turn:
@@ -141,14 +146,14 @@ def never_returns(stage):
 
 
 def retired_while_parted(stage):
-    """A site is told to leave while it, and another one, can't hear it."""
+    """Retire a site while it and a second site are partitioned away."""
     some = stage.rng.sample(sorted(ZONES), 2)
     other = next(name for name in ZONES if name not in some)
     _cut(stage, some)
     yield stage.some_seconds(_LONGEST)
     _command(stage.sites[other], 'site', 'retire', some[0], '--force')
     client = stage.clients[some[0]]
-    client.may_fail = True  # it hears of it, and takes no more writes
+    client.may_fail = True  # a retired site rejects writes
     yield stage.some_seconds(_LONGEST)
     _cut(stage, some, False)
     yield stage.some_seconds(_LONGEST)
@@ -160,7 +165,9 @@ def retired_while_parted(stage):
 
 
 def two_evict(stage):
-    """Two sites have room for less than they hold, and more comes."""
+    """Set the store limit of two sites below their usage while uploads
+    continue.
+    """
     some = stage.rng.sample(sorted(ZONES), 2)
     for name in some:
         node = stage.sites[name]
@@ -172,7 +179,8 @@ def two_evict(stage):
     for _ in range(4):
         yield stage.some_seconds(_LONGEST / 2)
         for name in some:
-            stage.sites[name].collect()  # of spread images, each its surplus
+            # drops surplus chunks of spread images
+            stage.sites[name].collect()
     for name in some:
         node = stage.sites[name]
         node.kill()

@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A round: clients work at all sites, and something fails meanwhile. Then it
-is looked at whether what they were told is so everywhere, and images are where
-their placement wants them."""
+"""One round of the placement fault test.
+
+Clients work at all sites while a fault is injected. The round then checks that
+every acknowledged change has reached every site, and that replicas match the
+placement policies.
+"""
 
 import io
 import random
@@ -21,9 +24,9 @@ from tests.faults.real_sites import Cloud, delete
 from tests.support.servers import until
 
 ZONES = {'paris': 'west', 'rennes': 'west', 'nantes': 'east', 'brest': 'east'}
-"""The sites, and where they are."""
+"""The zone of each site."""
 DISK_MIB = 512
-"""Of ``rennes``, if a disk is mounted for it."""
+"""Size of the disk of ``rennes``, if one is mounted."""
 
 _DEADLINE = 120
 _PAUSE_SECONDS = 0.15
@@ -31,10 +34,11 @@ _NONCE = '0' * 16
 
 
 class Sites(Cloud):
-    """All of them.
+    """All sites of the test.
 
-    :param disk: mounts a disk at a folder, of so many MiB; None: none is
-    :ivar is_sound: whether the next round may use them
+    :param disk: function that mounts a disk, given a directory and a size in
+        MiB; None to mount no disk
+    :ivar is_sound: whether the next round may reuse the sites
     """
 
     def __init__(self, folder, disk=None):
@@ -46,7 +50,7 @@ class Sites(Cloud):
         for name, node in self.nodes.items():
             node.values['more'] += f'zone = {ZONES[name]}\n'
         self.start()
-        # A site that nobody has heard of can't be named, nor retired.
+        # An unknown site cannot be named in a policy or retired.
         until(self._know_each_other, _DEADLINE, 'sites that know each other')
 
     def _know_each_other(self):
@@ -56,14 +60,14 @@ class Sites(Cloud):
 
 
 class Image:
-    """What clients were told of an image.
+    """The expected state of an image, according to acknowledged requests.
 
-    :ivar home: where it was made
-    :ivar placement: its properties, as they were set last
-    :ivar barred: sites that its placement never let have it
-    :ivar is_deleted: whether a client was told that it is
-    :ivar is_certain: False: what was told may be lost, with the site
-    :ivar changed: when a client was told something new of it last
+    :ivar home: the site that created the image
+    :ivar placement: the latest placement properties
+    :ivar barred: sites that no placement of the image has ever allowed
+    :ivar is_deleted: whether a deletion was acknowledged
+    :ivar is_certain: False if changes may have been lost with their site
+    :ivar changed: time of the last acknowledged change
     """
 
     def __init__(self, rng, home):
@@ -77,7 +81,7 @@ class Image:
         self.changed = time.monotonic()
 
     def allow(self, placement):
-        """Note which sites may have it by some placement."""
+        """Remove the sites that ``placement`` allows from ``barred``."""
         self.barred -= {
             site
             for site, zone in ZONES.items()
@@ -89,7 +93,7 @@ class Image:
 
 
 def _some_placement(rng, home):
-    """Return some of the properties by which images are placed."""
+    """Return random placement properties."""
     others = rng.sample(sorted(ZONES), 2)
     return rng.choice(
         [
@@ -107,14 +111,14 @@ def _some_placement(rng, home):
 
 
 class Client(threading.Thread):
-    """Somebody who makes images at one site, and changes, reads and deletes
-    them, as that site's glance-api does.
+    """A thread that creates, updates, reads and deletes images at one site, as
+    glance-api does.
 
-    :param most: how many images it makes
-    :ivar turn: held while it does one thing
-    :ivar images: what it was told
-    :ivar errors: what went wrong where nothing should
-    :ivar may_fail: the site can't take writes at times, and says so
+    :param most: maximum number of images to create
+    :ivar turn: lock held during each operation
+    :ivar images: the images whose creation was acknowledged
+    :ivar errors: unexpected errors
+    :ivar may_fail: whether a ``GeoError`` is expected from the site
     """
 
     def __init__(self, node, rng, others, most):
@@ -128,7 +132,7 @@ class Client(threading.Thread):
 
     @property
     def _live(self):
-        return [its for its in self.images if not its.is_deleted]
+        return [image for image in self.images if not image.is_deleted]
 
     def run(self):
         while not self.over.wait(_PAUSE_SECONDS * self._rng.random()):
@@ -144,7 +148,7 @@ class Client(threading.Thread):
                         self.errors.append(error)
 
     def _do_something(self):
-        """P3: none of this needs another site."""
+        """Run a random operation, which must not depend on another site (P3)."""
         own = self._live
         may_make = len(self.images) < self._most
         if may_make and (len(own) < 3 or self._rng.random() < 0.4):
@@ -179,7 +183,7 @@ class Client(threading.Thread):
                 **image.placement,
             )
         except errors.GeoError:
-            # Glance deletes what it can't enter.
+            # Glance deletes data that it cannot register.
             self.node.store.refs.queue_check(image.id, image.manifest, _NONCE)
             raise
         self.images.append(image)
@@ -188,18 +192,18 @@ class Client(threading.Thread):
         reads(self.node, image, NoSource())
 
     def _read_others(self, image):
-        """Read an image of another site, which can fail, but not lie."""
+        """Read another site's image, which may fail but not return wrong data."""
         other = self._rng.choice(self._others)
-        found = list(other.images)
-        if found:
+        images = list(other.images)
+        if images:
             try:
-                reads(self.node, self._rng.choice(found))
+                reads(self.node, self._rng.choice(images))
             except errors.GeoError:
                 pass
 
     def _place(self, image):
         new = _some_placement(self._rng, image.home)
-        image.allow(new)  # before anybody hears of it
+        image.allow(new)  # before any site sees the change
         self.node.records.update(
             'image',
             image.id,
@@ -219,7 +223,7 @@ class Client(threading.Thread):
 
 
 def reads(node, image, source=None):
-    """Read an image at a node; raises as the reader does."""
+    """Read an image on a node and verify its data; reader errors propagate."""
     pieces, _ = ImageReader(
         node.store, image.id, image.manifest, source or node.source
     ).read()
@@ -227,14 +231,14 @@ def reads(node, image, source=None):
 
 
 class Round:
-    """One round.
+    """One round of client activity, faults and checks.
 
-    :param seed: all but the machine's own time is made from it
-    :param most: images of one client; all wait until each is where it should
-        be
-    :ivar killed: nodes whose agents were
-    :ivar gone: sites that never come back
-    :ivar clients: site -> who works there
+    :param seed: determines everything except timing
+    :param most: maximum number of images per client; the round waits for the
+        placement of each
+    :ivar killed: nodes whose agents were killed
+    :ivar gone: sites that are permanently lost
+    :ivar clients: the client of each site
     """
 
     def __init__(self, sites, seed, most):
@@ -247,7 +251,7 @@ class Round:
             self.clients[node.site] = Client(
                 node,
                 random.Random(self.rng.random()),
-                # All of them, once they are there.
+                # A live view, because later clients do not exist yet.
                 _Values(self.clients),
                 most,
             )
@@ -264,18 +268,18 @@ class Round:
     @property
     def is_moving(self):
         """Whether clients still work."""
-        return any(its.is_alive() for its in self.clients.values())
+        return any(client.is_alive() for client in self.clients.values())
 
-    # -- what happens -----------------------------------------------------
+    # -- running a round --------------------------------------------------
     def run(self, *faults):
-        """Let some faults strike, one after the other."""
+        """Inject the faults one after the other, then check the result."""
         self.sites.is_sound = False
         for client in self.clients.values():
             client.start()
-        time.sleep(self.some_seconds(1.0))  # so that there is something
+        time.sleep(self.some_seconds(1.0))  # let clients create some images
         for fault in faults:
             for seconds in fault(self):
-                time.sleep(seconds)  # for so long it lasts
+                time.sleep(seconds)  # duration of this step
         for client in self.clients.values():
             client.over.set()
         for site, client in self.clients.items():
@@ -284,81 +288,85 @@ class Round:
             assert not client.errors, (site, client.errors)  # P1, P3
         print(f'  {len(self.images)} images')
         self.settle()
-        self._tidy()
+        self._clean_up()
         self.sites.is_sound = not self.gone
 
     @property
     def images(self):
-        return [image for its in self.clients.values() for image in its.images]
+        return [
+            image
+            for client in self.clients.values()
+            for image in client.images
+        ]
 
     @property
     def nodes(self):
-        """Those that are left."""
+        """The nodes of the surviving sites."""
         return [node for node in self.sites if node.site not in self.gone]
 
     def settle(self):
-        """Wait until all is as clients were told, and as placement wants."""
+        """Wait until metadata and replicas match the expected state."""
         try:
-            until(lambda: not self._look(), _DEADLINE)
+            until(lambda: not self._find_discrepancy(), _DEADLINE)
         except TimeoutError:
             raise AssertionError(self._wrong) from None
 
-    def _look(self):
-        """Return what is not so yet, if anything."""
+    def _find_discrepancy(self):
+        """Return the first remaining discrepancy, or None."""
         self._wrong = next(
-            (wrong for each in self.images for wrong in self._faults(each)),
+            (wrong for image in self.images for wrong in self._faults(image)),
             None,
         )
         return self._wrong
 
     def _faults(self, image):
-        """Yield what is wrong with one image."""
-        known = {
+        """Yield the discrepancies of one image."""
+        records_by_node = {
             node: node.records.get('image', image.id) for node in self.nodes
         }
         if not image.is_certain:
-            # It may have gone with its site; but for all alike.
+            # The image may be lost with its site, but all sites must agree.
             there = {
                 record is not None and not read_image_info(record).deleted
-                for record in known.values()
+                for record in records_by_node.values()
             }
             if len(there) > 1:
                 yield f'{image}: only some sites know it'
             return
-        for node, record in known.items():
+        for node, record in records_by_node.items():
             where = f'{image}, at {node.site}'
             if record is None:
                 if not image.is_deleted:
                     yield f'{where}: unknown'  # P4
                 continue
-            bits = read_image_info(record)
-            if bits.deleted is not image.is_deleted:
+            image_info = read_image_info(record)
+            if image_info.deleted is not image.is_deleted:
                 yield f'{where}: {"live" if image.is_deleted else "deleted"}'
-            elif not bits.deleted:
-                yield from self._misplaced(image, node, bits, where)
+            elif not image_info.deleted:
+                yield from self._misplaced(image, node, image_info, where)
 
-    def _misplaced(self, image, node, bits, where):
-        """Yield where its bits are not, and should be, or the other way."""
-        if dict(bits.properties) != image.placement:
-            yield f'{where}: placed by {bits.properties}'  # P4
+    def _misplaced(self, image, node, image_info, where):
+        """Yield missing and forbidden replicas of an image on a node."""
+        if dict(image_info.properties) != image.placement:
+            yield f'{where}: placed by {image_info.properties}'  # P4
             return
-        placement = decisions.Placement(node.records, bits)
+        placement = decisions.Placement(node.records, image_info)
         if image.placement.get('geo_policy') == policy.REPLICAS:
-            wanted = policy.parse_replica_count(
+            required = policy.parse_replica_count(
                 image.placement.get('geo_replicas')
             )
             possible = sum(
                 policy.is_in_zones(
                     policy.zone_patterns(image.placement),
-                    its.site,
-                    ZONES[its.site],
+                    member.site,
+                    ZONES[member.site],
                 )
-                for its in self.nodes
+                for member in self.nodes
             )
             chosen = placement.selected_replicas
-            here = {its.site for its in self.nodes}
+            here = {member.site for member in self.nodes}
             if chosen is None or len(here.intersection(chosen.sites)) < min(
-                wanted, possible
+                required, possible
             ):
                 yield f'{where}: {chosen}'
                 return
@@ -379,12 +387,12 @@ class Round:
             node.store.view([image.id], image.manifest).chunk_counts()[2]
         )
 
-    def _tidy(self):
-        """Delete all that is left; P8: then nothing of it stays."""
+    def _clean_up(self):
+        """Delete all images and check that no data remains (P8)."""
         node = self.nodes[0]
         for image in self.images:
             record = node.records.get('image', image.id)
-            # One that is not certain may have come back.
+            # An uncertain deletion may have been undone.
             if record is not None and not read_image_info(record).deleted:
                 delete(node, image.id)
             image.is_deleted = True
@@ -392,9 +400,9 @@ class Round:
 
         def is_empty(node):
             node.collect()
-            node.store.collect()  # which its glance-api wrote last
-            # A backup may bring an image back that was lost with its site
-            # before another one heard of it: its record might come yet.
+            node.store.collect()  # the packs that glance-api wrote last
+            # A restore may bring back data of an image that no other site
+            # knows. Its record might still arrive.
             return not any(
                 node.records.images_of(ref.image)
                 for ref in node.store.refs.all()
@@ -405,10 +413,10 @@ class Round:
 
 
 class _Values:
-    """The values of a map, as it is when they are asked for."""
+    """A live, indexable view of the values of a mapping."""
 
-    def __init__(self, found):
-        self._found = found
+    def __init__(self, mapping):
+        self._found = mapping
 
     def __len__(self):
         return len(self._found)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites with real agents, each a process, which reach each other one by a link
-of its own."""
+"""Sites whose agents are real processes, with one controllable link per pair
+and direction.
+"""
 
 import itertools
 import os
@@ -17,23 +18,24 @@ from tests.support.links import Links
 from tests.support.servers import until
 
 UPLOAD_RESERVE = 40
-"""Percent of a chunk store that are kept for uploads."""
+"""Percentage of a chunk store that is reserved for uploads."""
 
-# A busy machine is no fault: what has to be noticed soon is, by silence.
-_MORE = """\
+# The long timeout tolerates a busy machine. The failure detector still notices
+# unresponsive peers quickly.
+_AGENT_CONFIG = """\
 advertise_address = none
 peer_timeout = 20
 """
-_OF_STORE = f"""\
+_STORE_CONFIG = f"""\
 [geo]
 geo_upload_reserve = {UPLOAD_RESERVE}
 """
 
 
 class Node(nodes.RunningNode):
-    """A node whose agent starts quickly, and again.
+    """A node whose agent starts quickly and can be restarted.
 
-    :ivar of_store: more of its store's configuration
+    :ivar of_store: additional store configuration
     """
 
     of_store = ''
@@ -44,9 +46,9 @@ class Node(nodes.RunningNode):
 
     @property
     def store(self):
-        found = super().store
-        found.request_space = self._make_room  # as its glance-api does
-        return found
+        store = super().store
+        store.request_space = self._make_room  # as its glance-api does
+        return store
 
     def _make_room(self):
         try:
@@ -61,18 +63,17 @@ class Node(nodes.RunningNode):
     source = agent
 
     def arguments(self):
-        """Write the node's configuration; return what the agent is started
-        with."""
+        """Write the node's configuration and return the agent's arguments."""
         files = self.configure(), self.folder / 'store.conf'
-        files[1].write_text(_OF_STORE + self.of_store)
-        return [f'--config-file={each}' for each in files]
+        files[1].write_text(_STORE_CONFIG + self.of_store)
+        return [f'--config-file={path}' for path in files]
 
     def start(self):
         self.process = preloaded.start(['glance-geo-agent', *self.arguments()])
 
     def _answers(self):
         if self.process.poll() is not None:
-            self.start()  # as systemd does where it could not
+            self.start()  # as systemd does after a failed start
         return self.agent.runs() and self.status()
 
     def wait(self):
@@ -88,7 +89,7 @@ class Node(nodes.RunningNode):
 
     @property
     def memory(self):
-        """The most bytes that the agent has had since ``forget_memory``."""
+        """The agent's peak memory in bytes since ``forget_memory``."""
         return processes.memory(self.process.pid, 'VmHWM')
 
     def forget_memory(self):
@@ -96,11 +97,11 @@ class Node(nodes.RunningNode):
 
 
 class Cloud:
-    """Some sites of one node each.
+    """A group of single-node sites.
 
-    :param more: of their configuration, beside what all tests have
-    :ivar nodes: site -> its node
-    :ivar links: (who asks, who is asked) -> ``Link``
+    :param more: configuration to add to the defaults of the tests
+    :ivar nodes: the node of each site
+    :ivar links: the ``Link`` of each (client site, server site)
     """
 
     def __init__(self, folder, names, more=''):
@@ -111,7 +112,7 @@ class Cloud:
             name: Node(folder, self.authority, name) for name in names
         }
         for node in self.nodes.values():
-            node.values['more'] = _MORE + more
+            node.values['more'] = _AGENT_CONFIG + more
         self.links = {}
 
     def __getitem__(self, name):
@@ -121,9 +122,9 @@ class Cloud:
         return iter(self.nodes.values())
 
     def start(self, beside=None):
-        """Start all agents; return when they answer.
+        """Start all agents and wait until they respond.
 
-        :param beside: site -> port, of others that they are to reach
+        :param beside: ports of additional peers, by site name
         """
         ports = {name: node.port for name, node in self.nodes.items()}
         ports.update(beside or {})
@@ -141,7 +142,7 @@ class Cloud:
             node.wait()
 
     def of(self, name):
-        """Return (who is asked, link) of each link by which a site asks."""
+        """Return (server site, link) for each outgoing link of a site."""
         return [
             (other, link)
             for (asks, other), link in self.links.items()
@@ -156,10 +157,11 @@ class Cloud:
         self._relays.stop()
 
 
-class KeptSites:
-    """The sites, for as long as no round has failed on them.
+class ReusableSites:
+    """Sites that are reused until a round fails on them.
 
-    :param make: makes them, given a folder and what mounts a small disk
+    :param make: creates the sites, given a directory and a function that
+        mounts a small disk
     """
 
     def __init__(self, folders, make):
@@ -192,4 +194,4 @@ def delete(site, image):
         'deleted': True,
         'deleted_at': time.time_ns() // 1000,
     }
-    site.records.update('image', image, lambda its: {'deletion': deletion})
+    site.records.update('image', image, lambda present: {'deletion': deletion})

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Processes that use one chunk store, to be killed at any instant.
+"""Processes that share one chunk store and can be killed at any instant.
 
-Each tells its parent, in lines over a pipe, what was acknowledged, what it is
-about to delete, and what it saw that must not be.
+Each process reports acknowledged uploads, intended deletions and errors to its
+parent, as lines on a pipe.
 """
 
 import hashlib
@@ -19,7 +19,7 @@ from glance_geo.store.download import ImageReader, NoSource
 
 ROLES = ('write', 'write', 'read', 'tidy')
 _PROJECTS = ('red', 'blue', '')
-_LIVING = 25  # images of a writer
+_MAX_LIVE_IMAGES = 25  # maximum live images per writer
 
 
 def small():
@@ -31,7 +31,7 @@ def small():
 
 
 def data_of(seed):
-    """Return an image's bytes: parts that others have too, and own ones."""
+    """Return image data that mixes shared and unique parts."""
     rng = random.Random(seed)
     parts = []
     for _ in range(rng.randrange(1, 6)):
@@ -42,19 +42,19 @@ def data_of(seed):
     return b''.join(parts)
 
 
-def _tell(pipe, *words):
-    # One write of a short line: whole, or not at all.
+def _report(pipe, *words):
+    # A single short write to a pipe is atomic.
     os.write(pipe, (' '.join(map(str, words)) + '\n').encode())
 
 
 def _delete(store, pipe, image, manifest):
-    _tell(pipe, 'del', image)
+    _report(pipe, 'del', image)
     store.refs.drop(image, manifest, '0' * 16)
 
 
-def write(folder, pipe, seed):
-    store, rng = ChunkStore(folder), random.Random(seed)
-    mine = []
+def write(directory, pipe, seed):
+    store, rng = ChunkStore(directory), random.Random(seed)
+    live_images = []
     while True:
         number = rng.randrange(2**40)
         data, image = data_of(number), str(uuid.UUID(int=rng.getrandbits(128)))
@@ -69,22 +69,28 @@ def write(folder, pipe, seed):
                 project=rng.choice(_PROJECTS),
             )
         except errors.StoreFull:
-            if mine:
-                _delete(store, pipe, *mine.pop(rng.randrange(len(mine))))
+            if live_images:
+                _delete(
+                    store,
+                    pipe,
+                    *live_images.pop(rng.randrange(len(live_images))),
+                )
             continue
         if stored.multihash != hashlib.sha512(data).hexdigest():
-            _tell(pipe, 'bad', image, 'other hash')
-        _tell(pipe, 'ack', image, stored.manifest.hex(), number)
-        mine.append((image, stored.manifest))
+            _report(pipe, 'bad', image, 'other hash')
+        _report(pipe, 'ack', image, stored.manifest.hex(), number)
+        live_images.append((image, stored.manifest))
         if rng.random() < 0.3:
             store.share(image, rng.choice(_PROJECTS))
-        # What lives stays bounded, or long runs only ever get slower.
-        if len(mine) > _LIVING or rng.random() < 0.6:
-            _delete(store, pipe, *mine.pop(rng.randrange(len(mine))))
+        # Bound the live images, or long runs would keep slowing down.
+        if len(live_images) > _MAX_LIVE_IMAGES or rng.random() < 0.6:
+            _delete(
+                store, pipe, *live_images.pop(rng.randrange(len(live_images)))
+            )
 
 
-def read(folder, pipe, seed):
-    store, rng = ChunkStore(folder), random.Random(seed)
+def read(directory, pipe, seed):
+    store, rng = ChunkStore(directory), random.Random(seed)
     while True:
         refs = store.refs.all()
         if not refs:
@@ -97,11 +103,11 @@ def read(folder, pipe, seed):
                 pass
         except errors.GeoError as error:
             if store.refs.all(ref.image):
-                _tell(pipe, 'bad', ref.image, str(error).replace('\n', ' '))
+                _report(pipe, 'bad', ref.image, str(error).replace('\n', ' '))
 
 
-def tidy(folder, pipe, seed):
-    store, rng = ChunkStore(folder), random.Random(seed)
+def tidy(directory, pipe, seed):
+    store, rng = ChunkStore(directory), random.Random(seed)
     while True:
         rng.choice((store.collect, store.compact))()
 
@@ -113,5 +119,5 @@ def run(role, directory, pipe, seed):
             directory, pipe, seed
         )
     except BaseException as error:
-        _tell(pipe, 'bad', role, repr(error)[:300].replace('\n', ' '))
+        _report(pipe, 'bad', role, repr(error)[:300].replace('\n', ' '))
         raise

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bundles that find no room, or are cut off, where they are made and where
-they are taken in."""
+"""Bundle creation and import with full disks, damage and interruptions."""
 
 import errno
 import itertools
@@ -52,16 +51,16 @@ def test_a_medium_gets_the_images_that_fit(sites, tmp_path, monkeypatch):
         make(paris, rennes, tmp_path / 'usb')
     assert not chunk_files(tmp_path / 'usb')
     create(paris, OTHER, data_of(300_000)[::-1], geo_policy='everywhere')
-    done = make(paris, rennes, tmp_path / 'usb')
-    assert (done.images, done.omitted) == (1, [IMAGE])
-    assert 300_000 < done.chunk_bytes < 310_000
+    result = make(paris, rennes, tmp_path / 'usb')
+    assert (result.images, result.omitted) == (1, [IMAGE])
+    assert 300_000 < result.chunk_bytes < 310_000
     assert import_at(rennes, tmp_path / 'usb', 'paris').images == [OTHER]
-    # On another medium, with what the site has by then.
+    # Use a second medium, with the site's current inventory.
     monkeypatch.undo()
     has = tmp_path / 'has.geo'
     site_inventory.write(has, 'rennes', rennes.records, rennes.store)
-    done = make(paris, rennes, tmp_path / 'next', holdings=has)
-    assert 900_000 < done.chunk_bytes < 910_000 and not done.omitted
+    result = make(paris, rennes, tmp_path / 'next', holdings=has)
+    assert 900_000 < result.chunk_bytes < 910_000 and not result.omitted
     assert IMAGE in import_at(rennes, tmp_path / 'next', 'paris').images
 
 
@@ -78,21 +77,19 @@ def test_a_site_that_can_not_sign_writes_no_image(
     assert not chunk_files(tmp_path / 'usb')
 
 
-def test_p9_what_is_damaged_where_a_bundle_is_made_is_named(
-    sites, tmp_path, rng
-):
-    """Before somebody carries it away, and not where it arrives."""
+def test_p9_damaged_source_image_is_reported_at_creation(sites, tmp_path, rng):
+    """The damage is reported before the medium is shipped."""
     paris, rennes = sites
     data = rng.randbytes(400_000)
     create(paris, IMAGE, data, geo_policy='everywhere')
     create(paris, OTHER, b'x', geo_policy='everywhere')
     flip_data(paris.store.directory.packs, data, 200_000)
-    done = make(paris, rennes, tmp_path / 'usb')
-    assert (done.images, done.unavailable) == (2, [IMAGE])
+    result = make(paris, rennes, tmp_path / 'usb')
+    assert (result.images, result.unavailable) == (2, [IMAGE])
     assert import_at(rennes, tmp_path / 'usb', 'paris').incomplete == [IMAGE]
 
 
-def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
+def test_p1_unreadable_chunk_file_does_not_block_others(
     sites, tmp_path, monkeypatch
 ):
     paris, rennes = sites
@@ -113,21 +110,19 @@ def test_p1_a_part_of_a_medium_that_can_not_be_read_holds_up_no_other(
         return SimpleNamespace(name=file.name, read=read, close=file.close)
 
     monkeypatch.setattr(bundle_files, 'open_file', opened)
-    done = import_at(rennes, tmp_path / 'usb', 'paris')
-    assert done.damaged == [f'{worn}: Input/output error']
-    assert done.incomplete and done.stored_bytes > 300_000
-    # Where it is made, another file takes its place.
+    result = import_at(rennes, tmp_path / 'usb', 'paris')
+    assert result.damaged == [f'{worn}: Input/output error']
+    assert result.incomplete and result.stored_bytes > 300_000
+    # Creating the bundle again replaces the unreadable file.
     size = len(chunk_files(tmp_path / 'usb'))
     make(paris, rennes, tmp_path / 'usb')
     assert len(chunk_files(tmp_path / 'usb')) == size
     monkeypatch.undo()
-    done = import_at(rennes, tmp_path / 'usb', 'paris')
-    assert {*done.images} == {IMAGE, OTHER} and not done.damaged
+    result = import_at(rennes, tmp_path / 'usb', 'paris')
+    assert {*result.images} == {IMAGE, OTHER} and not result.damaged
 
 
-def test_a_bundle_goes_on_where_its_medium_was_full(
-    sites, tmp_path, monkeypatch
-):
+def test_creation_resumes_after_medium_was_full(sites, tmp_path, monkeypatch):
     paris, rennes = sites
     data = data_of(2_000_000)
     create(paris, IMAGE, data, geo_policy='everywhere')
@@ -149,24 +144,24 @@ def test_a_bundle_goes_on_where_its_medium_was_full(
     there = {p.name: p.stat().st_ino for p in chunk_files(tmp_path / 'usb')}
     assert len(there) == 2
     left[0] = 99
-    done = make(paris, rennes, tmp_path / 'usb')
-    assert 700_000 < done.reused_bytes < done.chunk_bytes
+    result = make(paris, rennes, tmp_path / 'usb')
+    assert 700_000 < result.reused_bytes < result.chunk_bytes
     now = {p.name: p.stat().st_ino for p in chunk_files(tmp_path / 'usb')}
     assert there.items() < now.items()
     import_at(rennes, tmp_path / 'usb', 'paris')
     assert read(rennes, IMAGE) == data
 
 
-def test_p3_what_does_not_fit_is_not_begun(sites, tmp_path):
+def test_p3_image_that_does_not_fit_is_not_imported(sites, tmp_path):
     paris, rennes = sites
     large = create(paris, IMAGE, data_of(3_000_000), geo_policy='everywhere')
     create(paris, OTHER, data_of(200_000)[::-1], geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'usb')
     rennes.store.limit = 2_000_000
-    done = import_at(rennes, tmp_path / 'usb', 'paris')
-    assert done.images == [OTHER]
-    assert 'is free for replicas' in done.rejected[IMAGE]
-    assert done.stored_bytes < 210_000
+    result = import_at(rennes, tmp_path / 'usb', 'paris')
+    assert result.images == [OTHER]
+    assert 'is free for replicas' in result.rejected[IMAGE]
+    assert result.stored_bytes < 210_000
     assert rennes.store.find_image_id([IMAGE], large) is None
     rennes.store.limit = 0
     assert set(import_at(rennes, tmp_path / 'usb', 'paris').images) == {
@@ -175,8 +170,8 @@ def test_p3_what_does_not_fit_is_not_begun(sites, tmp_path):
     }
 
 
-def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
-    """That is what frees room."""
+def test_p3_full_store_still_imports_deletions(sites, tmp_path):
+    """Deletions are needed to free space."""
     paris, rennes = sites
     create(paris, IMAGE, data_of(900_000), geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'usb')
@@ -185,12 +180,12 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     create(paris, OTHER, data_of(300_000)[::-1], geo_policy='everywhere')
     make(paris, rennes, tmp_path / 'next')
     rennes.store.limit = 500_000
-    done = import_at(rennes, tmp_path / 'next', 'paris')
+    result = import_at(rennes, tmp_path / 'next', 'paris')
     assert (
-        'reserved for uploads' in done.store_full_error
-        or 'is reached' in done.store_full_error
+        'reserved for uploads' in result.store_full_error
+        or 'is reached' in result.store_full_error
     )
-    assert done.incomplete == [OTHER] and not is_listed(rennes, IMAGE)
+    assert result.incomplete == [OTHER] and not is_listed(rennes, IMAGE)
     rennes.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     rennes.store.collect()
     rennes.store.open_packs.close()
@@ -198,13 +193,11 @@ def test_p3_a_full_store_keeps_no_deletion_out(sites, tmp_path):
     assert import_at(rennes, tmp_path / 'next', 'paris').images == [OTHER]
 
 
-class Cut(BaseException):
+class Interrupted(BaseException):
     """The process ends here."""
 
 
-def test_p1_an_import_that_is_cut_off_is_repeated(
-    sites, tmp_path, monkeypatch
-):
+def test_p1_interrupted_import_can_be_repeated(sites, tmp_path, monkeypatch):
     paris, rennes = sites
     data = data_of(2_000_000)
     create(paris, IMAGE, data, geo_policy='everywhere')
@@ -214,7 +207,7 @@ def test_p1_an_import_that_is_cut_off_is_repeated(
 
     def counted(self, *arguments):
         if not left[0]:
-            raise Cut
+            raise Interrupted
         left[0] -= 1
         return commit(self, *arguments)
 
@@ -222,13 +215,14 @@ def test_p1_an_import_that_is_cut_off_is_repeated(
     for allowed in itertools.count(5):
         left[0] = allowed
         try:
-            done = import_at(rennes, tmp_path / 'usb', 'paris')
+            result = import_at(rennes, tmp_path / 'usb', 'paris')
             break
-        except Cut:
-            # Nothing is listed before it can be read, nor collected then.
+        except Interrupted:
+            # An image is listed only once it is readable, and garbage
+            # collection keeps its chunks until then.
             assert not is_listed(rennes, IMAGE)
             rennes.store.collect()
-    assert allowed > 6 and done.stored_bytes < 1_500_000
+    assert allowed > 6 and result.stored_bytes < 1_500_000
     assert read(rennes, IMAGE) == data
 
 
@@ -251,7 +245,7 @@ geo_store_datadir = {folder}/chunks
 
 
 def open_site(site, folder):
-    """Return what a site's processes open: (records, chunk store)."""
+    """Open and return the record store and chunk store of a site."""
     return (
         RecordStore(
             open_backend(f'sqlite:///{folder}/m.db'),
@@ -286,10 +280,10 @@ def test_p1_commands_that_are_killed_are_repeated(tmp_path, authority):
     ):
         for step in steps:
             killed(configs[site], step, 'bundle', *arguments)
-        done = json.loads(
+        result = json.loads(
             command(configs[site], 'bundle', *arguments, '-f', 'json')
         )
-    assert (done['images'], done['records']) == ([IMAGE], 1)
+    assert (result['images'], result['records']) == ([IMAGE], 1)
     records, store = open_site('rennes', tmp_path / 'rennes')
     (manifest,) = read_image_info(records.get('image', IMAGE)).manifests
     stream, _ = ImageReader(store, IMAGE, manifest, NoSource()).read()

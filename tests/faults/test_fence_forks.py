@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process that is forked while another thread notes a number (P1)."""
+"""Forking while another thread writes the fence file (P1)."""
 
 import contextlib
 import os
@@ -20,12 +20,12 @@ def fence(tmp_path):
     return Fence('data', str(tmp_path / 'number'), str(tmp_path))
 
 
-def ended(pid):
-    """Wait for a process; say whether it came to its end."""
+def exits_cleanly(pid):
+    """Wait for a process and return whether it exited successfully in time."""
     deadline = time.monotonic() + SECONDS
     while time.monotonic() < deadline:
-        found, status = os.waitpid(pid, os.WNOHANG)
-        if found:
+        reaped, status = os.waitpid(pid, os.WNOHANG)
+        if reaped:
             return os.waitstatus_to_exitcode(status) == 0
         time.sleep(0.01)
     os.kill(pid, signal.SIGKILL)
@@ -34,8 +34,8 @@ def ended(pid):
 
 
 @contextlib.contextmanager
-def noting(path):
-    """A thread that is just noting a number in a file, until this ends."""
+def locked_by_thread(path):
+    """Hold the lock of a fence file in another thread."""
     inside, over = threading.Event(), threading.Event()
 
     def note():
@@ -52,7 +52,7 @@ def noting(path):
 
 
 def child(fence, number):
-    """Fork a process that notes a number; return its id."""
+    """Fork a process that writes ``number`` to the fence; return its PID."""
     pid = os.fork()
     if not pid:
         try:
@@ -63,23 +63,21 @@ def child(fence, number):
 
 
 @pytest.mark.parametrize('told', [True, False])
-def test_p1_a_fork_waits_no_longer_than_the_thread_that_notes(
-    told, fence, tmp_path
-):
-    with noting(str(tmp_path / 'number')):
+def test_p1_child_waits_only_until_the_thread_unlocks(told, fence, tmp_path):
+    with locked_by_thread(str(tmp_path / 'number')):
         if not told:  # as after the fork of a server in C
             forks.CLOSE_ON_FORK.clear()
         pid = child(fence, 7)
-    assert ended(pid)
+    assert exits_cleanly(pid)
     assert fence.number() == 7
 
 
 def test_p1_a_fork_does_not_wait_for_a_parent_that_was_killed(fence, tmp_path):
-    """What the parent's other thread had locked, nobody has."""
+    """The lock held by the parent's other thread is released."""
     read, write = os.pipe()
     parent = os.fork()
     if not parent:
-        with noting(str(tmp_path / 'number')):
+        with locked_by_thread(str(tmp_path / 'number')):
             os.write(write, b'%d\n' % child(fence, 7))
             os.kill(os.getpid(), signal.SIGKILL)
     os.waitpid(parent, 0)

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Disks that are full, real ones (small, in memory, which needs root): what
-frees space finds room for it, and what may wait stops before."""
+"""Full disks, using small tmpfs mounts (requires root).
+
+Operations that free space still succeed, and deferrable writes stop before the
+disk is full.
+"""
 
 import itertools
 
@@ -29,9 +32,9 @@ disk = disks.disk
 
 
 def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
-    folder = disk('metadata', 64)
+    directory = disk('metadata', 64)
     store = RecordStore(
-        backend.open_backend(f'sqlite:///{folder}/m.db'), 'paris'
+        backend.open_backend(f'sqlite:///{directory}/m.db'), 'paris'
     )
     other = RecordStore(MemoryBackend(), 'rennes')
 
@@ -47,13 +50,13 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
         )
 
     image(store, 'first')
-    fill(folder, limits.RESERVE + MB)
+    fill(directory, limits.RESERVE + MB)
     with pytest.raises(errors.BackendUnavailable, match='for deletions'):
         for number in itertools.count():
             image(store, f'i{number}', 'y' * 5000)
     last = number
     assert last > 10
-    # What other sites send comes in a little longer, deletions always.
+    # Replicated writes are accepted a little longer, and deletions always.
     with pytest.raises(errors.BackendUnavailable, match='for deletions'):
         for number in itertools.count():
             store.merge(image(other, f'r{number}', 'y' * 5000))
@@ -78,12 +81,12 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
         },
     )
     assert store.merge(gone)
-    assert free_space.free(folder) > 0
+    assert free_space.free(directory) > 0
     store.backend.close()
 
 
 def large(rng, count):
-    """A site with images of 50 KB, which don't compress."""
+    """Return a record store with incompressible image records of 50 KB."""
     store = RecordStore(Counting(), 'paris')
     for number in range(count):
         store.create(
@@ -99,21 +102,21 @@ def large(rng, count):
     return store
 
 
-def test_a_file_that_is_asked_for_leaves_the_site_its_room(disk, rng):
-    folder = disk('site', 70)
+def test_export_keeps_the_free_space_reserve(disk, rng):
+    directory = disk('site', 70)
     records = list(large(rng, 400).list('image'))
-    path = folder / 'export.geo'
+    path = directory / 'export.geo'
     with pytest.raises(errors.DiskFull, match='export.geo'):
         record_files.write(str(path), records, len(records))
-    assert not list(folder.iterdir())
+    assert not list(directory.iterdir())
     record_files.write(str(path), records[:50], 50)
     assert path.exists()
 
 
-def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
-    folder = disk('site', 70)
+def test_p1_bootstrap_starts_only_with_enough_space(disk, rng):
+    directory = disk('site', 70)
     store = RecordStore(
-        backend.open_backend(f'sqlite:///{folder}/m.db'), 'rennes'
+        backend.open_backend(f'sqlite:///{directory}/m.db'), 'rennes'
     )
     store.create('image', 'mine', lambda present: {'name': 'x'})
     begun, peer = [], Marked(large(rng, 400))
@@ -122,38 +125,38 @@ def test_p1_a_site_begins_anew_only_if_what_it_gets_has_room(disk, rng):
         limits.check_free_space(store.backend, count, size)
 
     with pytest.raises(errors.DiskFull, match='--export'):
-        bootstrap.run(store, peer, begun.append, directory=str(folder))
-    assert free_space.free(folder) > 50 * MB, 'nothing is left of it'
-    fill(folder, 30 * MB)
+        bootstrap.run(store, peer, begun.append, directory=str(directory))
+    assert free_space.free(directory) > 50 * MB, 'nothing is left of it'
+    fill(directory, 30 * MB)
     with pytest.raises(errors.DiskFull, match='Nothing was changed'):
         bootstrap.run(store, peer, begun.append, check_space=check)
     assert not begun and store.get('image', 'mine')
-    (folder / 'something else').unlink()
+    (directory / 'something else').unlink()
     bootstrap.run(store, peer, begun.append, check_space=check)
     assert begun and store.get('image', 'i399')
     store.backend.close()
 
 
-def test_p8_a_full_disk_without_a_limit_is_made_room_on(
+def test_p8_full_disk_triggers_eviction_without_a_limit(
     disk, tmp_path, authority, rng, monkeypatch
 ):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
     chunks = disk('rennes/chunks', 160)
-    made = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
-    for site in made:
+    sites = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
+    for site in sites:
         site.serve()
-    for site, peer in zip(made, reversed(made), strict=True):
+    for site, peer in zip(sites, reversed(sites), strict=True):
         site.connect([peer])
-    for site in made:
+    for site in sites:
         site.run()
-    paris, rennes = made
+    paris, rennes = sites
     try:
         copy = create(paris, SMALL, rng.randbytes(70 * MB))
         fetch(rennes, SMALL, copy)
         rennes.store.request_space = rennes.agent.chunks.maintenance.free_space
         kept = create(rennes, OTHER, rng.randbytes(90 * MB))
         assert not rennes.store.find_image_id([SMALL], copy)
-        # What is wanted and can't fit takes nothing from anybody.
+        # A required replica that cannot fit evicts nothing.
         create(paris, BIG, rng.randbytes(150 * MB), geo_policy='everywhere')
         wait(
             lambda: (
@@ -165,5 +168,5 @@ def test_p8_a_full_disk_without_a_limit_is_made_room_on(
         assert free_space.free(chunks) > 40 * MB
         create(rennes, SMALL[:-1] + '6', rng.randbytes(10 * MB))
     finally:
-        for site in made:
+        for site in sites:
             site.stop()

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1 where one writer's commit takes others' puts along: each put is made
-once, whoever dies when, and each writer hears what came of its own."""
+"""Group commit in the SQLite backend (P1).
+
+Each put is applied at most once, whenever a writer dies, and each writer
+receives its own result.
+"""
 
 import contextlib
 import errno
@@ -30,9 +33,9 @@ def url(tmp_path):
 
 @pytest.fixture
 def engine(url):
-    made = open_backend(url)
-    yield made
-    made.close()
+    backend = open_backend(url)
+    yield backend
+    backend.close()
 
 
 def put(engine, key, value=b'x', token=None, generation=None):
@@ -47,15 +50,16 @@ def put(engine, key, value=b'x', token=None, generation=None):
 
 
 def together(engine, calls, meanwhile=lambda: None):
-    """Make calls in threads that all wait for one turn; return what came of
-    them, in order."""
-    found = [None] * len(calls)
+    """Queue the calls in threads for one group commit; return their results in
+    order.
+    """
+    results = [None] * len(calls)
 
     def run(number):
         try:
-            found[number] = calls[number]()
+            results[number] = calls[number]()
         except Exception as error:
-            found[number] = error
+            results[number] = error
 
     line = engine._connections._queue._queues.get()
     threads = [
@@ -69,7 +73,7 @@ def together(engine, calls, meanwhile=lambda: None):
         meanwhile()
     for thread in threads:
         thread.join()
-    return found
+    return results
 
 
 @pytest.fixture
@@ -90,7 +94,7 @@ def commits(monkeypatch):
     return counted
 
 
-def test_who_has_the_turn_takes_along_what_others_want(engine, commits):
+def test_lock_holder_commits_pending_puts(engine, commits):
     stored = together(
         engine,
         [lambda n=n: put(engine, f'image/{n}').number for n in range(20)],
@@ -100,10 +104,10 @@ def test_who_has_the_turn_takes_along_what_others_want(engine, commits):
     assert [engine.get(f'image/{n}').stamp for n in range(20)] == stored
 
 
-def test_each_hears_what_came_of_its_own(engine):
+def test_each_writer_gets_its_own_result(engine):
     put(engine, 'image/there')
     generation = engine.generation()
-    found = together(
+    results = together(
         engine,
         [
             lambda: put(engine, 'image/1'),
@@ -115,35 +119,35 @@ def test_each_hears_what_came_of_its_own(engine):
             lambda: put(engine, 'image/4'),
         ],
     )
-    assert isinstance(found[1], errors.StaleToken)
-    assert isinstance(found[2], errors.StaleToken)
-    assert isinstance(found[3], TypeError)
-    assert engine.get('image/1').stamp == found[0].number
-    assert engine.get('image/4').stamp == found[4].number
+    assert isinstance(results[1], errors.StaleToken)
+    assert isinstance(results[2], errors.StaleToken)
+    assert isinstance(results[3], TypeError)
+    assert engine.get('image/1').stamp == results[0].number
+    assert engine.get('image/4').stamp == results[4].number
     assert engine.last_number() == 3
 
 
-def test_a_put_that_is_too_large_to_show_waits_for_its_own_turn(engine):
+def test_put_larger_than_a_slot_commits_separately(engine):
     large = b'x' * (pending_writes.SLOT_BYTES + 1)
-    found = together(
+    results = together(
         engine,
         [lambda n=n: put(engine, f'image/{n}', large) for n in range(3)],
     )
-    assert sorted(stored.number for stored in found) == [1, 2, 3]
+    assert sorted(stored.number for stored in results) == [1, 2, 3]
 
 
 def test_more_may_wait_than_there_are_slots(engine):
     count = pending_writes.SLOTS + 10
-    found = together(
+    results = together(
         engine, [lambda n=n: put(engine, f'image/{n}') for n in range(count)]
     )
-    assert sorted(stored.number for stored in found) == list(
+    assert sorted(stored.number for stored in results) == list(
         range(1, count + 1)
     )
 
 
-def shown(engine, key, generation=None):
-    """Show a put as one who waits."""
+def publish_pending(engine, key, generation=None):
+    """Publish a pending put, as a waiting writer does."""
     return engine._puts._pending.publish(
         puts.msgpack.packb(
             puts.Put(
@@ -153,20 +157,22 @@ def shown(engine, key, generation=None):
     )
 
 
-def _leave(engine, key, generation):
+def _die_while_waiting(engine, key, generation):
     """Die while waiting."""
-    with shown(engine, key, generation):
+    with publish_pending(engine, key, generation):
         os.kill(os.getpid(), signal.SIGKILL)
 
 
-def _left(engine, key, generation):
-    process = FORK.Process(target=_leave, args=(engine, key, generation))
+def _abandon_put(engine, key, generation):
+    process = FORK.Process(
+        target=_die_while_waiting, args=(engine, key, generation)
+    )
     process.start()
     process.join()
 
 
-def test_what_the_dead_wanted_is_made_once_or_not(engine, monkeypatch):
-    _left(engine, 'image/left', engine.generation())
+def test_put_of_dead_writer_is_applied_at_most_once(engine, monkeypatch):
+    _abandon_put(engine, 'image/left', engine.generation())
     put(engine, 'image/1')
     assert engine.get('image/left')
     engine.delete('image/left')
@@ -174,15 +180,15 @@ def test_what_the_dead_wanted_is_made_once_or_not(engine, monkeypatch):
     assert not engine.get('image/left')
 
 
-def test_what_was_wanted_before_a_backup_was_put_back_is_not_made(engine):
-    _left(engine, 'image/left', engine.generation())
+def test_put_pending_before_a_restore_is_dropped(engine):
+    _abandon_put(engine, 'image/left', engine.generation())
     engine.renew_generation()
     put(engine, 'image/1')
     assert not engine.get('image/left')
 
 
-def test_what_the_dead_wanted_long_ago_is_not_made(engine, monkeypatch):
-    _left(engine, 'image/left', engine.generation())
+def test_expired_put_of_dead_writer_is_dropped(engine, monkeypatch):
+    _abandon_put(engine, 'image/left', engine.generation())
     now = time.clock_gettime(time.CLOCK_BOOTTIME)
     monkeypatch.setattr(time, 'clock_gettime', lambda _: now + 1000)
     put(engine, 'image/1')
@@ -192,7 +198,7 @@ def test_what_the_dead_wanted_long_ago_is_not_made(engine, monkeypatch):
 def test_slots_that_are_damaged_change_nothing(engine, url, rng):
     path = url.removeprefix('sqlite:///') + '-queue'
     for number in range(20):
-        _left(engine, f'image/left{number}', engine.generation())
+        _abandon_put(engine, f'image/left{number}', engine.generation())
         with open(path, 'r+b') as file:
             file.seek(rng.randrange(200))
             file.write(rng.randbytes(rng.choice((1, 100, 20_000))))
@@ -206,18 +212,20 @@ def test_slots_that_are_damaged_change_nothing(engine, url, rng):
 
 @pytest.fixture
 def impatient(engine, url):
-    """The same data, written without a turn where somebody else has it."""
-    made = open_backend(url)
-    made._connections._queue._timeout = 0
-    yield made
-    made.close()
+    """A second backend on the same file that does not wait for the writer
+    queue.
+    """
+    backend = open_backend(url)
+    backend._connections._queue._timeout = 0
+    yield backend
+    backend.close()
 
 
-def test_who_was_stopped_in_its_turn_makes_nothing_again(
+def test_stalled_lock_holder_does_not_repeat_puts(
     engine, impatient, monkeypatch
 ):
     waiting = contextlib.ExitStack()
-    waiting.enter_context(shown(engine, 'image/waiting'))
+    waiting.enter_context(publish_pending(engine, 'image/waiting'))
     real = sqlite.transaction
 
     def stopped(connection):
@@ -226,9 +234,11 @@ def test_who_was_stopped_in_its_turn_makes_nothing_again(
         assert engine.get('image/waiting')
         waiting.close()
         impatient.delete('image/waiting')
-        with contextlib.ExitStack() as others:  # in all slots
+        with contextlib.ExitStack() as others:  # fill all slots
             for number in range(pending_writes.SLOTS):
-                others.enter_context(shown(engine, f'image/other{number}'))
+                others.enter_context(
+                    publish_pending(engine, f'image/other{number}')
+                )
             put(impatient, 'image/2')
         return real(connection)
 
@@ -238,13 +248,11 @@ def test_who_was_stopped_in_its_turn_makes_nothing_again(
     assert not engine.get('image/waiting')
 
 
-def test_a_writer_hears_its_own_outcome_though_another_is_stopped(
-    engine, impatient
-):
+def test_writer_gets_its_result_while_another_is_stalled(engine, impatient):
     with contextlib.ExitStack() as stopped:
 
         def stop():
-            put(impatient, 'image/1')  # takes along what waits
+            put(impatient, 'image/1')  # also commits the pending put
             stopped.enter_context(impatient._connections.write())
 
         (stored,) = together(
@@ -253,16 +261,18 @@ def test_a_writer_hears_its_own_outcome_though_another_is_stopped(
     assert stored.number == 2
 
 
-def test_a_writer_hears_its_own_outcome_though_the_slots_were_removed(
+def test_writer_gets_its_result_after_slots_are_removed(
     engine, impatient, url
 ):
     def remove():
-        put(impatient, 'image/1')  # takes along what waits
+        put(impatient, 'image/1')  # also commits the pending put
         os.unlink(url.removeprefix('sqlite:///') + '-queue')
         put(impatient, 'image/2')
         with contextlib.ExitStack() as others:
             for number in range(pending_writes.SLOTS):
-                others.enter_context(shown(engine, f'image/other{number}'))
+                others.enter_context(
+                    publish_pending(engine, f'image/other{number}')
+                )
             put(impatient, 'image/3')
 
     (stored,) = together(
@@ -288,13 +298,13 @@ def test_slots_are_free_again_after_a_burst_and_a_full_disk(
     with monkeypatch.context() as patched:
         patched.setattr(os, 'pwrite', full)
         for _ in range(pending_writes.SLOTS):
-            with shown(engine, 'image/full'):
+            with publish_pending(engine, 'image/full'):
                 pass
     another = open_backend(url)
     with contextlib.ExitStack() as waiting:
         assert all(
             [
-                waiting.enter_context(shown(another, 'image/x'))
+                waiting.enter_context(publish_pending(another, 'image/x'))
                 for _ in range(pending_writes.SLOTS)
             ]
         )
@@ -327,8 +337,8 @@ def test_a_backup_without_the_done_table_is_restored_meanwhile(engine):
     assert sorted(stored) == [2, 3, 4]
 
 
-def _count(url, number, told):
-    """Count up at a key of one's own; say how far that was acknowledged."""
+def _count(url, number, acked_values):
+    """Increment this writer's key for ever and publish the acknowledged value."""
     engine = open_backend(url)
     generation = engine.generation()
     entry = engine.get(f'image/{number}')
@@ -336,33 +346,33 @@ def _count(url, number, told):
     while True:
         value += 1
         put(engine, f'image/{number}', b'%d' % value, token, generation)
-        told[number] = value
+        acked_values[number] = value
         token = engine.get(f'image/{number}').token
 
 
 def _rounds(url, rng, rounds):
-    """Kill writers at any moment, start others in their place."""
-    told = FORK.Array('q', WRITERS, lock=False)
+    """Kill writers at random times and replace them."""
+    acked_values = FORK.Array('q', WRITERS, lock=False)
 
     def start(number):
-        process = FORK.Process(target=_count, args=(url, number, told))
+        process = FORK.Process(target=_count, args=(url, number, acked_values))
         process.start()
         return process
 
     processes = [start(number) for number in range(WRITERS)]
-    made = open_backend(url)
+    backend = open_backend(url)
     for number in range(rounds):
-        before = list(told)
-        until(lambda: sum(told) > sum(before) + 5)  # noqa: B023
+        before = list(acked_values)
+        until(lambda: sum(acked_values) > sum(before) + 5)  # noqa: B023
         time.sleep(rng.random() / 100)
         victim = rng.randrange(WRITERS)
-        assert processes[victim].exitcode is None  # none was told "stale"
+        assert processes[victim].exitcode is None  # no writer got StaleToken
         processes[victim].kill()
         processes[victim].join()
-        # Takes along what the victim wanted, before another reads its key.
-        put(made, f'round/{number}')
-        acknowledged = told[victim]
-        entry = made.get(f'image/{victim}')
+        # Commit the victim's pending put before its successor reads the key.
+        put(backend, f'round/{number}')
+        acknowledged = acked_values[victim]
+        entry = backend.get(f'image/{victim}')
         assert (
             int(entry.values[0]) >= acknowledged
             if entry
@@ -372,24 +382,24 @@ def _rounds(url, rng, rounds):
     for process in processes:
         process.kill()
         process.join()
-    put(made, 'round/last')
+    put(backend, 'round/last')
     counts = [
         int(entry.values[0])
-        for entry in made.get_many(
+        for entry in backend.get_many(
             [f'image/{number}' for number in range(WRITERS)]
         ).values()
     ]
-    # Each put counted one up, and had one number.
-    assert made.last_number() == sum(counts) + rounds + 1
-    made.close()
+    # Each put incremented a counter once and used one sequence number.
+    assert backend.last_number() == sum(counts) + rounds + 1
+    backend.close()
 
 
-def test_p1_killed_writers_take_nothing_back_and_do_nothing_twice(url, rng):
+def test_p1_killed_writers_lose_and_repeat_no_put(url, rng):
     open_backend(url).close()
     _rounds(url, rng, 40)
 
 
 @pytest.mark.long
-def test_p1_killed_writers_take_nothing_back_in_a_thousand_rounds(url, rng):
+def test_p1_killed_writers_lose_no_put_in_a_thousand_rounds(url, rng):
     open_backend(url).close()
     _rounds(url, rng, 1000)

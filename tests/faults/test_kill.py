@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1: SIGKILL at random instants of an upload, a download, a sync loses
-nothing that was acknowledged, and leaves nothing that is not reclaimed."""
+"""SIGKILL at random instants of uploads, downloads and syncs (P1).
+
+No acknowledged write is lost, and all leftovers are reclaimed.
+"""
 
 import os
 import threading
@@ -18,10 +20,10 @@ SITES = ('paris', 'rennes')
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    made = Lab(tmp_path_factory.mktemp('kill') / 'lab')
-    made.up(SITES)
-    yield made
-    made.down()
+    instance = Lab(tmp_path_factory.mktemp('kill') / 'lab')
+    instance.up(SITES)
+    yield instance
+    instance.down()
 
 
 def retry(call, seconds=60):
@@ -36,7 +38,7 @@ def retry(call, seconds=60):
 
 
 class Job(threading.Thread):
-    """Uploads, reads, renames; notes what was acknowledged."""
+    """Uploads, reads and renames images, and records the acknowledged changes."""
 
     def __init__(self, lab, rng, acknowledged):
         super().__init__(daemon=True)
@@ -73,10 +75,10 @@ def check(lab, acknowledged):
     for site in SITES:
         client = Client(lab, site)
         for image, (name, data) in list(acknowledged.items()):
-            shown = wait(lambda c=client, i=image: c.show(i), 60)
-            assert shown['status'] == 'active'
+            details = wait(lambda c=client, i=image: c.show(i), 60)
+            assert details['status'] == 'active'
             # A kill may have come after a write and before its answer.
-            assert shown['name'] in (name, 'renamed' + name[1:])
+            assert details['name'] in (name, 'renamed' + name[1:])
             answer = retry(lambda c=client, i=image: _read(c, i))
             assert answer == data
 
@@ -122,7 +124,8 @@ def reclaim(lab, acknowledged):
         assert paris.delete(image).status_code == 204
     for site in SITES:
         wait(lambda s=site: leftovers(lab, s) == 0, 60)
-        # Packs that it would go on with for the next uploads go with it.
+        # Stopping glance-api releases the packs that it keeps open for
+        # uploads.
         lab.kill(site, 'glance-api')
         packs = lab.folder / site / 'chunks' / 'packs'
         wait(
@@ -152,25 +155,25 @@ def test_full_disk_is_one_clear_error_and_loses_nothing(tmp_path):
 
     if os.geteuid() != 0:
         pytest.skip('mounting a tmpfs needs root')
-    folder = tmp_path / 'small'
-    folder.mkdir()
+    directory = tmp_path / 'small'
+    directory.mkdir()
     subprocess.run(
-        ['mount', '-t', 'tmpfs', '-o', 'size=128m', 'tmpfs', str(folder)],
+        ['mount', '-t', 'tmpfs', '-o', 'size=128m', 'tmpfs', str(directory)],
         check=True,
     )
     try:
         from glance_geo.store.chunks.chunkstore import ChunkStore
 
-        store = ChunkStore(folder)
+        store = ChunkStore(directory)
         kept = put(store, data_of(5_000_000, 1, False))
         for seed in range(2, 5):
             with pytest.raises(errors.StoreFull):
                 put(store, data_of(150_000_000, seed, False))
         assert get(store, kept) == data_of(5_000_000, 1, False)
         store.collect()
-        free = os.statvfs(folder)
+        free = os.statvfs(directory)
         assert free.f_bavail * free.f_frsize > 80 << 20
         put(store, data_of(5_000_000, 9, False))
         store.close()
     finally:
-        subprocess.run(['umount', '-l', str(folder)], check=True)
+        subprocess.run(['umount', '-l', str(directory)], check=True)

@@ -1,17 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1 to P4, P7, P8: whatever fails while clients make, place, read and delete
-images at all sites, what they were told is so in the end, and images are where
-they should be.
+"""Placement under faults (P1 to P4, P7, P8).
 
-``placement_rounds`` says what happens and what is looked at,
-``placement_faults`` what fails.
+Clients create, place, read and delete images at all sites. Acknowledged
+changes must converge and replicas must match the policies.
+``placement_rounds`` defines the workload and checks, and ``placement_faults``
+the faults.
 """
 
 import pytest
 
 from tests.faults.placement_faults import ALL, disk_full, two_decide
 from tests.faults.placement_rounds import Round, Sites
-from tests.faults.real_sites import KeptSites
+from tests.faults.real_sites import ReusableSites
 from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
@@ -19,12 +19,12 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture(scope='module')
 def kept(tmp_path_factory):
-    made = KeptSites(tmp_path_factory, Sites)
-    yield made
-    made.stop()
+    sites = ReusableSites(tmp_path_factory, Sites)
+    yield sites
+    sites.stop()
 
 
-def _let_strike(kept, rng, rounds, fault):
+def _run_rounds(kept, rng, rounds, fault):
     for number in range(rounds):
         seed = rng.getrandbits(32)
         print(f'Round {number + 1}, seed {seed}: {fault.__name__}')
@@ -36,9 +36,9 @@ def _let_strike(kept, rng, rounds, fault):
 def test_images_are_placed_while_something_fails(kept, rng, fault, rounds):
     if fault is disk_full and not kept.get().has_disk:
         pytest.skip('mounting a tmpfs needs root')
-    _let_strike(kept, rng, rounds, fault)
+    _run_rounds(kept, rng, rounds, fault)
 
 
 @pytest.mark.long
 def test_images_are_placed_while_two_homes_decide(kept, rng):
-    _let_strike(kept, rng, 10, two_decide)
+    _run_rounds(kept, rng, 10, two_decide)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1: a Redis that may lose what it acknowledged gets no writes, neither when
-it is opened nor when it is changed later; what it holds is read all the same.
+"""A Redis that may lose acknowledged writes is not written to (P1).
+
+This applies at startup and after a later configuration change. Reads continue.
 """
 
 import contextlib
@@ -22,7 +23,7 @@ from tests.support.servers import until
 
 pytestmark = pytest.mark.system
 
-WRONG = (
+UNSAFE_SETTINGS = (
     ('maxmemory-policy', 'allkeys-lru'),
     ('maxmemory-policy', 'volatile-ttl'),
     ('appendonly', 'no'),
@@ -33,12 +34,12 @@ WRONG = (
 
 @pytest.fixture(scope='module', params=FORMS)
 def redis(request):
-    with running(request.param) as made:
-        yield made
+    with running(request.param) as deployment:
+        yield deployment
 
 
 def nodes(redis):
-    """Return each server that holds data, or may come to hold it."""
+    """Return all masters and replicas."""
     if isinstance(redis, servers.RedisCluster):
         return redis.nodes
     return (
@@ -58,7 +59,7 @@ def setting(node, name, value):
         yield
     finally:
         client.config_set(name, before[name])
-        # An append-only file that was turned on is written anew first.
+        # Enabling the append-only file starts a rewrite; wait for it.
         until(
             lambda: not client.info('persistence')['aof_rewrite_in_progress']
         )
@@ -68,20 +69,20 @@ def with_options(redis, options):
     return f'{redis.url}{"&" if "?" in redis.url else "?"}{options}'
 
 
-@pytest.mark.parametrize('name, value', WRONG)
-def test_p1_what_may_lose_writes_is_refused_at_start_on_any_node(
+@pytest.mark.parametrize('name, value', UNSAFE_SETTINGS)
+def test_p1_unsafe_setting_on_any_node_is_rejected_at_startup(
     redis, name, value
 ):
     for node in nodes(redis):
         with setting(node, name, value):
             with pytest.raises(errors.ConfigurationInvalid) as caught:
                 open_backend(redis.url)
-            for told in (
+            for fragment in (
                 f'127.0.0.1:{node.port} has {name} {value}',
                 durability.SETTINGS[name],
                 f'allow_nondurable={name}',
             ):
-                assert told in str(caught.value)
+                assert fragment in str(caught.value)
             allowed = open_backend(
                 with_options(redis, f'allow_nondurable={name}')
             )
@@ -90,9 +91,9 @@ def test_p1_what_may_lose_writes_is_refused_at_start_on_any_node(
             others = ','.join(set(durability.ALLOWABLE) - {name})
             with pytest.raises(errors.ConfigurationInvalid, match=name):
                 open_backend(with_options(redis, f'allow_nondurable={others}'))
-    engine = open_backend(redis.url)
-    assert Trait.DURABLE in engine.traits
-    engine.close()
+    backend = open_backend(redis.url)
+    assert Trait.DURABLE in backend.traits
+    backend.close()
 
 
 def test_p1_true_does_not_allow_eviction(redis):
@@ -103,7 +104,7 @@ def test_p1_true_does_not_allow_eviction(redis):
         open_backend(with_options(redis, 'allow_nondurable=true'))
 
 
-@pytest.mark.parametrize('name, value', WRONG)
+@pytest.mark.parametrize('name, value', UNSAFE_SETTINGS)
 def test_p1_a_setting_that_is_changed_later_stops_writes_and_no_reads(
     redis, name, value, monkeypatch
 ):
@@ -159,7 +160,7 @@ def test_p1_a_server_started_again_with_other_settings_gets_no_write(
         store.update('image', 'i', lambda present: {'name': 'x'})
         server.kill()
         server._options += ['--maxmemory-policy', 'allkeys-lfu']
-        server.start()  # the client connects anew without a word
+        server.start()  # the client reconnects silently
         with pytest.raises(errors.BackendUnavailable, match='allkeys-lfu'):
             store.update('image', 'i', lambda present: {'name': 'y'})
         assert store.get('image', 'i')
@@ -185,7 +186,7 @@ def test_p1_settings_that_may_not_be_read_are_allowed_by_name():
             match='cannot read appendfsync from node',
         ) as caught:
             open_backend(url)
-        # What INFO tells of the others is enough.
+        # INFO reports the other settings.
         names = 'appendfsync,no-appendfsync-on-rewrite'
         assert str(caught.value).endswith(f'allow_nondurable={names}')
         open_backend(f'{url}?allow_nondurable={names}').close()
@@ -201,12 +202,12 @@ def test_p1_a_replica_that_takes_writes_is_refused():
             open_backend(f'{group.replica.url}?allow_nondurable=true')
 
 
-def test_p1_a_replica_that_does_not_answer_holds_up_no_start():
+def test_p1_unresponsive_replica_does_not_block_startup():
     with running('sentinel') as group:
         group.replica.kill()
-        engine = open_backend(f'{group.url}?wait_replicas=0')
-        engine.put('a', b'', None, ())
-        engine.close()
+        backend = open_backend(f'{group.url}?wait_replicas=0')
+        backend.put('a', b'', None, ())
+        backend.close()
 
 
 @pytest.mark.parametrize('name', durability.STATES)
@@ -218,7 +219,7 @@ def test_p1_a_log_that_can_not_be_written_is_a_fault(name):
     assert len(durability.faults('n', {}, True)) == len(good)
 
 
-def test_a_redis_without_room_answers_503_and_is_read():
+def test_redis_out_of_memory_returns_503_but_serves_reads():
     with running('alone') as server:
         data_api = api.load(server.url)
         data_api.image_create(ADMIN, image(1))
@@ -232,8 +233,8 @@ def test_a_redis_without_room_answers_503_and_is_read():
         data_api.close()
 
 
-def test_p4_a_redis_that_was_emptied_while_it_ran_begins_a_new_life():
-    """Its numbers begin anew: they must not be given twice."""
+def test_p4_flushed_redis_gets_a_new_incarnation():
+    """Sequence numbers restart and must not be reused."""
     with running('alone') as server:
         store = RecordStore(open_backend(server.url), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})

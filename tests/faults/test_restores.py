@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1, P4: data that is put back to an older state, in every way that an
-operator or a machine may do it, gives no number twice, loses nothing that
-was acknowledged since, and syncs in before it writes."""
+"""Rollback of metadata by an operator or a snapshot (P1, P4).
+
+A restored site reuses no sequence number, loses no write acknowledged after
+the restore, and catches up before it accepts writes.
+"""
 
 import copy
 import os
@@ -31,48 +33,49 @@ from tests.support.convergence import Wire
 SITES = ('paris', 'rennes', 'nantes')
 
 
-def opened(folder, site='paris'):
-    return RecordStore(open_backend(f'sqlite:///{folder}/m.db'), site)
+def opened(directory, site='paris'):
+    return RecordStore(open_backend(f'sqlite:///{directory}/m.db'), site)
 
 
 def write(store, id='i', **fields):
     return store.update('image', id, lambda present: fields or {'name': 'x'})
 
 
-def contents(folder):
-    return {path.name: path.read_bytes() for path in folder.iterdir()}
+def contents(directory):
+    return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def put_back_in_place(folder, found):
-    """As ``cp`` does, and a snapshot of the volume: the same files, the same
-    inodes, older bytes."""
-    for path in folder.iterdir():
-        if path.name not in found:
+def put_back_in_place(directory, files):
+    """Restore older contents into the same inodes, like ``cp`` or a volume
+    snapshot.
+    """
+    for path in directory.iterdir():
+        if path.name not in files:
             path.unlink()
-    for name, data in found.items():
-        (folder / name).write_bytes(data)
+    for name, data in files.items():
+        (directory / name).write_bytes(data)
 
 
-def put_back_database(folder, found):
+def put_back_database(directory, files):
     put_back_in_place(
-        folder,
+        directory,
         {
-            'm.db-number': (folder / 'm.db-number').read_bytes(),
+            'm.db-number': (directory / 'm.db-number').read_bytes(),
             **{
                 name: data
-                for name, data in found.items()
+                for name, data in files.items()
                 if name.startswith('m.db') and name != 'm.db-number'
             },
         },
     )
 
 
-def put_back_beside(folder, found):
-    """As ``mv`` does: another inode."""
-    (folder / 'new').write_bytes(found['m.db'])
+def put_back_beside(directory, files):
+    """Replace the database with a new inode, like ``mv``."""
+    (directory / 'new').write_bytes(files['m.db'])
     for end in ('-wal', '-shm'):
-        (folder / f'm.db{end}').unlink(missing_ok=True)
-    os.replace(folder / 'new', folder / 'm.db')
+        (directory / f'm.db{end}').unlink(missing_ok=True)
+    os.replace(directory / 'new', directory / 'm.db')
 
 
 # -- numbers ------------------------------------------------------------------
@@ -80,59 +83,63 @@ def put_back_beside(folder, found):
 @pytest.mark.parametrize(
     'way', (put_back_in_place, put_back_database, put_back_beside)
 )
-def test_p4_no_number_is_given_twice_after_a_restore(tmp_path, way, writes):
-    folder = tmp_path / 'data'
-    store = opened(folder)
+def test_p4_no_sequence_number_is_reused_after_a_restore(
+    tmp_path, way, writes
+):
+    directory = tmp_path / 'data'
+    store = opened(directory)
     write(store)
     store.backend.close()
-    kept = contents(folder)
-    store = opened(folder)
+    saved = contents(directory)
+    store = opened(directory)
     first = store.incarnation
     for number in range(writes):
         write(store, f'i{number}')
     store.backend.close()
-    way(folder, kept)
-    again = opened(folder)
+    way(directory, saved)
+    again = opened(directory)
     assert again.incarnation != first
     assert write(again, 'new').context == {again.incarnation: writes + 2}
-    # Nobody else is known who may have more: nothing to wait for.
+    # No peer is known, so the site has nothing to wait for.
     assert not again.stale_reason
     second = again.incarnation
     again.backend.close()
-    assert opened(folder).incarnation == second  # a plain restart
+    assert opened(directory).incarnation == second  # a plain restart
 
 
 @pytest.mark.parametrize('writes', (0, 1, 3))
 @pytest.mark.parametrize(
     'way', (put_back_in_place, put_back_database, put_back_beside)
 )
-def test_p4_one_backup_is_put_back_again_and_again(tmp_path, way, writes):
-    """Each time it is found, however much was written since the last time."""
-    folder = tmp_path / 'data'
-    store = opened(folder)
+def test_p4_repeated_restores_of_one_backup_are_detected(
+    tmp_path, way, writes
+):
+    """Each restore is detected, regardless of the number of writes in between."""
+    directory = tmp_path / 'data'
+    store = opened(directory)
     write(store)
     store.backend.close()
-    kept = contents(folder)
-    names, given = set(), set()
+    saved = contents(directory)
+    names, used_dots = set(), set()
     for _ in range(4):
-        store = opened(folder)
+        store = opened(directory)
         assert store.incarnation not in names
         names.add(store.incarnation)
-        for number in range(writes or 2 * (not given)):
+        for number in range(writes or 2 * (not used_dots)):
             (dot,) = write(store, f'i{number}').context.items()
-            assert dot not in given
-            given.add(dot)
+            assert dot not in used_dots
+            used_dots.add(dot)
         store.backend.close()
-        way(folder, kept)
+        way(directory, saved)
 
 
 @pytest.mark.parametrize('while_open', (True, False))
-def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
+def test_p4_redis_restored_twice_reuses_no_dot(tmp_path, while_open):
     url = metadata_backends.url('redis', tmp_path)
     store = RecordStore(open_backend(url), 'paris')
     write(store)
-    server, given = store.backend._runner.client.server(), set()
-    kept = {
+    server, used_dots = store.backend._runner.client.server(), set()
+    saved = {
         name: server.dump(name)
         for name in server.keys(f'{store.backend._base}*')
     }
@@ -140,10 +147,10 @@ def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
         for number in range(writes):
             write(store, f'n{number}')
             (dot,) = store.get('image', f'n{number}').fields['name']
-            assert dot not in given, turn
-            given.add(dot)
+            assert dot not in used_dots, turn
+            used_dots.add(dot)
         server.delete(*server.keys(f'{store.backend._base}*'))
-        for name, value in kept.items():
+        for name, value in saved.items():
             server.restore(name, 0, value)
         if not while_open:
             store.backend.close()
@@ -151,34 +158,34 @@ def test_p4_a_redis_that_was_put_back_twice(tmp_path, while_open):
     store.backend.close()
 
 
-def test_p4_a_disk_that_was_put_back_while_the_host_was_down(
+def test_p4_disk_rollback_across_a_reboot_renews_the_incarnation(
     tmp_path, monkeypatch
 ):
-    """All that was on the disk is of one time: nothing there tells."""
-    folder = tmp_path / 'data'
-    store = opened(folder)
+    """The whole disk is consistent, so no file reveals the rollback."""
+    directory = tmp_path / 'data'
+    store = opened(directory)
     write(store)
     first = store.incarnation
     store.backend.close()
-    kept = contents(folder)
-    store = opened(folder)
+    saved = contents(directory)
+    store = opened(directory)
     for number in range(5):
         write(store, f'i{number}')
     store.backend.close()
-    put_back_in_place(folder, kept)
+    put_back_in_place(directory, saved)
     for path in os.scandir(fence.DEFAULT_DIRECTORY):
         os.unlink(path)
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
-    again = opened(folder)
+    again = opened(directory)
     assert again.incarnation != first
     assert again.vector() == {first: 1, again.incarnation: 1}
     second = again.incarnation
     again.backend.close()
-    assert opened(folder).incarnation == second
+    assert opened(directory).incarnation == second
 
 
-def test_p4_a_host_that_came_up_again_writes_at_once(tmp_path, monkeypatch):
-    """P3: without evidence that something is missing nobody waits."""
+def test_p4_rebooted_host_accepts_writes_immediately(tmp_path, monkeypatch):
+    """Without evidence of missing writes, the site does not wait (P3)."""
     store = opened(tmp_path)
     store.advance({'rennes.1': 4})
     write(store)
@@ -190,7 +197,7 @@ def test_p4_a_host_that_came_up_again_writes_at_once(tmp_path, monkeypatch):
     write(again)
 
 
-def test_p4_two_processes_agree_on_what_was_found(tmp_path):
+def test_p4_processes_agree_on_a_detected_rollback(tmp_path):
     store = opened(tmp_path)
     store.advance({'rennes.1': 4})
     write(store)
@@ -199,17 +206,17 @@ def test_p4_two_processes_agree_on_what_was_found(tmp_path):
         raw.execute('UPDATE numbers SET put = 0')
     third = opened(tmp_path)
     assert third.stale_reason
-    for each in (store, other, third):
+    for handle in (store, other, third):
         with pytest.raises(errors.SiteStale, match='site resume'):
-            write(each)
-    assert len({each.incarnation for each in (store, other, third)}) == 1
+            write(handle)
+    assert len({handle.incarnation for handle in (store, other, third)}) == 1
     other.mark_caught_up()
-    for each in (store, other, third):
-        write(each)
+    for handle in (store, other, third):
+        write(handle)
 
 
-def test_p4_data_put_back_under_a_running_process(tmp_path):
-    """What it numbers then is noticed with the very first write."""
+def test_p4_rollback_under_a_running_process_is_detected(tmp_path):
+    """The first write detects the rollback."""
     store = opened(tmp_path)
     for number in range(9):
         write(store, f'i{number}')
@@ -223,8 +230,8 @@ def test_p4_data_put_back_under_a_running_process(tmp_path):
 
 
 @pytest.mark.parametrize('while_open', (True, False))
-def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
-    """By a snapshot of its machine: the server's run id is the same."""
+def test_p4_redis_rollback_is_detected(tmp_path, while_open):
+    """A machine snapshot keeps the server's run ID."""
     url = metadata_backends.url('redis', tmp_path)
     store = RecordStore(open_backend(url), 'paris')
     store.advance({'rennes.1': 4})
@@ -247,7 +254,7 @@ def test_p4_a_redis_that_was_put_back(tmp_path, while_open):
     store.backend.close()
 
 
-def test_p4_without_a_place_for_the_fence_each_start_takes_a_new_name(
+def test_p4_without_a_fence_dir_each_start_renews_the_incarnation(
     tmp_path, monkeypatch, caplog
 ):
     monkeypatch.setattr(fence, 'DEFAULT_DIRECTORY', str(tmp_path / 'missing'))
@@ -259,7 +266,7 @@ def test_p4_without_a_place_for_the_fence_each_start_takes_a_new_name(
 
 
 def test_p4_concurrent_writers_are_no_restore(tmp_path):
-    """The fence takes no writer that is slow for one that went back."""
+    """The fence does not mistake a slow writer for a rollback."""
     import threading
 
     stores = [opened(tmp_path) for _ in range(3)]
@@ -291,10 +298,10 @@ def test_an_unpadded_or_damaged_fence_file_is_read(tmp_path):
 
 # -- what peers have seen -----------------------------------------------------
 def sites(*names):
-    made = {name: RecordStore(MemoryBackend(), name) for name in names}
-    for store in made.values():
+    stores = {name: RecordStore(MemoryBackend(), name) for name in names}
+    for store in stores.values():
         announce(store)
-    return made
+    return stores
 
 
 def announce(store):
@@ -302,26 +309,28 @@ def announce(store):
     store.update('site', store.site, lambda present: {'site': {}})
 
 
-def meet(made, *names, rounds=2):
+def sync_all(stores, *names, rounds=2):
     for _ in range(rounds):
-        for to in names or made:
-            for source in names or made:
+        for to in names or stores:
+            for source in names or stores:
                 if to != source:
-                    pull(made[to], Wire(made[to], made[source]))
+                    pull(stores[to], Wire(stores[to], stores[source]))
 
 
-def gossip(made):
-    for one in made:
-        for other in made:
+def gossip(stores):
+    for one in stores:
+        for other in stores:
             if one != other:
                 stability_rounds.exchange(
-                    made[one], Wire(made[one], made[other])
+                    stores[one], Wire(stores[one], stores[other])
                 )
 
 
-def roll_back(store, kept):
-    """Put everything back, memory and fence too: nothing here can tell."""
-    vars(store.backend).update(copy.deepcopy(kept))
+def roll_back(store, saved):
+    """Roll back all state, including the fence, so that it is locally
+    undetectable.
+    """
+    vars(store.backend).update(copy.deepcopy(saved))
 
 
 def snapshot(store):
@@ -334,8 +343,10 @@ def snapshot(store):
     )
 
 
-def told(store):
-    """Return what a client was told is stored; an id may have moved."""
+def stored_fields(store):
+    """Return (creation nonce, field) of all images, since IDs may be
+    reassigned.
+    """
     return {
         (record.creation.nonce, field)
         for record in store.list('image')
@@ -344,20 +355,21 @@ def told(store):
 
 
 @pytest.mark.parametrize('gossiped', (True, False))
-def test_p1_what_got_used_numbers_is_written_anew(rng, gossiped):
-    """Generated: writes that peers saw, a rollback, other writes under the
-    same numbers, to the same and to other records. Both stay."""
+def test_p1_writes_with_reused_sequence_numbers_are_reissued(rng, gossiped):
+    """Random writes reach peers, the site rolls back, and new writes reuse the
+    sequence numbers. Both sets of writes survive.
+    """
     for _ in range(20):
-        made = sites(*SITES)
-        paris = made['paris']
+        stores = sites(*SITES)
+        paris = stores['paris']
         for number in range(rng.randint(0, 5)):
             write(paris, f'old{number}', name='old')
-        meet(made)
+        sync_all(stores)
         if gossiped:
-            gossip(made)
+            gossip(stores)
         for number in range(rng.randint(0, 3)):
             write(paris, f'mine{number}', name='mine')  # not gossiped yet
-        kept = snapshot(paris)
+        saved = snapshot(paris)
         lost, used = rng.randint(2, 8), rng.randint(1, 8)
         for number in range(lost):
             write(
@@ -365,135 +377,141 @@ def test_p1_what_got_used_numbers_is_written_anew(rng, gossiped):
                 f'n{rng.randint(0, 3)}',
                 **{f'prop:a{number}': {'value': 'before', 'removed': False}},
             )
-        before = told(paris)
-        meet(made, 'paris', 'rennes')
-        roll_back(paris, kept)
+        before = stored_fields(paris)
+        sync_all(stores, 'paris', 'rennes')
+        roll_back(paris, saved)
         for number in range(min(used, lost - 1)):
             write(
                 paris,
                 f'n{rng.randint(0, 3)}',
                 **{f'prop:b{number}': {'value': 'after', 'removed': False}},
             )
-        after = told(paris)
-        meet(made, rounds=3)
+        after = stored_fields(paris)
+        sync_all(stores, rounds=3)
         for site in SITES:
-            got = told(made[site])
+            got = stored_fields(stores[site])
             assert before | after <= got, (site, (before | after) - got)
         states = [
-            {r.key: r for r in made[site].everything()} for site in SITES
+            {r.key: r for r in stores[site].everything()} for site in SITES
         ]
         assert states[0] == states[1] == states[2]
         assert not paris.stale_reason
 
 
-def test_p4_a_peer_that_only_asks_is_evidence_enough():
-    """Gossip and vectors, whoever sends them, tell what was seen of us."""
-    made = sites('paris', 'rennes')
-    meet(made)
-    gossip(made)
-    kept = snapshot(made['paris'])
-    write(made['paris'])
-    meet(made)
-    gossip(made)
-    roll_back(made['paris'], kept)
-    first = made['paris'].incarnation
+def test_p4_incoming_gossip_reveals_a_rollback():
+    """Incoming gossip and vectors also reveal which local writes peers have
+    seen.
+    """
+    stores = sites('paris', 'rennes')
+    sync_all(stores)
+    gossip(stores)
+    saved = snapshot(stores['paris'])
+    write(stores['paris'])
+    sync_all(stores)
+    gossip(stores)
+    roll_back(stores['paris'], saved)
+    first = stores['paris'].incarnation
     stability_rounds.exchange(
-        made['rennes'], Wire(made['rennes'], made['paris'])
+        stores['rennes'], Wire(stores['rennes'], stores['paris'])
     )
-    assert made['paris'].stale_reason and made['paris'].incarnation != first
+    assert (
+        stores['paris'].stale_reason and stores['paris'].incarnation != first
+    )
     with pytest.raises(errors.SiteStale):
-        write(made['paris'])
-    pull(made['paris'], Wire(made['paris'], made['rennes']))
-    assert not made['paris'].stale_reason
-    assert resolved_values(made['paris'].get('image', 'i'))['name'] == 'x'
+        write(stores['paris'])
+    pull(stores['paris'], Wire(stores['paris'], stores['rennes']))
+    assert not stores['paris'].stale_reason
+    assert resolved_values(stores['paris'].get('image', 'i'))['name'] == 'x'
 
 
-# -- syncing in ---------------------------------------------------------------
-def forget(made):
-    gossip(made)
-    for store in made.values():
+# -- catching up --------------------------------------------------------------
+def collect_tombstones(stores):
+    gossip(stores)
+    for store in stores.values():
         tombstone_gc.collect(
-            store, list(made), 0, tombstone_gc.TombstoneStats()
+            store, list(stores), 0, tombstone_gc.TombstoneStats()
         )
 
 
-def peer_sync(made, at, to):
-    peer = Wire(made[at], made[to])
+def peer_sync(stores, at, to):
+    peer = Wire(stores[at], stores[to])
     peer.vector, peer.notify = None, lambda news: None
     return PeerSync(
-        made[at],
+        stores[at],
         peer,
         1.0,
-        PeerMaintenance(made[at], peer, 60, 3600),
+        PeerMaintenance(stores[at], peer, 60, 3600),
         lambda sync: None,
     )
 
 
-def test_p4_an_older_copy_answers_503_until_it_has_synced_in(tmp_path):
-    """And what was deleted, and forgotten, meanwhile does not come back."""
+def test_p4_restored_site_returns_503_until_caught_up(tmp_path):
+    """An image whose tombstone was collected meanwhile does not reappear."""
     url = f'sqlite:///{tmp_path}/m.db'
     here = api.load(url, site='paris')
-    made = {'paris': here.records, **sites('rennes')}
+    stores = {'paris': here.records, **sites('rennes')}
     gone, stays = image(1)['id'], image(2)['id']
     for number in (1, 2):
         here.image_create(ADMIN, image(number))
-    meet(made)
-    gossip(made)
+    sync_all(stores)
+    gossip(stores)
     here.close()
     shutil.copy(tmp_path / 'm.db', tmp_path / 'backup')
     here = api.load(url, site='paris')
-    made['paris'] = here.records
-    write(made['paris'], 'later')
-    uploads.delete(made['rennes'], gone)
-    meet(made)
-    forget(made)
-    assert made['rennes'].get('image', gone) is None
+    stores['paris'] = here.records
+    write(stores['paris'], 'later')
+    uploads.delete(stores['rennes'], gone)
+    sync_all(stores)
+    collect_tombstones(stores)
+    assert stores['rennes'].get('image', gone) is None
     here.close()
     (tmp_path / 'm.db').write_bytes((tmp_path / 'backup').read_bytes())
     here = api.load(url, site='paris')
-    made['paris'] = here.records
+    stores['paris'] = here.records
     with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:
         here.image_update(ADMIN, gone, {'name': 'patched'})
     assert caught.value.headers['Retry-After']
     assert 'glance-geo site resume' in str(caught.value.__cause__)
     assert here.image_get(ADMIN, stays)  # reads go on
-    # A wrong request is told so, not to try again.
+    # An invalid request gets its own error instead of a 503.
     with pytest.raises(Exception, match='No image found'):
         here.image_update(ADMIN, image(9)['id'], {'name': 'patched'})
-    peer_sync(made, 'paris', 'rennes').run_once()
-    assert made['paris'].get('image', gone) is None
+    peer_sync(stores, 'paris', 'rennes').run_once()
+    assert stores['paris'].get('image', gone) is None
     here.image_update(ADMIN, stays, {'name': 'patched'})
-    assert made['paris'].get('image', 'later')
-    meet(made)
-    assert made['rennes'].get('image', gone) is None
+    assert stores['paris'].get('image', 'later')
+    sync_all(stores)
+    assert stores['rennes'].get('image', gone) is None
 
 
-def test_p4_a_write_that_came_in_between_revives_nothing(tmp_path):
-    """The operator insists, or nothing showed it: markers are evidence."""
-    made = sites('paris', 'rennes')
-    write(made['paris'], 'i', name='x', owner='p')
-    meet(made)
-    gossip(made)
-    kept = snapshot(made['paris'])
-    write(made['paris'], 'later')
-    meet(made)
-    uploads.delete(made['rennes'], 'i')
-    meet(made)
-    forget(made)
-    roll_back(made['paris'], kept)
-    made['paris'].renew_incarnation()
-    write(made['paris'], 'i', name='patched')
-    meet(made)
-    assert made['rennes'].get('image', 'i') is None
-    peer_sync(made, 'paris', 'rennes').maintenance.audit()
-    assert made['paris'].get('image', 'i') is None
-    assert [kept.key for kept in made['paris'].list_quarantine()] == [
+def test_p4_write_after_a_rollback_resurrects_no_image(tmp_path):
+    """After a forced or undetected restore, deletion markers prevent
+    resurrection.
+    """
+    stores = sites('paris', 'rennes')
+    write(stores['paris'], 'i', name='x', owner='p')
+    sync_all(stores)
+    gossip(stores)
+    saved = snapshot(stores['paris'])
+    write(stores['paris'], 'later')
+    sync_all(stores)
+    uploads.delete(stores['rennes'], 'i')
+    sync_all(stores)
+    collect_tombstones(stores)
+    roll_back(stores['paris'], saved)
+    stores['paris'].renew_incarnation()
+    write(stores['paris'], 'i', name='patched')
+    sync_all(stores)
+    assert stores['rennes'].get('image', 'i') is None
+    peer_sync(stores, 'paris', 'rennes').maintenance.audit()
+    assert stores['paris'].get('image', 'i') is None
+    assert [saved.key for saved in stores['paris'].list_quarantine()] == [
         'image/i'
     ]
-    assert made['paris'].digests() == made['rennes'].digests()
+    assert stores['paris'].digests() == stores['rennes'].digests()
 
 
-def test_p3_an_operator_lets_a_site_write_that_reaches_nobody(tmp_path):
+def test_p3_operator_can_force_writes_at_an_isolated_site(tmp_path):
     store = opened(tmp_path)
     store.advance({'rennes.1': 4})
     write(store)
@@ -505,37 +523,37 @@ def test_p3_an_operator_lets_a_site_write_that_reaches_nobody(tmp_path):
     store.force_writes()  # another process: the command
     write(again)
     assert again.stale_reason
-    # Until somebody is reached.
+    # The site stays stale until it reaches a peer.
     again.mark_caught_up()
     assert not store.stale_reason
     write(store)
 
 
-def test_p4_tombstones_wait_again_for_a_site_that_went_back():
-    made = sites(*SITES)
-    write(made['paris'], 'i')
-    meet(made)
-    gossip(made)
-    kept = snapshot(made['nantes'])
-    write(made['nantes'], 'mine')
-    uploads.delete(made['paris'], 'i')
-    meet(made)
-    gossip(made)
-    roll_back(made['nantes'], kept)
-    # Nantes hears of it from one peer; the third learns it at second hand.
+def test_p4_tombstone_gc_waits_for_a_rolled_back_site():
+    stores = sites(*SITES)
+    write(stores['paris'], 'i')
+    sync_all(stores)
+    gossip(stores)
+    saved = snapshot(stores['nantes'])
+    write(stores['nantes'], 'mine')
+    uploads.delete(stores['paris'], 'i')
+    sync_all(stores)
+    gossip(stores)
+    roll_back(stores['nantes'], saved)
+    # Nantes learns of its rollback from rennes, and paris indirectly.
     stability_rounds.exchange(
-        made['nantes'], Wire(made['nantes'], made['rennes'])
+        stores['nantes'], Wire(stores['nantes'], stores['rennes'])
     )
     stability_rounds.exchange(
-        made['nantes'], Wire(made['nantes'], made['rennes'])
+        stores['nantes'], Wire(stores['nantes'], stores['rennes'])
     )
     stability_rounds.exchange(
-        made['paris'], Wire(made['paris'], made['rennes'])
+        stores['paris'], Wire(stores['paris'], stores['rennes'])
     )
-    found = tombstone_gc.TombstoneStats()
-    tombstone_gc.collect(made['paris'], SITES, 0, found)
-    assert found.blocked_by == {'nantes': 1}
-    meet(made)
-    gossip(made)
-    tombstone_gc.collect(made['paris'], SITES, 0, found)
-    assert (found.waiting, found.collected) == (0, 1)
+    stats = tombstone_gc.TombstoneStats()
+    tombstone_gc.collect(stores['paris'], SITES, 0, stats)
+    assert stats.blocked_by == {'nantes': 1}
+    sync_all(stores)
+    gossip(stores)
+    tombstone_gc.collect(stores['paris'], SITES, 0, stats)
+    assert (stats.waiting, stats.collected) == (0, 1)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is answered while nodes of a Riak cluster are away: what is right, or
-503, and never that something is not there which is.
+"""Riak node failures yield a correct response or 503, never a false "not
+found".
 
-On the cluster of ``tests/riak``, which does what five real nodes did.
+The tests use the cluster in ``tests/riak``, which models five real nodes.
 """
 
 import contextlib
@@ -30,12 +30,12 @@ def riak():
         yield made
 
 
-def engine(riak, *nodes, options=''):
+def open_riak(riak, *nodes, options=''):
     return open_backend(riak.url(*nodes, options=options))
 
 
 def fill(riak, through=0):
-    made = engine(riak, through)
+    made = open_riak(riak, through)
     for number in range(COUNT):
         made.put(
             f'image/{number}',
@@ -46,32 +46,32 @@ def fill(riak, through=0):
     made.close()
 
 
-def answers(made):
-    """Return how many are there, not there, and not known."""
-    found = {'there': 0, 'not there': 0, 'not known': 0}
+def answers(backend):
+    """Count the keys that are present, absent and unavailable."""
+    counts = {'there': 0, 'not there': 0, 'not known': 0}
     for number in range(COUNT):
         try:
-            entry = made.get(f'image/{number}')
+            entry = backend.get(f'image/{number}')
         except errors.BackendUnavailable:
-            found['not known'] += 1
+            counts['not known'] += 1
         else:
-            found['there' if entry else 'not there'] += 1
-    return found
+            counts['there' if entry else 'not there'] += 1
+    return counts
 
 
-def test_p4_a_node_that_is_cut_off_denies_nothing(riak):
+def test_p4_partitioned_node_never_reports_not_found(riak):
     fill(riak)
     riak.ring.apart = {4}
-    assert answers(engine(riak, 4, options='r=1&pr=0'))['not there'], (
+    assert answers(open_riak(riak, 4, options='r=1&pr=0'))['not there'], (
         'the stand-in does not do what Riak does'
     )
-    assert answers(engine(riak, 4)) == {
+    assert answers(open_riak(riak, 4)) == {
         'there': 0,
         'not there': 0,
         'not known': COUNT,
     }
-    # Through any other node all of it is there, also where it is asked last.
-    assert answers(engine(riak, 4, 0)) == {
+    # Any other node returns all keys, even if it is last in the address.
+    assert answers(open_riak(riak, 4, 0)) == {
         'there': COUNT,
         'not there': 0,
         'not known': 0,
@@ -79,20 +79,20 @@ def test_p4_a_node_that_is_cut_off_denies_nothing(riak):
 
 
 def test_p1_a_node_that_is_cut_off_takes_no_write_alone(riak):
-    alone = engine(riak, 4)
+    alone = open_riak(riak, 4)
     riak.ring.apart = {4}
     with pytest.raises(errors.BackendUnavailable, match='pw_val_unsatisfied'):
         alone.put('image/1', b'x', None, ())
     riak.ring.apart = set()
     riak.ring.hand_off()
-    assert engine(riak, 0).get('image/1') is None
+    assert open_riak(riak, 0).get('image/1') is None
 
 
-def test_p4_what_was_written_in_a_cut_is_there_at_once_when_it_heals(riak):
+def test_p4_writes_during_a_partition_are_readable_after_healing(riak):
     riak.ring.apart = {4}
     fill(riak)
     riak.ring.apart = set()  # and nothing was handed off yet
-    assert answers(engine(riak, 4)) == {
+    assert answers(open_riak(riak, 4)) == {
         'there': COUNT,
         'not there': 0,
         'not known': 0,
@@ -102,7 +102,7 @@ def test_p4_what_was_written_in_a_cut_is_there_at_once_when_it_heals(riak):
 def test_p4_an_overwritten_value_does_not_come_back_with_its_node(riak):
     fill(riak)
     riak.kill(1)
-    made = engine(riak, 0)
+    made = open_riak(riak, 0)
     for number in range(COUNT):
         entry = made.get(f'image/{number}')
         made.put(f'image/{number}', b'second', entry.token, ())
@@ -112,8 +112,8 @@ def test_p4_an_overwritten_value_does_not_come_back_with_its_node(riak):
     }
 
 
-def test_p4_followers_hear_of_what_comes_late(riak, monkeypatch):
-    store = RecordStore(engine(riak, 0), 'paris')
+def test_p4_change_feed_delivers_late_writes(riak, monkeypatch):
+    store = RecordStore(open_riak(riak, 0), 'paris')
     store.update('image', 'early', lambda present: {'name': 'x'})
     cursor = store.vector()
     assert [record.id for record in store.newer({})] == ['early']
@@ -122,7 +122,7 @@ def test_p4_followers_hear_of_what_comes_late(riak, monkeypatch):
         late = time.time() - 3600  # an hour of hand-off
         patched.setattr(time, 'time', lambda: late)
         patched.setattr(time, 'time_ns', lambda: int(late * 1e9))
-        other = RecordStore(engine(riak, 1), 'rennes')
+        other = RecordStore(open_riak(riak, 1), 'rennes')
         other.update('image', 'late', lambda present: {'name': 'y'})
     assert not list(store.newer(cursor)), 'the clock was not behind'
     store._change_feed._next_pass = 0  # minutes later
@@ -130,13 +130,13 @@ def test_p4_followers_hear_of_what_comes_late(riak, monkeypatch):
     assert not list(store.newer(cursor))
 
 
-def test_p4_lists_have_what_was_written_in_a_cut_before_it_is_handed_off(
+def test_p4_listings_include_partition_writes_before_handoff(
     riak, monkeypatch
 ):
     monkeypatch.setattr(change_feed, 'SPREAD_SECONDS', 0)
-    store = RecordStore(engine(riak, 0), 'paris')
+    store = RecordStore(open_riak(riak, 0), 'paris')
     riak.ring.apart = {3}
-    follower = RecordStore(engine(riak, 1), 'paris')
+    follower = RecordStore(open_riak(riak, 1), 'paris')
     list(follower.newer({}))
     for number in range(COUNT):
         with contextlib.suppress(errors.BackendUnavailable):
@@ -165,9 +165,9 @@ def test_p4_lists_have_what_was_written_in_a_cut_before_it_is_handed_off(
         ('none', 'does not exist'),
     ],
 )
-def test_a_bucket_type_that_will_not_do_is_refused_at_start(riak, kind, why):
+def test_unsuitable_bucket_type_is_rejected_at_startup(riak, kind, why):
     with pytest.raises(errors.ConfigurationInvalid, match=why) as caught:
-        engine(riak, options=f'type={kind}')
+        open_riak(riak, options=f'type={kind}')
     assert 'riak admin bucket-type create' in str(caught.value)
 
 
@@ -175,31 +175,31 @@ def test_a_bucket_type_that_will_not_do_is_refused_at_start(riak, kind, why):
     'version',
     ['3.2.2p1-nhse', '3.0', '3.2.1', '2.9.10-openriak', 'develop', ''],
 )
-def test_releases_may_call_themselves_as_they_do(version):
+def test_any_version_string_is_accepted(version):
     with RiakCluster(version=version) as riak:
-        made = engine(riak)
+        made = open_riak(riak)
         made.put('image/1', b'x', None, (Term('images', b'1'),))
         assert made.scan_and_get(ALL)[0] == [[(b'1', 'image/1')]]
 
 
-def test_one_hung_node_ends_lists_at_once_and_other_calls_not(riak):
+def test_hung_node_fails_listings_fast_but_not_other_calls(riak):
     fill(riak)
-    made = engine(riak, 0, 1, 3, 4)
+    made = open_riak(riak, 0, 1, 3, 4)
     riak.ring.hung = {2}
     with pytest.raises(errors.BackendUnavailable, match='does not respond'):
-        while True:  # an index asks one of three, so some do without it
+        while True:  # index queries use one replica of three
             made.scan_and_get(ALL)
     asked = len(riak.calls)
     with pytest.raises(errors.BackendUnavailable, match='does not respond'):
         made.scan_and_get(ALL)
-    assert len(riak.calls) == asked  # nobody waits for what is known
+    assert len(riak.calls) == asked  # fails without a request
     assert made.get('image/1')
-    riak.ring.hung, riak.ring.killed = set(), {2}  # taken for down
+    riak.ring.hung, riak.ring.killed = set(), {2}  # now detected as down
     made._clusters.get().no_lists_until = 0
     assert len(made.scan_and_get(ALL)[0][0]) > COUNT / 2
 
 
-def test_what_was_reset_is_not_remembered():
+def test_reset_clears_cached_records():
     with RiakCluster() as riak:
         data_api = api.load(riak.url())
         one = {

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1 and P4 on Riak: whatever befalls its nodes, users are told what is right,
-or 503."""
+"""Under any Riak node failure, responses are correct or 503 (P1, P4)."""
 
 import os
 
@@ -14,29 +13,29 @@ pytestmark = pytest.mark.system
 STEPS = 60
 
 
-def _hold(tmp_path, seeds):
+def _run_histories(tmp_path, seeds):
     real = os.environ.get('GLANCE_GEO_TEST_RIAK')
     with histories.Histories(
         real and metadata_backends.url('riak', tmp_path)
-    ) as made:
+    ) as runner:
         for seed in seeds:
-            made.run(seed, STEPS)
+            runner.run(seed, STEPS)
 
 
-def test_p4_users_are_told_what_is_right_or_503(tmp_path):
-    """The same ones each time; the long test goes on with others."""
-    _hold(tmp_path, range(20))
+def test_p4_responses_are_correct_or_503(tmp_path):
+    """Uses fixed seeds; the long test uses random ones."""
+    _run_histories(tmp_path, range(20))
 
 
 @pytest.mark.long
-def test_p4_users_are_told_what_is_right_or_503_for_long(tmp_path, rng):
-    _hold(tmp_path, [rng.getrandbits(32) for _ in range(2000)])
+def test_p4_responses_are_correct_or_503_in_many_histories(tmp_path, rng):
+    _run_histories(tmp_path, [rng.getrandbits(32) for _ in range(2000)])
 
 
-def test_the_judge_finds_what_is_wrong_with_riaks_own_defaults():
+def test_checker_detects_anomalies_with_default_quorums():
     with (
-        histories.Histories(options='&pr=0&pw=0') as made,
+        histories.Histories(options='&pr=0&pw=0') as runner,
         pytest.raises(histories.Wrong, match='is neither of'),
     ):
         for seed in range(20):
-            made.run(seed, STEPS)
+            runner.run(seed, STEPS)

@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1, P2, P8: every kind of file and row that a chunk store keeps is flipped,
-cut short, emptied, replaced by an older one or lost; then collections and
-compactions run. Nothing but what was damaged is lost, then or later: every
-other image reads whole, or the store stopped and its index can be made anew;
-and what is lost is named."""
+"""Generated damage to every kind of file and row of a chunk store (P1, P2,
+P8).
+
+The target is bit-flipped, truncated, emptied, rolled back or removed, and then
+garbage collection and compaction run. Only the damaged data may be lost, and
+the loss is reported. All other images stay readable, or the store stops and
+its index can be rebuilt.
+"""
 
 import dataclasses
 import io
@@ -111,8 +114,8 @@ def small(patch):
     patch.setattr(body, 'BLOCK', 64 * 1024)
 
 
-class Made:
-    """A store with something of everything, and an older state of it."""
+class SampleStore:
+    """A store with every kind of content, and an older snapshot of it."""
 
     def __init__(self, folder, seed):
         self.seed = seed
@@ -193,7 +196,7 @@ class Made:
         session.commit()
         (store.directory.sessions / ('0' * 32)).write_bytes(b'')
         (live / 'index.db.20260101T000000').write_bytes(b'kept aside')
-        # As a crash leaves it: with its log.
+        # Copy with the write-ahead log, as after a crash.
         shutil.copytree(live, self.now)
         for each in (store, other):
             each.close()
@@ -204,10 +207,11 @@ class Made:
 
 
 class Damage:
-    """One damage to a copy of the store.
+    """Damage applied to a copy of the store.
 
-    :ivar what: says it, for who reads the test's output
-    :ivar lost: images that it may have cost; None: what one row may cost
+    :ivar what: description for the test output
+    :ivar lost: IDs of the images that may be lost; None if the index file is
+        damaged
     """
 
     def __init__(self, made, folder, rng):
@@ -238,8 +242,8 @@ class Damage:
     def _pack(self, target, how):
         part = target.partition(' ')[2]
         kinds = {'part': packs.PART, 'reference': packs.REFERENCE}
-        # By what they hold: their names are new in every store made.
-        found = [
+        # Sort by content, because pack names are random.
+        entries = [
             (path, entry)
             for path in sorted(
                 (self.folder / 'packs').iterdir(), key=Path.read_bytes
@@ -247,8 +251,8 @@ class Damage:
             for entry in packs.entries(path)
             if part not in kinds or entry.kind == kinds[part]
         ]
-        path, entry = self._rng.choice(found)
-        names = frozenset(e.name for p, e in found if p == path)
+        path, entry = self._rng.choice(entries)
+        names = frozenset(e.name for p, e in entries if p == path)
         start = 0
         if how == 'flip':
             if part == 'magic':
@@ -267,16 +271,16 @@ class Damage:
                 file.truncate(start)
             names = frozenset(
                 e.name
-                for p, e in found
+                for p, e in entries
                 if p == path and e.offset + e.stored > start
             )
         elif how == 'empty':
             path.write_bytes(b'')
         elif how == 'older':
-            # The folder of packs as a backup had it, beside a newer index.
+            # Combine the packs of a backup with a newer index.
             older = self._made.older / 'packs'
             names = frozenset(
-                e.name for p, e in found if not (older / p.name).exists()
+                e.name for p, e in entries if not (older / p.name).exists()
             )
             shutil.rmtree(path.parent)
             shutil.copytree(older, path.parent)
@@ -292,7 +296,7 @@ class Damage:
             'kept index': 'index.db.20260101T000000',
         }.get(target, target)
         if target.startswith('folded'):
-            # No page of it is hidden by a newer one in the log.
+            # Checkpoint, so that the log masks no damaged page.
             self._fold()
         path, older = self.folder / name, self._made.older / name
         size = path.stat().st_size if path.exists() else 0
@@ -359,7 +363,7 @@ class Damage:
         if table == 'chunks':
             self.lost = self._needing({row[0] for row in chosen})
         elif table == 'refs':
-            # What packs hold is found there, but copies.
+            # References can be recovered from packs, except those of replicas.
             self.lost = {
                 row[0]
                 for row in chosen
@@ -392,8 +396,10 @@ class Damage:
         return 0
 
 
-def prove(made, damage):
-    """Run what could destroy more; say what is lost."""
+def check_losses(made, damage):
+    """Run garbage collection and compaction, check the losses and describe
+    them.
+    """
     index_lost = damage.lost is None
     allowed = damage.lost or set()
     try:
@@ -405,20 +411,20 @@ def prove(made, damage):
         stopped = str(error)
     if stopped is None:
         lost = {image.id for image in made.images if not image.reads(store)}
-        found = list(
+        problems = list(
             check.check(
                 store, 1.0, expected=[image.expected for image in made.images]
             )
         )
-        assert lost <= {problem.subject for problem in found} or any(
-            problem.kind in ('index', 'pack') for problem in found
+        assert lost <= {problem.subject for problem in problems} or any(
+            problem.kind in ('index', 'pack') for problem in problems
         )
         store.close()
         if not index_lost:
             assert lost <= allowed
         if not lost:
             return 'nothing is lost'
-    # The index can be made anew: nothing was destroyed.
+    # Nothing was destroyed, so the index can be rebuilt.
     for name, text in (
         ('format', 'glance_geo chunk store 2\n'),
         ('owner', 'geo at paris/paris\n'),
@@ -441,7 +447,7 @@ def prove(made, damage):
 
 @pytest.fixture(scope='module')
 def made(request, tmp_path_factory):
-    return Made(
+    return SampleStore(
         tmp_path_factory.mktemp('made'),
         int(
             os.environ.get('GLANCE_GEO_TEST_STORE_SEED')
@@ -453,12 +459,15 @@ def made(request, tmp_path_factory):
 @pytest.fixture(autouse=True)
 def _small(monkeypatch, made):
     small(monkeypatch)
-    # With each test, since that is what a failure shows.
+    # Print in every test, so that a failure shows the seed.
     print(f'GLANCE_GEO_TEST_STORE_SEED={made.seed}')
 
 
-def test_the_store_is_whole_without_damage(made, tmp_path, rng):
-    assert prove(made, Damage(made, tmp_path / 'c', rng)) == 'nothing is lost'
+def test_undamaged_store_loses_nothing(made, tmp_path, rng):
+    assert (
+        check_losses(made, Damage(made, tmp_path / 'c', rng))
+        == 'nothing is lost'
+    )
 
 
 @pytest.mark.parametrize('target, how', CASES, ids=map(' '.join, CASES))
@@ -466,7 +475,7 @@ def test_p1_p8_damage_costs_nothing_else(made, tmp_path, rng, target, how):
     damage = Damage(made, tmp_path / 'c', rng)
     damage.do(target, how)
     print(damage.what)
-    print(prove(made, damage))
+    print(check_losses(made, damage))
 
 
 @pytest.mark.long
@@ -476,5 +485,5 @@ def test_p1_p8_much_damage_costs_nothing_else(made, tmp_path, rng, turn):
         damage = Damage(made, tmp_path / str(number), rng)
         damage.do(target, how)
         print(target, how, damage.what)
-        print(prove(made, damage))
+        print(check_losses(made, damage))
         shutil.rmtree(damage.folder)

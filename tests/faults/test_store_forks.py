@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1: a chunk store that was opened before a fork (preloaded workers).
+"""A chunk store that is opened before a fork, as with preloaded workers (P1).
 
-SQLite's locks are the process's that opened it: when that goes, whoever
-comes next takes the log away under the children, unless they hold their own.
+SQLite's locks belong to the process that opened the database. After it exits,
+the next process removes the write-ahead log unless the children hold their own
+locks.
 """
 
 import os
@@ -55,8 +56,8 @@ os.kill(os.getpid(), signal.SIGKILL)
 @pytest.mark.parametrize('end', ['dies', 'closes'])
 @pytest.mark.parametrize('forks', ['with hooks', 'without hooks'])
 def test_p1_a_child_keeps_what_it_acknowledged(tmp_path, forks, end):
-    acks, told = os.pipe()
-    go, say = os.pipe()
+    acks, ack_writer = os.pipe()
+    go, go_writer = os.pipe()
     die, end_it = os.pipe()
     with subprocess.Popen(
         [
@@ -66,14 +67,14 @@ def test_p1_a_child_keeps_what_it_acknowledged(tmp_path, forks, end):
             str(tmp_path / 'c'),
             forks,
             end,
-            str(told),
+            str(ack_writer),
             str(go),
             str(die),
         ],
-        pass_fds=(told, go, die),
+        pass_fds=(ack_writer, go, die),
     ) as master:
-        for each in (told, go, die):
-            os.close(each)
+        for descriptor in (ack_writer, go, die):
+            os.close(descriptor)
         seen = b''
         while len(seen) < 2:
             more = select.select([acks], [], [], 30)[0] and os.read(acks, 1)
@@ -97,19 +98,19 @@ def test_p1_a_child_keeps_what_it_acknowledged(tmp_path, forks, end):
         ],
         check=True,
     )
-    os.write(say, b'.')
+    os.write(go_writer, b'.')
     while more := os.read(acks, 10):  # ends with the child
         seen += more
-    for each in (acks, say, end_it):
-        os.close(each)
+    for descriptor in (acks, go_writer, end_it):
+        os.close(descriptor)
     assert len(seen) == 8
     store = ChunkStore(tmp_path / 'c')
     assert len(store.refs.all()) == 8
     store.close()
 
 
-# In a process of its own: one that has other threads may wait for them for
-# ever after a fork that nobody told Python of.
+# Runs in a separate process, because a fork that bypasses Python's hooks can
+# deadlock a process with threads.
 _REFUSED = """
 import ctypes, io, os, random, sys
 from glance_geo.core import errors
@@ -140,8 +141,8 @@ store.close()
 
 
 @pytest.mark.parametrize('call', ['reads', 'writes'])
-def test_p1_a_store_in_use_at_a_fork_nobody_told_of_is_refused(tmp_path, call):
-    """The child would hold none of the locks that it believes to hold."""
+def test_p1_store_in_use_at_a_fork_without_hooks_is_rejected(tmp_path, call):
+    """The child would not hold the locks that it assumes it holds."""
     subprocess.run(
         [
             sys.executable,
@@ -198,8 +199,8 @@ def test_p1_parent_and_child_do_not_write_into_one_pack(tmp_path):
     store = ChunkStore(tmp_path / 'c')
     assert len(store.refs.all()) == 3
     assert not [
-        found
-        for found in check.check(store, sample_fraction=1.0)
-        if found.kind != 'image'
+        problem
+        for problem in check.check(store, sample_fraction=1.0)
+        if problem.kind != 'image'
     ]  # these have no manifests
     store.close()

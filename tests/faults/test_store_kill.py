@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1, P2, P8: writers, readers, collectors and compactors of one chunk store
-are killed at random instants, and the power is cut; what was acknowledged
-reads back with its hash, and one collection leaves nothing."""
+"""Kills and power cuts during writes, reads, garbage collection and compaction
+(P1, P2, P8).
+
+Acknowledged images read back with the right hash, and one garbage collection
+removes all leftovers.
+"""
 
 import hashlib
 import multiprocessing
@@ -26,14 +29,14 @@ _FORK.set_forkserver_preload(['tests.faults.storeworkers'])
 
 
 class Workers:
-    """The processes, and what they told.
+    """The worker processes and their reports.
 
-    :ivar acknowledged: image -> (manifest, number of its data)
-    :ivar deleted: images whose deletion had begun
+    :ivar acknowledged: (manifest, data seed) by image ID
+    :ivar deleted: images whose deletion has started
     """
 
-    def __init__(self, folder, rng):
-        self._folder, self._rng = folder, rng
+    def __init__(self, directory, rng):
+        self._folder, self._rng = directory, rng
         self.acknowledged, self.deleted, self.bad = {}, set(), []
         self._out, self._in = os.pipe()
         threading.Thread(target=self._listen, daemon=True).start()
@@ -88,14 +91,14 @@ class Workers:
     def expected(self):
         # A copy: another thread adds to it.
         return {
-            image: found
-            for image, found in self.acknowledged.copy().items()
+            image: entry
+            for image, entry in self.acknowledged.copy().items()
             if image not in self.deleted
         }
 
 
-def _run(role, folder, pipe, seed):
-    storeworkers.run(role, folder, pipe.detach(), seed)
+def _run(role, directory, pipe, seed):
+    storeworkers.run(role, directory, pipe.detach(), seed)
 
 
 def read_back(store, expected):
@@ -120,11 +123,11 @@ def nothing_left(store):
         assert store.index.query(f'SELECT * FROM {table}') == []  # noqa: S608
 
 
-def kill(folder, rng, kills):
-    workers = Workers(folder, rng)
+def kill(directory, rng, kills):
+    workers = Workers(directory, rng)
     try:
         for number in range(kills):
-            # However busy the machine is: enough is written between kills.
+            # Ensure enough writes between kills, even on a busy machine.
             deadline = time.monotonic() + 60
             while len(workers.expected()) <= number / 8:
                 assert time.monotonic() < deadline and not workers.bad
@@ -135,7 +138,7 @@ def kill(folder, rng, kills):
     finally:
         workers.stop()
     assert not workers.bad
-    store = ChunkStore(folder)
+    store = ChunkStore(directory)
     expected = workers.expected()
     assert len(expected) > kills / 10, 'hardly anything was written'
     read_back(store, expected)
@@ -161,11 +164,11 @@ class Disk:
     An ext4 file system in a file on Btrfs, which copies files at an instant.
     """
 
-    def __init__(self, folder):
-        self.folder = folder
+    def __init__(self, directory):
+        self.folder = directory
         self._mounts = []
         outer = self._mount(
-            self._file(folder / 'outer.img', 4096, 'btrfs'), 'outer'
+            self._file(directory / 'outer.img', 4096, 'btrfs'), 'outer'
         )
         self._image = self._file(outer / 'disk.img', 256, 'ext4')
         self.path = self._mount(self._image, 'disk')
@@ -240,14 +243,14 @@ def cut(disk, rng, cuts):
                 assert time.monotonic() < deadline
                 time.sleep(0.01)
             time.sleep(rng.random() * 0.3)
-            # What is told until now must be there; what is being deleted
-            # by the time of the cut may be there or not.
+            # Images acknowledged so far must survive, unless their deletion
+            # starts before the cut.
             expected = workers.expected()
             after = disk.after_a_cut()
-            time.sleep(0.2)  # the pipe: deletions that had begun
+            time.sleep(0.2)  # drain deletion reports from the pipe
             expected = {
-                image: found
-                for image, found in expected.items()
+                image: entry
+                for image, entry in expected.items()
                 if image not in workers.deleted
             }
             store = ChunkStore(after / 'chunks')

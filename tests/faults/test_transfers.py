@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1, P2, P5 to P8: whatever fails while images move, clients get the right
-bytes or an error that says why, and links and disks have what they should.
+"""Transfers under faults (P1, P2, P5 to P8).
 
-``transfer_rounds`` says what happens and what is looked at,
-``transfer_faults`` what fails.
+Clients get correct data or a clear error, and traffic and disk contents stay
+within bounds. ``transfer_rounds`` defines the workload and checks, and
+``transfer_faults`` the faults.
 """
 
 import pytest
 
-from tests.faults.real_sites import KeptSites
+from tests.faults.real_sites import ReusableSites
 from tests.faults.transfer_faults import (
     ALL,
     OF_DISKS,
@@ -28,12 +28,12 @@ _ROUNDS = pytest.mark.parametrize('rounds', variants((2, 10), (2,)))
 
 @pytest.fixture(scope='module')
 def kept(tmp_path_factory):
-    made = KeptSites(tmp_path_factory, Sites)
-    yield made
-    made.stop()
+    sites = ReusableSites(tmp_path_factory, Sites)
+    yield sites
+    sites.stop()
 
 
-def _let_strike(kept, rng, rounds, choose):
+def _run_rounds(kept, rng, rounds, choose):
     for number in range(rounds):
         seed, faults = rng.getrandbits(32), choose()
         names = ', '.join(fault.__name__ for fault in faults)
@@ -46,7 +46,7 @@ def _let_strike(kept, rng, rounds, choose):
 def test_images_move_while_something_fails(kept, rng, fault, rounds):
     if fault in OF_DISKS and not kept.get().has_disk:
         pytest.skip('mounting a tmpfs needs root')
-    _let_strike(kept, rng, rounds, lambda: [fault])
+    _run_rounds(kept, rng, rounds, lambda: [fault])
 
 
 @pytest.mark.long
@@ -59,16 +59,16 @@ def test_images_move_while_several_things_fail(kept, rng):
         some = rng.sample(kinds, rng.randrange(2, len(kinds) + 1))
         return [rng.choice(kind) for kind in some]
 
-    _let_strike(kept, rng, 10, choose)
+    _run_rounds(kept, rng, 10, choose)
 
 
 def test_p8_nothing_is_left_of_images_that_are_deleted(kept, rng):
-    """Whatever has failed before."""
-    _let_strike(kept, rng, 1, lambda: [])
+    """This includes leftovers from the faults of earlier tests."""
+    _run_rounds(kept, rng, 1, lambda: [])
 
     def is_empty(site):
         site.collect()
-        site.store.collect()  # which its glance-api wrote last
+        site.store.collect()  # the packs that glance-api wrote last
         return not (
             site.store.refs.all()
             or site.store.index.totals()[0]

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What fails while images move: each fault by itself, to be plugged into a
-round of ``transfer_rounds``.
+"""Faults to inject into a round of ``transfer_rounds``.
 
-A fault is a generator: it begins when it is started, yields the seconds until
-its next step, and has ended when it returns.
+A fault is a generator. It starts on the first iteration, yields the seconds
+until its next step, and is over when it returns.
 """
 
 import contextlib
@@ -31,11 +30,12 @@ _LONGEST = 2.5
 
 # -- peers --------------------------------------------------------------------
 class _Rogue:
-    """The helper, while it gives chunks in some way of its own.
+    """Makes the helper site misbehave on chunk requests.
 
-    :param frames: returns what it answers, given how many chunks are asked for
-    :param image: of which; None: of all
-    :ivar asked: how often it was asked
+    :param frames: returns the response frames, given this object and the
+        number of requested chunks
+    :param image: ID of the affected image; None for all images
+    :ivar asked: number of affected requests
     """
 
     def __init__(self, stage, frames, image=None):
@@ -69,20 +69,21 @@ class _Rogue:
             or len(document.get('names', ()))
             or document['most'] + 2
         )
-        # Of whatever it is asked for, it says that it has all.
-        says = {
+        # Claim to have every requested chunk.
+        swarm_info = {
             'seen': 1 << 40,
             'given': [
                 (f'{HELPER}/{HELPER}', part, bitmaps.ALL) for part in places
             ],
         }
         return messages.streamed(
-            self._frames(self, count), framing.pack(says) if places else b''
+            self._frames(self, count),
+            framing.pack(swarm_info) if places else b'',
         )
 
 
 def _until_asked(stage, frames):
-    """Be a rogue for a while, and until somebody noticed."""
+    """Misbehave for a while, and until a request arrives or the reads end."""
     with _Rogue(stage, frames) as rogue:
         yield stage.some_seconds(_LONGEST)
         while not rogue.asked and stage.is_moving:
@@ -90,7 +91,7 @@ def _until_asked(stage, frames):
 
 
 def wrong_bytes(stage):
-    """It gives bytes that nobody asked for."""
+    """The helper sends random bytes."""
 
     def frames(rogue, count):
         for _ in range(count):
@@ -100,7 +101,7 @@ def wrong_bytes(stage):
 
 
 def stalls(stage):
-    """It begins to answer, and goes on only when all is over."""
+    """The helper starts a response and stalls until the fault ends."""
 
     def frames(rogue, count):
         rogue.over.wait(60)
@@ -110,14 +111,14 @@ def stalls(stage):
 
 
 def lies(stage):
-    """It says that it has everything, and gives nothing."""
+    """The helper claims to have all chunks and sends none."""
     yield from _until_asked(
         stage, lambda rogue, count: itertools.repeat(b'', count)
     )
 
 
 def floods(stage):
-    """It answers without end, and asks the others without end."""
+    """The helper sends endless responses and floods its peers with requests."""
     piece = stage.rng.randbytes(100_000)
 
     def frames(rogue, count):
@@ -129,8 +130,8 @@ def floods(stage):
             with contextlib.suppress(errors.GeoError):
                 with peer.chunks(
                     stage.image.id, stage.image.manifest, stage.image.names
-                ) as its:
-                    next(iter(its))
+                ) as response:
+                    next(iter(response))
 
     with _Rogue(stage, frames) as rogue:
         asking = [
@@ -138,15 +139,15 @@ def floods(stage):
             for peer in stage.sites.helper.agent.peers.values()
             for _ in range(4)
         ]
-        for each in asking:
-            each.start()
+        for thread in asking:
+            thread.start()
         yield stage.some_seconds(_LONGEST)
-    for each in asking:
-        each.join(60)
+    for thread in asking:
+        thread.join(60)
 
 
 def inflates(stage):
-    """Each chunk is some bytes on the link, and gigabytes here."""
+    """The helper sends small frames that decompress to the maximum size."""
     most = framing.BLOB_MAXIMUM
 
     def frames(rogue, count):
@@ -156,8 +157,9 @@ def inflates(stage):
 
 
 def petabyte(stage):
-    """It has an image that a reader's site is to hold, of ten megabytes as it
-    says, whose manifest of some kilobytes lists a petabyte."""
+    """The helper places an image at a reader's site that claims ten megabytes,
+    but whose small manifest lists a petabyte.
+    """
     helper = stage.sites.helper
     image = str(uuid.UUID(int=stage.rng.getrandbits(128)))
     chunk = stage.rng.randbytes(100)
@@ -171,13 +173,16 @@ def petabyte(stage):
     )
 
     def frames(rogue, count):
-        """Answer by the order in which it is asked for."""
+        """Send the root, the segment and then chunks, in request order."""
         yield (root, segment, chunk)[min(rogue.asked, 3) - 1]
         yield from itertools.repeat(chunk, count - 1)
 
-    # Its own agent is an honest one's, and would be kept busy as well.
+    # Keep the helper's own, honest agent from pulling the image.
     puller = helper.agent.chunks.puller
-    wants, puller.is_required = puller.is_required, lambda bits: False
+    is_required, puller.is_required = (
+        puller.is_required,
+        lambda image_info: False,
+    )
     with _Rogue(stage, frames, image) as rogue:
         uploads.record(
             helper.records,
@@ -193,24 +198,24 @@ def petabyte(stage):
         yield stage.some_seconds(_LONGEST)
         delete(helper, image)
         helper.agent.sync_service.written()
-    puller.is_required = wants
+    puller.is_required = is_required
 
 
 # -- links --------------------------------------------------------------------
 def _some_links(stage):
-    """Return the links of one reader, or one of them, which fail."""
+    """Choose one or all outgoing links of a reader to fail."""
     stage.cuts_links = True
     reader = stage.rng.choice(READERS)
-    found = [
+    links = [
         link for ends, link in stage.sites.links.items() if ends[0] == reader
     ]
     if stage.rng.random() < 0.5:
-        return found
+        return links
     return [stage.sites.links[reader, ORIGIN]]
 
 
 def one_way(stage):
-    """What is sent in one direction does not arrive."""
+    """Drop the traffic in one direction."""
     ways = [
         stage.rng.choice((link.there, link.back))
         for link in _some_links(stage)
@@ -262,9 +267,10 @@ def killed(stage):
 
 
 def disk_full(stage):
-    """Something takes the disk, but for less than is to come; uploads find
-    what is kept for them."""
-    # What nobody could store, beside what was on its way.
+    """Fill the disk so that the replicas do not fit but the upload reserve
+    remains.
+    """
+    # Data that could not be stored is transferred again.
     stage.comes_again += 1.0
     node = stage.sites[READERS[0]]
     stage.short_of_room.add(node.name)
@@ -278,8 +284,8 @@ def disk_full(stage):
 
 
 def disk_brimful(stage):
-    """Something takes all of the disk, to the last byte."""
-    # What nobody could store, beside what was on its way.
+    """Fill the disk to the last byte."""
+    # Data that could not be stored is transferred again.
     stage.comes_again += 1.0
     stage.fills_disks = True
     node = stage.sites[READERS[0]]

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A round: images move between sites, something fails meanwhile, and then it
-is looked at what clients were told, and what disks and links have of it."""
+"""One round of the transfer fault test.
+
+Images are transferred while faults are injected. The round then checks client
+results, disk contents and traffic.
+"""
 
 import random
 import threading
@@ -21,13 +24,13 @@ from tests.support.servers import until
 _DEADLINE = 90
 _UPLOAD_SECONDS = 0.5
 _MEMORY = 128 << 20
-# Mostly it is a hundredth, headers and manifests included; a request that was
-# on its way to somebody who fails is made again.
-_COMES_AGAIN = 0.3
+# Allowed overhead. It is usually 1%, including headers and manifests, but
+# requests in flight to a failing peer are repeated.
+_RETRANSMIT_FRACTION = 0.3
 
 
 def within(seconds, work):
-    """Do some work, which may take so long."""
+    """Run ``work`` and fail if it takes longer than ``seconds``."""
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
     thread.join(seconds)
@@ -35,7 +38,7 @@ def within(seconds, work):
 
 
 class Image:
-    """An image that a site has, and what is in it."""
+    """A random image created at a site, with its data and chunk names."""
 
     def __init__(self, site, rng, size, **placement):
         self.id = str(uuid.UUID(int=rng.getrandbits(128)))
@@ -57,11 +60,11 @@ class Image:
 
 
 class Read(threading.Thread):
-    """A client that reads an image, or some of it.
+    """A client that reads an image or a range of it.
 
-    :ivar got: bytes that it was given
-    :ivar error: why it failed, if it did
-    :ivar wrong: what it was told that is not so
+    :ivar got: number of bytes received
+    :ivar error: the ``GeoError`` of a failed read
+    :ivar wrong: description of wrong data or of an unexpected exception
     """
 
     def __init__(self, site, image, start=0, length=None, source=None):
@@ -103,10 +106,10 @@ class Read(threading.Thread):
 
 
 class Uploads(threading.Thread):
-    """A client that uploads small images at a site, one after the other.
+    """A client that uploads small images to a site, one after the other.
 
-    :ivar images: those that it was told are there
-    :ivar errors: why others are not
+    :ivar images: the acknowledged images
+    :ivar errors: the errors of failed uploads
     """
 
     def __init__(self, site, rng):
@@ -127,23 +130,23 @@ class Uploads(threading.Thread):
 
 
 class Round:
-    """One round.
+    """One round of transfers, faults and checks.
 
-    :param seed: all but the machine's own time is made from it
-    :ivar image: which is read everywhere
-    :ivar killed: nodes whose agents were
-    :ivar short_of_room: nodes whose disks were full for a while
-    :ivar cuts_links: what has not begun to be read may fail
-    :ivar fills_disks: uploads may fail
-    :ivar comes_again: share of what a site lacks that may cross a link twice:
-        what was on its way when something failed, and what nobody could store
+    :param seed: determines everything except timing
+    :ivar image: the image that all readers read
+    :ivar killed: nodes whose agents were killed
+    :ivar short_of_room: nodes whose disks were temporarily full
+    :ivar cuts_links: whether reads may fail before their first byte
+    :ivar fills_disks: whether uploads may fail
+    :ivar comes_again: fraction of the missing data that may be transferred
+        twice, because it was in flight or could not be stored
     """
 
     def __init__(self, sites, seed):
         self.sites, self.rng = sites, random.Random(seed)
         self.killed, self.short_of_room = set(), set()
         self.cuts_links = self.fills_disks = False
-        self.comes_again = _COMES_AGAIN
+        self.comes_again = _RETRANSMIT_FRACTION
         self._reads, self._failed = [], []
         self._lost = dict.fromkeys(READERS, 0)
 
@@ -152,8 +155,9 @@ class Round:
         return self.rng.uniform(0.05, most)
 
     def kill(self, node):
-        """Kill an agent. What had crossed its links and was not durable yet
-        comes again; how much that is depends on the machine's load."""
+        """Kill an agent and allow its received but not yet durable data to be
+        sent again. The amount depends on the machine's load.
+        """
         self.killed.add(node.name)
         node.kill()
         if node.site in READERS:
@@ -165,12 +169,12 @@ class Round:
 
     @property
     def is_moving(self):
-        """Whether somebody still reads."""
+        """Whether a read is still running."""
         return any(read.is_alive() for read in self._reads)
 
-    # -- what happens -----------------------------------------------------
+    # -- running a round --------------------------------------------------
     def run(self, *faults):
-        """Let some faults strike at once."""
+        """Inject the faults concurrently, then check the result."""
         sites, rng = self.sites, self.rng
         sites.is_sound = False
         self._first, self._second = (sites[name] for name in READERS)
@@ -181,43 +185,45 @@ class Round:
             node.forget_memory()
         memory = {node: node.memory for node in sites.nodes.values()}
         self._reads = [
-            Read(sites[name], self.image, *its)
+            Read(sites[name], self.image, *byte_range)
             for name in READERS
-            for its in ((), self._range(), self._range())
+            for byte_range in ((), self._range(), self._range())
         ]
         refused = Read(self._second, self.kept)
         uploads = Uploads(self._first, random.Random(rng.random()))
-        for each in (*self._reads, refused, uploads):
-            each.start()
+        for thread in (*self._reads, refused, uploads):
+            thread.start()
         self._strike(faults)
         uploads.over.set()
-        for each in (*self._reads, refused, uploads):
-            each.join(_DEADLINE)
-            assert not each.is_alive(), f'{each} goes on for ever'
+        for thread in (*self._reads, refused, uploads):
+            thread.join(_DEADLINE)
+            assert not thread.is_alive(), f'{thread} goes on for ever'
         self._took = time.monotonic() - self._began
-        self._look_at_clients(uploads)
-        self._look_at_rights(refused)
-        self._look_at_rates()
-        self._look_at_bytes(self.short_of_room)
+        self._check_clients(uploads)
+        self._check_authorization(refused)
+        self._check_rates()
+        self._check_traffic(self.short_of_room)
         for node, before in memory.items():
             if node.name not in self.killed:
                 assert node.memory - before < _MEMORY, node.name  # P7
         self._settle(uploads.images)
-        # By now all has come, also where the first reads failed.
-        self._look_at_bytes(
+        # All data has now arrived, even where the first reads failed.
+        self._check_traffic(
             {self._first.name, self._second.name} - self.short_of_room
         )
-        self._look_at_disks()
-        # Also those of which a client got an error, and that are there.
+        self._check_disks()
+        # Include images that exist although their upload reported an error.
         for record in list(self._first.records.list('image')):
             if 'deletion' not in record.fields:
                 delete(sites[ORIGIN], record.id)
         sites.is_sound = True
 
     def _make_images(self):
-        """Make one that is read everywhere, and has come to the helper in
-        part, and one that placement wants at one of the readers' sites, and
-        nowhere else."""
+        """Create the two images of the round.
+
+        All readers read the first, and the helper caches part of it. The
+        second is placed only at the origin and the first reader.
+        """
         origin, rng = self.sites[ORIGIN], self.rng
         self.image = Image(origin, rng, rng.randrange(5_000_000, 8_000_000))
         self.kept = Image(
@@ -249,7 +255,9 @@ class Round:
         return self.sites.came_to(name) - self._before[name]
 
     def _strike(self, faults):
-        """Let faults begin when some of the image has come, and end."""
+        """Start the faults once part of the image has arrived, and wait for
+        their end.
+        """
         goal = self.rng.uniform(0.02, 0.8) * len(READERS) * self.image.stored
         until(
             lambda: sum(map(self._came, READERS)) > goal or not self.is_moving,
@@ -260,34 +268,34 @@ class Round:
             threading.Thread(target=self._drive, args=(fault(self),))
             for fault in faults
         ]
-        for each in threads:
-            each.start()
-        for each in threads:
-            each.join()
-        # A fault says what it alone may cost.
-        self.comes_again += max(0, len(faults) - 1) * _COMES_AGAIN
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        # Each fault accounts only for its own overhead.
+        self.comes_again += max(0, len(faults) - 1) * _RETRANSMIT_FRACTION
         assert not self._failed, self._failed
 
     def _drive(self, fault):
         try:
             for seconds in fault:
-                time.sleep(seconds)  # for so long it lasts
+                time.sleep(seconds)  # duration of this step
         except Exception as error:
             self._failed.append(error)
 
-    # -- what came of it --------------------------------------------------
-    def _look_at_clients(self, uploads):
+    # -- checks -----------------------------------------------------------
+    def _check_clients(self, uploads):
         for read in self._reads:
             assert not read.wrong, read  # P2
             if read.error:
-                # What has begun waits, and breaks only if it waits in vain.
+                # A read that has started waits out the fault.
                 assert self.cuts_links and not read.got, read
         for error in uploads.errors:  # P1, P6
             assert isinstance(error, errors.GeoError), repr(error)
             assert self.fills_disks, repr(error)
 
-    def _look_at_rights(self, refused):
-        """P7: nobody gets an image whose bits may not be there."""
+    def _check_authorization(self, refused):
+        """Check that a site excluded by placement gets no image data (P7)."""
         assert refused.error and not refused.got, refused
         if refused.site.name not in self.killed:
             assert isinstance(refused.error, errors.PlacementForbidden), (
@@ -296,7 +304,7 @@ class Round:
         peer = self.sites.helper.agent.peers[ORIGIN]
         with pytest.raises(errors.PeerRefused):
             self._ask(peer, self.kept, self.kept.names)
-        # Nor by what it knows of them, as if they were another one's.
+        # Requesting the chunks under another image fails too.
         assert not any(self._ask(peer, self.image, self.kept.names[:9]))
 
     @staticmethod
@@ -304,27 +312,29 @@ class Round:
         with peer.chunks(image.id, image.manifest, names) as frames:
             return list(frames)
 
-    def _look_at_rates(self):
+    def _check_rates(self):
         most = 1.05 * RATE * (self._took + BURST_SECONDS)
         for name in READERS:
-            came = self._came(name)
-            assert came <= most, f'P6: {name}: {came} bytes, not {most}'
+            received = self._came(name)
+            assert received <= most, (
+                f'P6: {name}: {received} bytes, not {most}'
+            )
 
-    def _look_at_bytes(self, nodes):
+    def _check_traffic(self, nodes):
         for name in READERS:
             if self.sites[name].name not in nodes:
                 continue
-            came = self._came(name)
+            received = self._came(name)
             missing = self.image.stored
             if name == READERS[0]:
                 missing += self.kept.stored
-            print(f'  {name}: {came / missing:.3f} of what it lacked')
+            print(f'  {name}: {received / missing:.3f} of what it lacked')
             assert (
-                came <= (1 + self.comes_again) * missing + self._lost[name]
-            ), f'P5: {name}: {came} bytes for {missing}'
+                received <= (1 + self.comes_again) * missing + self._lost[name]
+            ), f'P5: {name}: {received} bytes for {missing}'
 
     def _settle(self, uploaded):
-        """Wait until all is as it was to be: what failed has ended."""
+        """Wait for recovery after the faults have ended."""
         until(
             lambda: self._first.holds(self.kept.manifest, self.kept.id),
             _DEADLINE,
@@ -339,7 +349,7 @@ class Round:
                 f'a read at {site.name}',
             )
             if site.name in self.short_of_room:
-                # A read is served also where its bytes can't be kept.
+                # A read succeeds even if its data cannot be stored.
                 until(
                     lambda s=site: (
                         self._reads_well(s, self.image)
@@ -350,11 +360,11 @@ class Round:
                 )
             else:
                 held.append(('read', site, self.image))
-        # P1, P8: what is told to be here is here, also without the others.
-        for why, site, image in held:
+        # P1, P8: local replicas are readable without peers.
+        for reason, site, image in held:
             read = Read(site, image, source=NoSource())
             read.run()
-            assert not (read.wrong or read.error), f'{why}: {read}'
+            assert not (read.wrong or read.error), f'{reason}: {read}'
 
     def _reads_well(self, site, image, source=None):
         read = Read(site, image, source=source)
@@ -362,9 +372,10 @@ class Round:
         assert not read.wrong, read
         return not read.error
 
-    def _look_at_disks(self):
-        """P2, P7, P8: nothing is damaged, half-kept, or where it may not
-        be."""
+    def _check_disks(self):
+        """Check that no store has damaged, unfinished or forbidden data (P2,
+        P7, P8).
+        """
         secret = set(self.kept.names) - set(self.image.names)
         for site in self.sites:
             within(_DEADLINE, site.collect)
@@ -375,5 +386,5 @@ class Round:
             left = [*store.dead_sessions(), *store.path.rglob('*.new')]
             assert not left, f'{site.name}: {left}'
             if site.name not in (self.sites[ORIGIN].name, self._first.name):
-                found = store.index.query('SELECT name FROM chunks')
-                assert secret.isdisjoint(name for (name,) in found)
+                rows = store.index.query('SELECT name FROM chunks')
+                assert secret.isdisjoint(name for (name,) in rows)

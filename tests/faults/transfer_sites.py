@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites between which images move while something fails.
+"""The sites of the transfer fault tests.
 
-``paris`` has the images, ``rennes`` and ``nantes`` read them. ``brest`` has a
-part of them; its agent is in the tests' own process, where it can be made to
-answer as no honest one does.
+``paris`` has the images, and ``rennes`` and ``nantes`` read them. ``brest``
+has part of the data. Its agent runs in the test process, so that tests can
+make it misbehave.
 """
 
 from types import SimpleNamespace
@@ -15,9 +15,9 @@ ORIGIN = 'paris'
 READERS = ('rennes', 'nantes')
 HELPER = 'brest'
 DISK_MIB = 512
-"""Of ``rennes``, if a disk is mounted for it."""
+"""Size of the disk of ``rennes``, if one is mounted."""
 RATE = 4_000_000
-"""Bytes a second that each agent may move of images, each way."""
+"""Transfer rate limit of each agent, in bytes per second and direction."""
 
 
 class Helper(Site):
@@ -32,10 +32,11 @@ class Helper(Site):
 
 
 class Sites(Cloud):
-    """All of them.
+    """All sites of the test.
 
-    :param disk: mounts a disk at a folder, of so many MiB; None: none is
-    :ivar is_sound: whether the next round may use them
+    :param disk: function that mounts a disk, given a directory and a size in
+        MiB; None to mount no disk
+    :ivar is_sound: whether the next round may reuse the sites
     """
 
     def __init__(self, folder, disk=None):
@@ -64,8 +65,7 @@ class Sites(Cloud):
         return iter((*self.nodes.values(), self.helper))
 
     def came_to(self, name):
-        """Return how many bytes a site has got by the links that it asks
-        by."""
+        """Return the bytes that a site has received on its outgoing links."""
         return sum(link.back.passed for _, link in self.of(name))
 
     def stop(self):

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Engines that are killed, paused, slow or wiped under the data API: one
-clear 503 each, nothing acknowledged is lost, and all is well again without a
-restart when they are back."""
+"""Metadata backends that are killed, paused, slow or wiped.
+
+The data API returns a clear 503, loses no acknowledged write, and recovers
+without a restart when the backend returns.
+"""
 
 import os
 import socket
@@ -27,19 +29,19 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def server():
-    made = servers.RedisServer(*servers.RedisServer.DURABLE)
-    yield made
-    made.stop()
+    instance = servers.RedisServer(*servers.RedisServer.DURABLE)
+    yield instance
+    instance.stop()
 
 
 @pytest.fixture
 def data_api(server):
-    made = api.load(f'{server.url}?timeout=0.5')
-    yield made
-    made.close()
+    instance = api.load(f'{server.url}?timeout=0.5')
+    yield instance
+    instance.close()
 
 
-def refused(call, *arguments):
+def assert_unavailable(call, *arguments):
     with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:
         call(*arguments)
     assert caught.value.headers['Retry-After']
@@ -50,8 +52,8 @@ def refused(call, *arguments):
 def test_p1_a_killed_redis_answers_503_and_loses_nothing(server, data_api):
     data_api.image_create(ADMIN, image(1))
     server.kill()
-    refused(data_api.image_get, ADMIN, image(1)['id'])
-    refused(data_api.image_create, ADMIN, image(2))
+    assert_unavailable(data_api.image_get, ADMIN, image(1)['id'])
+    assert_unavailable(data_api.image_create, ADMIN, image(2))
     server.start()
     assert data_api.image_get(ADMIN, image(1)['id'])['name'] == 'image 1'
     data_api.image_create(ADMIN, image(3))
@@ -60,7 +62,7 @@ def test_p1_a_killed_redis_answers_503_and_loses_nothing(server, data_api):
 def test_a_paused_redis_answers_503_within_its_timeout(server, data_api):
     data_api.image_create(ADMIN, image(1))
     server.pause()
-    refused(data_api.image_get, ADMIN, image(1)['id'])
+    assert_unavailable(data_api.image_get, ADMIN, image(1)['id'])
     server.resume()
     assert data_api.image_get(ADMIN, image(1)['id'])
 
@@ -108,9 +110,7 @@ def test_p7_tls_with_certificates_of_both_sides(tmp_path):
         server.stop()
 
 
-def test_p1_of_writes_under_kills_none_that_was_acknowledged_is_lost(
-    server, data_api, rng
-):
+def test_p1_acknowledged_writes_survive_repeated_kills(server, data_api, rng):
     """Writers go on while the server is killed and started again."""
     acknowledged, stop = [], threading.Event()
     numbers = iter(range(1_000_000))
@@ -147,8 +147,8 @@ def test_p1_of_writes_under_kills_none_that_was_acknowledged_is_lost(
     assert {image(number)['id'] for number in acknowledged} <= listed
 
 
-def test_p4_a_restarted_redis_writes_under_a_new_name(server):
-    """Its last numbers may be gone: they must not be given twice."""
+def test_p4_restarted_redis_gets_a_new_incarnation(server):
+    """The latest sequence numbers may be lost and must not be reused."""
     store = RecordStore(open_backend(server.url), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
     first = store.incarnation
@@ -161,7 +161,7 @@ def test_p4_a_restarted_redis_writes_under_a_new_name(server):
     assert set(store.get('image', 'i').context) == {first, store.incarnation}
 
 
-def test_p4_a_wiped_redis_begins_a_new_life(server):
+def test_p4_wiped_redis_gets_a_new_incarnation(server):
     store = RecordStore(open_backend(server.url), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
     first = store.incarnation
@@ -327,7 +327,7 @@ def test_sqlite_that_is_locked_for_long_is_503(tmp_path, monkeypatch):
     data_api.image_create(ADMIN, image(2))
 
 
-def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
+def test_p4_restored_sqlite_file_gets_a_new_incarnation(tmp_path):
     path = tmp_path / 'm.db'
     store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
@@ -339,7 +339,7 @@ def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     assert again.incarnation == first  # a plain restart
     again.backend.close()
-    # Put back into the very same file: only its numbers tell.
+    # Restore in place: only the sequence numbers reveal the rollback.
     for end in ('-wal', '-shm'):
         if os.path.exists(f'{path}{end}'):
             os.unlink(f'{path}{end}')
@@ -356,14 +356,14 @@ def test_p4_a_restored_sqlite_file_begins_a_new_life(tmp_path):
 
 
 class Silent:
-    """A port that takes connections and answers nothing: a paused node."""
+    """A port that accepts connections and never responds, like a paused node."""
 
     def __init__(self):
         self.socket = socket.create_server(('127.0.0.1', 0))
         self.port = self.socket.getsockname()[1]
 
 
-def test_a_paused_riak_node_is_passed_over_and_then_avoided():
+def test_paused_riak_node_is_skipped_and_then_avoided():
     silent = Silent()
     with RiakCluster() as riak:
         address = riak.url(options='timeout=0.2').removeprefix('riak://')

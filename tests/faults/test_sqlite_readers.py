@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P1: who only reads a SQLite database takes nothing from those who write.
+"""A read-only connection to SQLite must not make writers lose commits (P1).
 
-A process loses all its locks on a file when it closes any descriptor of it,
-and a connection without locks believes that it is the last one. Either way the
-write-ahead log is removed under a writer, whose commits then go nowhere.
+A process loses all its locks on a file when it closes any descriptor of that
+file, and a connection without locks assumes that it is the last one. In both
+cases the write-ahead log is removed while a writer still uses it.
 """
 
 import contextlib
@@ -51,12 +51,12 @@ def as_an_export(database):
 
 @pytest.mark.parametrize('log', ['commits', 'empty', 'torn'])
 @pytest.mark.parametrize('read', [as_on_a_full_disk, as_an_export])
-def test_p1_what_is_written_after_a_reading_is_kept(tmp_path, read, log):
+def test_p1_writes_after_a_read_only_access_are_kept(tmp_path, read, log):
     with contextlib.closing(IndexDatabase(tmp_path / 'index')) as database:
         write(database, 1)
         if log != 'commits':
             database.query('PRAGMA wal_checkpoint(TRUNCATE)')
-        if log == 'torn':  # as a write leaves it that found no room
+        if log == 'torn':  # as left by a write to a full disk
             (tmp_path / 'index-wal').write_bytes(bytes(100))
         assert read(database) == [(1,)]
         assert seen_by_another_process(database.path) == ['1']
@@ -70,18 +70,18 @@ def test_p1_what_is_written_after_a_reading_is_kept(tmp_path, read, log):
 def test_p3_the_log_of_a_crash_is_read_where_nothing_can_be_written(
     tmp_path, disk, left, fault
 ):
-    folder = disk('disk', 1)
+    directory = disk('disk', 1)
     with contextlib.closing(IndexDatabase(tmp_path / 'index')) as crashed:
         write(crashed, 1)
         for end in ('', *left):
-            shutil.copy(f'{crashed.path}{end}', folder)
+            shutil.copy(f'{crashed.path}{end}', directory)
     if fault == 'full':
-        taken = disks.fill(folder, 0)
+        filler = disks.fill(directory, 0)
     else:
-        subprocess.run(['mount', '-o', 'remount,ro', folder], check=True)
-    with contextlib.closing(IndexDatabase(folder / 'index')) as database:
+        subprocess.run(['mount', '-o', 'remount,ro', directory], check=True)
+    with contextlib.closing(IndexDatabase(directory / 'index')) as database:
         assert database.query(_ALL) == [(1,)]
         if fault == 'full':
-            taken.unlink()
+            filler.unlink()
             write(database, 2)
             assert seen_by_another_process(database.path) == ['1', '2']

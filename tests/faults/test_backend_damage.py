@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engines keep is flipped, cut, emptied, lost: what can't be read is
-named and not taken for absent, nothing else is lost, lists go on, and what
-another site has is taken in again."""
+"""Corruption and loss of data in the metadata backends.
+
+An unreadable record is reported and never treated as absent. Other records and
+listings stay available, and a peer's copy repairs the record.
+"""
 
 import sqlite3
 
@@ -19,12 +21,12 @@ from tests.property.sync import Peer, pull
 from tests.support.redis_states import running
 
 IDS = [f'i{number:02}' for number in range(40)]
-HURT = 'i17'
-KEY = f'image/{HURT}'
+DAMAGED_ID = 'i17'
+KEY = f'image/{DAMAGED_ID}'
 
 
-def fill(engine):
-    store = RecordStore(engine, 'paris')
+def fill(backend):
+    store = RecordStore(backend, 'paris')
     for id in IDS:
         store.update(
             'image',
@@ -46,57 +48,57 @@ def flipped(data, rng):
 
 
 def check(store, other, readable):
-    """Check what must hold whatever one record has suffered.
+    """Check the invariants that hold after any damage to one record.
 
-    :param other: the same record, as another site has it
-    :param readable: whether it must be read all the same
+    :param other: a peer's copy of the record
+    :param readable: whether the damaged record must still be readable
     """
     if readable:
         assert (
-            resolved_values(store.get('image', HURT))['name']
-            == f'name of {HURT}'
+            resolved_values(store.get('image', DAMAGED_ID))['name']
+            == f'name of {DAMAGED_ID}'
         )
     else:
-        with pytest.raises(errors.RecordCorrupt, match=f'image {HURT}'):
-            store.get('image', HURT)
+        with pytest.raises(errors.RecordCorrupt, match=f'image {DAMAGED_ID}'):
+            store.get('image', DAMAGED_ID)
         assert list(store.get_keys([KEY])) == []
         assert KEY in store.backend.get_many([KEY])  # it is not absent
     for id in IDS:
-        if id != HURT:
+        if id != DAMAGED_ID:
             assert (
                 resolved_values(store.get('image', id))['name']
                 == f'name of {id}'
             )
     listed = {record.id for record in store.list('image')}
-    assert listed >= set(IDS) - {HURT}
+    assert listed >= set(IDS) - {DAMAGED_ID}
     store.merge(other)
-    store.update('image', HURT, lambda present: {'name': 'new'})
-    assert resolved_values(store.get('image', HURT))['name'] == 'new'
+    store.update('image', DAMAGED_ID, lambda present: {'name': 'new'})
+    assert resolved_values(store.get('image', DAMAGED_ID))['name'] == 'new'
     assert [record.id for record in store.list('image')] == IDS
-    # Of its former terms none is left.
+    # No stale index entry remains.
     store.backend.delete(KEY)
     for index in store.backend.indexes(''):
         assert KEY not in {key for _, key in store.backend.scan(index)}
 
 
 def check_lists(store, hidden=True):
-    """Check that after an audit of the index lists show what shows show.
+    """Check that listings match the records after an index check.
 
-    :param hidden: whether some record was hidden by it
+    :param hidden: whether the damaged index is expected to miss a record
     """
-    done = store.check_index()
-    assert bool(done.missing_entries) == hidden
+    result = store.check_index()
+    assert bool(result.missing_entries) == hidden
     again = store.check_index()
-    assert again.entries == done.entries
+    assert again.entries == result.entries
     assert not (again.missing_entries or again.orphans or again.lost)
-    due = {
+    expected = {
         (*posting, key)
         for key, entry in store.backend.entries()
         for posting in store.backend.postings_of(
             store.terms_at(key, entry), entry.stamp
         )
     }
-    assert set(store.backend.postings()) == due
+    assert set(store.backend.postings()) == expected
     for id in IDS:
         assert (
             resolved_values(store.get('image', id))['name'] == f'name of {id}'
@@ -107,13 +109,13 @@ def check_lists(store, hidden=True):
         ]
     sent = {record.key for record in store.newer({})}
     assert sent >= {f'image/{id}' for id in IDS}
-    # What a write leaves is right, too.
-    store.update('image', HURT, lambda present: {'name': 'new'})
+    # A later write also leaves the index consistent.
+    store.update('image', DAMAGED_ID, lambda present: {'name': 'new'})
     assert not store.check_index().orphans
 
 
-def some(store, rng):
-    """Return a posting of an image, by chance."""
+def random_posting(store, rng):
+    """Return a random index entry of an image."""
     return rng.choice(
         sorted(
             (index, term, key)
@@ -172,9 +174,9 @@ def path(tmp_path):
 
 @pytest.fixture
 def store(path):
-    made = fill(open_backend(f'sqlite:///{path}'))
-    yield made
-    made.backend.close()
+    record_store = fill(open_backend(f'sqlite:///{path}'))
+    yield record_store
+    record_store.backend.close()
 
 
 def sql(path, text, arguments=()):
@@ -186,13 +188,13 @@ def sql(path, text, arguments=()):
 
 
 @pytest.mark.parametrize('what', ROWS)
-def test_p4_a_damaged_row_is_named_and_hides_no_other(store, path, rng, what):
+def test_p4_damaged_row_is_reported_and_isolated(store, path, rng, what):
     readable, damage = ROWS[what]
-    other = store.get('image', HURT)
-    (found,) = sql(
+    other = store.get('image', DAMAGED_ID)
+    (entry,) = sql(
         path, 'SELECT value, stamp, terms FROM entries WHERE key = ?', (KEY,)
     )
-    row = dict(zip(('value', 'stamp', 'terms'), found, strict=True))
+    row = dict(zip(('value', 'stamp', 'terms'), entry, strict=True))
     row['other'] = store.backend.get('image/i18').values[0]
     for column, value in damage(row, rng).items():
         sql(
@@ -213,10 +215,8 @@ def test_p4_a_damaged_row_is_named_and_hides_no_other(store, path, rng, what):
         "WHERE key = ? AND idx LIKE 'seen%'",
     ],
 )
-def test_p4_positions_that_are_lost_or_too_many_hide_no_record(
-    store, path, damage
-):
-    other = store.get('image', HURT)
+def test_p4_missing_or_extra_index_entries_hide_no_record(store, path, damage):
+    other = store.get('image', DAMAGED_ID)
     sql(path, damage, (KEY,))
     check(store, other, True)
 
@@ -256,11 +256,9 @@ POSTINGS = {
 
 
 @pytest.mark.parametrize('what', POSTINGS)
-def test_p4_lists_show_what_shows_show_after_an_audit_of_sqlite(
-    store, path, rng, what
-):
+def test_p4_index_check_repairs_sqlite_listings(store, path, rng, what):
     for _ in range(5):
-        row = some(store, rng)
+        row = random_posting(store, rng)
         column, (value,) = POSTINGS[what](row, rng)
         sql(
             path,
@@ -270,7 +268,9 @@ def test_p4_lists_show_what_shows_show_after_an_audit_of_sqlite(
         )
         check_lists(store)
         store.update(
-            'image', HURT, lambda present: {'name': f'name of {HURT}'}
+            'image',
+            DAMAGED_ID,
+            lambda present: {'name': f'name of {DAMAGED_ID}'},
         )
 
 
@@ -290,19 +290,22 @@ def test_p4_lost_rows_of_sqlites_index_come_back(store, path, damage):
     check_lists(store)
 
 
-def test_p4_an_older_index_of_sqlite_is_brought_up(store, path):
-    store.update('image', HURT, lambda present: {'name': 'older'})
+def test_p4_outdated_sqlite_index_is_repaired(store, path):
+    store.update('image', DAMAGED_ID, lambda present: {'name': 'older'})
     older = sql(path, 'SELECT * FROM terms')
-    store.update('image', HURT, lambda present: {'name': f'name of {HURT}'})
+    store.update(
+        'image', DAMAGED_ID, lambda present: {'name': f'name of {DAMAGED_ID}'}
+    )
     sql(path, 'DELETE FROM terms')
     for row in older:
         sql(path, 'INSERT INTO terms VALUES (?, ?, ?)', row)
     check_lists(store)
 
 
-def test_p4_lists_of_terms_that_are_damaged_mislead_no_rebuilding(store, path):
-    """An entry's own list of its terms, by which a lost index is made anew,
-    is damaged as well."""
+def test_p4_index_rebuild_survives_damaged_term_lists(store, path):
+    """The per-entry term lists, from which a lost index is rebuilt, are
+    damaged too.
+    """
     (other,) = sql(
         path, 'SELECT terms FROM entries WHERE key = ?', ('image/i18',)
     )
@@ -317,14 +320,15 @@ def test_p4_lists_of_terms_that_are_damaged_mislead_no_rebuilding(store, path):
     again.backend.close()
 
 
-def test_p4_what_only_the_index_knows_is_named(store, path):
+def test_p4_index_entry_without_record_is_reported(store, path):
     sql(path, 'DELETE FROM entries WHERE key = ?', (KEY,))
     assert store.check_index().lost == [KEY]
 
 
-def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
-    """Two sites: what one's index hides is not lost there by an audit, and
-    not lacking at the other after one that follows the check of the index."""
+def test_p4_unindexed_record_is_kept_and_replicated(store, path):
+    """Anti-entropy keeps a record that the index misses, and replicates it
+    once the index is repaired.
+    """
     sql(path, 'DELETE FROM terms WHERE key = ?', (KEY,))
     other = RecordStore(MemoryBackend(), 'rennes')
     assert KEY not in {record.key for record in store.list('image')}
@@ -332,19 +336,20 @@ def test_p4_a_record_that_the_index_hides_is_passed_on_and_kept(store, path):
         anti_entropy.audit(other, Peer(store))
         anti_entropy.audit(store, Peer(other))
         assert (
-            resolved_values(store.get('image', HURT))['name']
-            == f'name of {HURT}'
+            resolved_values(store.get('image', DAMAGED_ID))['name']
+            == f'name of {DAMAGED_ID}'
         )
     assert store.check_index().missing_entries == [KEY]
     anti_entropy.audit(other, Peer(store))
     assert (
-        resolved_values(other.get('image', HURT))['name'] == f'name of {HURT}'
+        resolved_values(other.get('image', DAMAGED_ID))['name']
+        == f'name of {DAMAGED_ID}'
     )
     assert other.digests() == store.digests()
     check_lists(store, hidden=False)
 
 
-def test_p4_what_was_set_aside_is_found_after_an_audit(store, path):
+def test_p4_index_check_restores_quarantine_listing(store, path):
     store.add_to_quarantine('refused', KEY, 'why', b'1', 'rennes')
     store.add_to_quarantine('damaged', KEY, 'why', b'2')
     before = sorted(store.list_quarantine(), key=str)
@@ -352,39 +357,39 @@ def test_p4_what_was_set_aside_is_found_after_an_audit(store, path):
     assert list(store.list_quarantine()) == []
     check_lists(store)
     assert sorted(store.list_quarantine(), key=str) == before
-    for found in before:
-        store.discard_quarantined(found)
+    for entry in before:
+        store.discard_quarantined(entry)
     assert not store.check_index().missing_entries
 
 
-def test_p4_a_lost_entry_is_taken_in_again(store, path):
-    other = store.get('image', HURT)
+def test_p4_lost_entry_is_restored_by_merge(store, path):
+    other = store.get('image', DAMAGED_ID)
     sql(path, 'DELETE FROM entries WHERE key = ?', (KEY,))
-    assert store.get('image', HURT) is None
+    assert store.get('image', DAMAGED_ID) is None
     store.merge(other)
     check(store, other, True)
 
 
-def test_p4_a_lost_index_is_made_anew_from_the_entries(store, path):
+def test_p4_lost_index_is_rebuilt_from_entries(store, path):
     before = {
         index: store.backend.scan(index) for index in store.backend.indexes('')
     }
     store.backend.close()
     sql(path, 'DROP TABLE terms')
-    engine = open_backend(f'sqlite:///{path}')
+    backend = open_backend(f'sqlite:///{path}')
     assert {
-        index: engine.scan(index) for index in engine.indexes('')
+        index: backend.scan(index) for index in backend.indexes('')
     } == before
-    engine.close()
+    backend.close()
 
 
 def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
     values = [store.backend.get(f'image/{id}').values[0] for id in IDS]
     store.backend.close()
-    sql(path, 'VACUUM')  # what moved leaves no trace
+    sql(path, 'VACUUM')  # removes stale copies of moved rows
     raw = bytearray(path.read_bytes())
     pages = [raw.index(value) // 4096 * 4096 for value in values]
-    # A leaf, on the way to nothing else.
+    # Choose a leaf page, so that no other page becomes unreachable.
     at = next(
         page
         for page in pages
@@ -393,7 +398,7 @@ def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
     raw[at : at + 4096] = b'\xa5' * 4096
     path.write_bytes(raw)
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    read, hurt = [], []
+    read, damaged = [], []
     for id in IDS:
         try:
             assert (
@@ -403,8 +408,8 @@ def test_p4_a_damaged_page_hides_no_record_on_others(store, path):
             read.append(id)
         except errors.RecordCorrupt as error:
             assert f'image {id}' in str(error)
-            hurt.append(id)
-    assert hurt and len(read) > len(IDS) // 2
+            damaged.append(id)
+    assert damaged and len(read) > len(IDS) // 2
     assert {record.id for record in again.list('image')} == set(read)
     again.backend.close()
 
@@ -439,10 +444,10 @@ FILES = {
 
 
 @pytest.mark.parametrize('what', FILES)
-def test_p1_a_damaged_file_is_refused_and_never_begun_anew(store, path, what):
+def test_p1_damaged_file_is_rejected_and_not_reinitialized(store, path, what):
     store.backend.close()
     FILES[what](path)
-    for _ in range(2):  # nothing is made by the first try
+    for _ in range(2):  # the first attempt creates nothing
         with pytest.raises(errors.ConfigurationInvalid, match='m.db'):
             open_backend(f'sqlite:///{path}').close()
 
@@ -489,7 +494,9 @@ HASHES = {
     ),
     'a value of another entry': (
         False,
-        lambda c, e, rng: c.hset(e, 'v', c.hget(e.replace(HURT, 'i18'), 'v')),
+        lambda c, e, rng: c.hset(
+            e, 'v', c.hget(e.replace(DAMAGED_ID, 'i18'), 'v')
+        ),
     ),
     'an older value': (
         False,
@@ -517,10 +524,10 @@ HASHES = {
 
 
 @pytest.mark.parametrize('what', HASHES)
-def test_p4_a_damaged_hash_is_named_and_hides_no_other(redis, rng, what):
+def test_p4_damaged_hash_is_reported_and_isolated(redis, rng, what):
     prefix = f'hurt-{what.replace(" ", "-")}'
     store = fill(open_backend(f'{redis.url}?prefix={prefix}'))
-    other = store.get('image', HURT)
+    other = store.get('image', DAMAGED_ID)
     readable, damage = HASHES[what]
     damage(redis.client(), f'{{{prefix}}}:e:{KEY}', rng)
     check(store, other, readable)
@@ -531,13 +538,13 @@ def test_p4_an_entry_that_is_no_hash_stops_no_list(redis):
     store = fill(open_backend(f'{redis.url}?prefix=kind'))
     redis.client().delete(f'{{kind}}:e:{KEY}')
     redis.client().set(f'{{kind}}:e:{KEY}', b'x')
-    with pytest.raises(errors.RecordCorrupt, match=f'image {HURT}'):
-        store.get('image', HURT)
+    with pytest.raises(errors.RecordCorrupt, match=f'image {DAMAGED_ID}'):
+        store.get('image', DAMAGED_ID)
     assert len(list(store.list('image'))) == len(IDS) - 1
     store.backend.close()
 
 
-def test_p4_positions_of_redis_that_are_lost_come_with_the_next_write(redis):
+def test_p4_next_write_restores_lost_redis_index_entries(redis):
     store = fill(open_backend(f'{redis.url}?prefix=positions'))
     before = store.backend.indexes('')
     redis.client().delete('{positions}:indexes')
@@ -548,7 +555,7 @@ def test_p4_positions_of_redis_that_are_lost_come_with_the_next_write(redis):
                 redis.client().zrem(
                     f'{{positions}}:i:{index}', term + b'\0' + key.encode()
                 )
-    check(store, store.get('image', HURT), True)
+    check(store, store.get('image', DAMAGED_ID), True)
     store.backend.close()
 
 
@@ -571,7 +578,7 @@ COUNTERS = {
 
 
 @pytest.mark.parametrize('what', COUNTERS)
-def test_p4_damaged_counters_give_no_number_out_twice(redis, what):
+def test_p4_damaged_counters_never_reuse_a_sequence_number(redis, what):
     prefix = f'counters-{what.replace(" ", "-")}'
     url = f'{redis.url}?prefix={prefix}'
     store = fill(open_backend(url))
@@ -631,18 +638,18 @@ INDEXES = {
 
 
 @pytest.mark.parametrize('what', INDEXES)
-def test_p4_lists_show_what_shows_show_after_an_audit_of_redis(
-    redis, rng, what
-):
+def test_p4_index_check_repairs_redis_listings(redis, rng, what):
     prefix = f'lists-{what.replace(" ", "-")}'
     store = fill(open_backend(f'{redis.url}?prefix={prefix}'))
     client = redis.client()
     for _ in range(5):
-        at = f'{{{prefix}}}:i:{some(store, rng)[0]}'.encode()
+        at = f'{{{prefix}}}:i:{random_posting(store, rng)[0]}'.encode()
         member = rng.choice(client.zrange(at, 0, -1))
         INDEXES[what](client, at, member, rng)
         check_lists(store)
         store.update(
-            'image', HURT, lambda present: {'name': f'name of {HURT}'}
+            'image',
+            DAMAGED_ID,
+            lambda present: {'name': f'name of {DAMAGED_ID}'},
         )
     store.backend.close()

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A disk that gets full, at any write, while a node gathers what it told of
-images into pages: all that was told stays so, and it goes on (P1, P9)."""
+"""A disk that fills up at any write during the compaction of replica reports.
+
+No report is lost, and compaction resumes afterwards (P1, P9).
+"""
 
 import itertools
 
@@ -21,7 +23,7 @@ IMAGES = [f'{number:08x}-2222-3333-4444-555555555555' for number in range(40)]
 
 
 class Filling(MemoryBackend):
-    """An engine whose disk has room for so many writes; None: for all."""
+    """A backend that accepts ``left`` more writes, or all if that is None."""
 
     left = None
 
@@ -34,7 +36,7 @@ class Filling(MemoryBackend):
 
 
 class Node:
-    """Tells what it holds, and gathers it, as its agent does."""
+    """A node that publishes and compacts replica reports, as an agent does."""
 
     def __init__(self):
         self.engine = Filling()
@@ -46,7 +48,7 @@ class Node:
         self.gatherer, self.cursor = ReportCompactor(self.log, NODE), {}
 
     def tell(self, image):
-        holding = {
+        report = {
             'image': image,
             'site': 'paris',
             'node': NODE,
@@ -58,7 +60,7 @@ class Node:
         self.log.update(
             'holding',
             report_id(image, NODE),
-            lambda present: {'holding': holding},
+            lambda present: {'holding': report},
         )
 
     def gather(self):
@@ -71,53 +73,53 @@ class Node:
         self.gatherer.compact(self.cursor)
 
     def told(self):
-        """Return the images that it holds, by what it told."""
-        found = set()
+        """Return the images for which the node reports a replica."""
+        images = set()
         for image in IMAGES:
             single, page = replicas.read_report_and_page(self.log, image, NODE)
             if single or (single is None and page and page.find_any(image)):
-                found.add(image)
-        return found
+                images.add(image)
+        return images
 
 
-# Pages are split once, or again and again; the disk is full at one write in
-# so many.
+# Pairs of split threshold (one split or many) and the step between the writes
+# at which the disk fills up.
 _SOME, _ALL = [(8, 3), (1, 59)], [(8, 1), (1, 7)]
 
 
 @pytest.mark.parametrize('restarts', variants((False, True), (True,)))
 @pytest.mark.parametrize('split, step', variants(_SOME + _ALL, _SOME))
-def test_p9_a_disk_that_is_full_at_any_write_loses_no_holding(
+def test_p9_full_disk_at_any_write_loses_no_replica_report(
     monkeypatch, restarts, split, step
 ):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', split)
-    for room in itertools.count(0, step):
+    for writes_left in itertools.count(0, step):
         node = Node()
         for image in IMAGES[:6]:
             node.tell(image)
         node.gather()
         for image in IMAGES[6:]:
             node.tell(image)
-        node.engine.left = room
+        node.engine.left = writes_left
         full = False
         for _ in range(2):
             try:
                 node.gather()
             except errors.BackendUnavailable:
                 full = True
-            assert node.told() == {*IMAGES}, room
+            assert node.told() == {*IMAGES}, writes_left
         node.engine.left = None
         if restarts:
             node.begin()
         for _ in range(3):
             node.gather()
-            assert node.told() == {*IMAGES}, room
+            assert node.told() == {*IMAGES}, writes_left
         singles = [
             record
             for record in node.log.list('holding')
             if not replica_index.is_page(record.id)
         ]
-        assert not singles, room
+        assert not singles, writes_left
         if not full:
             break
-    assert room > 20
+    assert writes_left > 20
