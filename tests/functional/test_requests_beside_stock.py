@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Generated requests to the v2 API are answered as by a stock Glance.
+"""Generated v2 API requests get the same responses as from a stock Glance.
 
-One script of requests is put to a stock Glance (SQL on SQLite, file stores)
-and to ours, in process, from the same beginning. What a stock Glance answers
-with 500 ours must refuse with a 4xx, or do, where it is the data API's fault:
-some requests fail in Glance above it.
+One script of requests is sent to a stock Glance (SQL on SQLite, file stores)
+and to ours, in process, from the same initial state. If the data API causes
+a 500 in stock Glance, ours must succeed or return a 4xx. Failures in the
+layers of Glance above the data API may occur in both.
 """
 
 import functools
@@ -162,7 +162,7 @@ USERS = (
 
 
 class Script:
-    """Makes requests: (method, path, headers, body)."""
+    """Generates requests: (method, path, headers, body)."""
 
     def __init__(self, seed):
         self._random = random.Random(seed)
@@ -213,7 +213,7 @@ class Script:
             (self.one(FILTERS), self.text())
             for _ in range(self.one((1, 1, 1, 2, 3)))
         ]
-        # Stock Glance joins a table for every letter: some thousand take
+        # Stock Glance joins a table for every letter: a few thousand use
         # all memory of the machine (see tests/unit/test_long_requests.py).
         pairs = [
             (name, text[:20] if name == 'tags' else text)
@@ -623,8 +623,8 @@ class Script:
 
 
 class Stock(functional.SynchronousAPIBase):
-    """Answers a script; ``answers`` are statuses, and what of the bodies
-    must be equal too."""
+    """Runs a script; ``answers`` holds each status and the comparable part of
+    the response body."""
 
     __test__ = False
     script = ()
@@ -663,7 +663,7 @@ class Stock(functional.SynchronousAPIBase):
             try:
                 answer = self.api_request(method, path, headers, body)
             except Exception as error:
-                # Where a server would answer with 500.
+                # A real server would return 500.
                 self.note(500, repr(error))
             else:
                 self.note(answer.status_int, self._seen(answer))
@@ -673,7 +673,7 @@ class Stock(functional.SynchronousAPIBase):
 
     @staticmethod
     def _seen(answer):
-        """Return what a list shows, but for what each makes for itself."""
+        """Return the names in a listing, without server-generated IDs."""
         if answer.status_int != 200 or answer.content_type != (
             'application/json'
         ):
@@ -691,13 +691,13 @@ class Stock(functional.SynchronousAPIBase):
                     for its in found[kind]
                     if kind != 'images' or its['id'] in IDS
                 ]
-                # What was made in one moment has no order in common.
+                # Items created at the same time have no defined order.
                 return names if kind == 'images' else sorted(names, key=repr)
         return None
 
 
 class Ours(OnGeo, Stock):
-    """Also notes what of our data API is no error that Glance knows."""
+    """Also records data API exceptions that Glance does not handle."""
 
     metadata_engine = 'memory'
 
@@ -748,8 +748,8 @@ def in_glance_work_folder(glance_work_folder, monkeypatch):
 
 
 def compare(seed, length):
-    """Put one script to both; a request that they answer differently may
-    leave them different, so that only the first counts."""
+    """Send one script to both servers. Only the first differing response
+    counts, because their states may diverge after it."""
     script = Script(seed)
     requests = [script.request() for _ in range(length)]
     for request, theirs, mine in zip(
@@ -766,7 +766,7 @@ def compare(seed, length):
                 mine,
             )
             if mine[0] < 400:
-                return  # theirs was not done, ours was
+                return  # stock failed, ours succeeded: states diverge
             continue
         assert mine == theirs, (seed, request, theirs, mine)
 
