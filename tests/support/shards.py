@@ -59,7 +59,7 @@ SHARDS = (
     Shard(
         'lists',
         "generated image lists, compared with Glance's SQL backend",
-        ('property/test_lists_beside_stock.py',),
+        ('property/test_image_lists_match_stock.py',),
     ),
     Shard('histories', 'generated histories of writes', ('histories/',)),
     Shard(

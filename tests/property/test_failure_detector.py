@@ -28,7 +28,7 @@ class Link:
     trip: float
     loss: float
 
-    def took(self, rng, is_new):
+    def response_time(self, rng, is_new):
         """Return the seconds until the response arrives, or None on a timeout.
 
         A new connection needs the TCP and TLS handshakes first.
@@ -55,29 +55,29 @@ class PeerMonitor:
 
     def __init__(self, link, rng):
         self.link, self.rng = link, rng
-        self.silence = FailureDetector(_TIMEOUT)
+        self.detector = FailureDetector(_TIMEOUT)
         self.now = 0.0
-        self.wrong = self.missed = 0
+        self.false_alarms = self.missed = 0
 
     def run(self, seconds):
         """Let the peer respond for some seconds, as far as the link allows."""
         ends = self.now + seconds
         is_new, was_answered = False, True
         while self.now < ends:
-            duration = self.link.took(self.rng, is_new)
+            duration = self.link.response_time(self.rng, is_new)
             is_new = duration is None
             if duration is None:
                 self.missed += was_answered
                 self.miss(_TIMEOUT)
             else:
-                self.silence.record_success()
+                self.detector.record_success()
                 self.now += max(duration, _EXCHANGE)
             was_answered = duration is not None
 
     def miss(self, duration):
-        before = self.silence.is_suspicious
-        self.silence.record_failure('a', self.now, self.now + duration)
-        self.wrong += self.silence.is_suspicious and not before
+        before = self.detector.is_suspicious
+        self.detector.record_failure('a', self.now, self.now + duration)
+        self.false_alarms += self.detector.is_suspicious and not before
         self.now += duration + _RETRY
 
     def cut(self, duration=_TIMEOUT):
@@ -85,11 +85,11 @@ class PeerMonitor:
 
         :param duration: seconds until a request fails
         """
-        wrong, began = self.wrong, self.now
+        false_alarms, began = self.false_alarms, self.now
         self.now += self.rng.random() * _EXCHANGE
-        while not self.silence.is_suspicious:
+        while not self.detector.is_suspicious:
             self.miss(duration)
-        self.wrong = wrong
+        self.false_alarms = false_alarms
         return self.now - _RETRY - began
 
 
@@ -111,7 +111,7 @@ def test_p9_lossy_links_do_not_flap_and_partitions_are_detected(
 ):
     watch = PeerMonitor(link, rng)
     watch.run(3 * 24 * _HOUR)
-    assert watch.wrong <= flaps
+    assert watch.false_alarms <= flaps
     if link.loss >= 0.1:
         assert watch.missed > 10, 'which would each have been a flap'
     for _ in range(5):
@@ -124,9 +124,9 @@ def test_p9_a_restarting_agent_is_not_suspected(rng):
     watch.run(_HOUR)
     for _ in range(4):
         watch.miss(0.0)  # refused at once
-    assert not watch.silence.is_suspicious and watch.silence.is_doubtful
+    assert not watch.detector.is_suspicious and watch.detector.is_doubtful
     watch.run(_HOUR)
-    assert not watch.wrong
+    assert not watch.false_alarms
     assert watch.cut(0.0) < _EXCHANGE + _TIMEOUT + _RETRY
 
 

@@ -24,7 +24,7 @@ class DowntimeMachine(RuleBasedStateMachine):
 
     @initialize()
     def begin(self):
-        self.found = DowntimeTracker({})
+        self.tracker = DowntimeTracker({})
         self.now = 5.0
         # Site -> upper bound of its downtime in seconds.
         self.longest = dict.fromkeys(SITES, 0.0)
@@ -36,14 +36,14 @@ class DowntimeMachine(RuleBasedStateMachine):
         ),
         passed=st.sampled_from([0.1, 60.0, 800.0, 90_000.0]),
     )
-    def look(self, silent, passed):
+    def observe(self, silent, passed):
         self.now += passed
-        before = dict(self.found.seconds)
-        self.found.update(silent, self.now)
+        before = dict(self.tracker.seconds)
+        self.tracker.update(silent, self.now)
         for site, share in silent.items():
             if share == 0:
                 self.longest[site] = 0.0
-                assert site not in self.found.seconds
+                assert site not in self.tracker.seconds
             elif (
                 share
                 and not self.is_first
@@ -53,20 +53,20 @@ class DowntimeMachine(RuleBasedStateMachine):
             else:
                 # The observer is partitioned itself, or the site was not
                 # probed.
-                assert self.found.seconds.get(site, 0) == before.get(site, 0)
+                assert self.tracker.seconds.get(site, 0) == before.get(site, 0)
         self.is_first = False
 
     @rule()
     def restart(self):
         hours = {
             site: seconds // 3600 * 3600
-            for site, seconds in self.found.seconds.items()
+            for site, seconds in self.tracker.seconds.items()
         }
-        self.found, self.is_first = DowntimeTracker(hours), True
+        self.tracker, self.is_first = DowntimeTracker(hours), True
 
     @invariant()
     def is_never_longer(self):
-        for site, seconds in self.found.seconds.items():
+        for site, seconds in self.tracker.seconds.items():
             assert 0 <= seconds <= self.longest[site] + 1e-6
 
 

@@ -78,10 +78,10 @@ class RevertMachine(RuleBasedStateMachine):
             site: RecordStore(MemoryBackend(), site)
             for site in (*HONEST, EVIL)
         }
-        self.shut_out = False
+        self.is_blocked = False
         #: (creation, field, dot) of the writes of honest sites, and of
         #: replaced values
-        self.told, self.replaced = set(), set()
+        self.acknowledged, self.replaced = set(), set()
         for site, (kind, id) in zip(
             (EVIL, 'paris', 'paris'), RECORDS, strict=False
         ):
@@ -104,13 +104,13 @@ class RevertMachine(RuleBasedStateMachine):
         change=changes(),
         to=st.sampled_from(HONEST),
     )
-    def clash(self, site, record, change, to):
+    def write_concurrently(self, site, record, change, to):
         """Write the same change concurrently at an honest site and at the
         hostile site.
         """
         for writer in (site, EVIL):
             self.write_at(writer, record, change)
-        self.meet(to, EVIL)
+        self.sync(to, EVIL)
 
     def write_at(self, site, record, change):
         kind, id = record
@@ -118,7 +118,7 @@ class RevertMachine(RuleBasedStateMachine):
         before = store.get(kind, id)
         if (
             site == EVIL
-            and self.shut_out
+            and self.is_blocked
             or (
                 before is not None
                 and index_terms.deletion_time(before) is not None
@@ -145,7 +145,7 @@ class RevertMachine(RuleBasedStateMachine):
                     for dot in before.fields.get(field, ())
                 }
             if site != EVIL and value is not REMOVED:
-                self.told |= {
+                self.acknowledged |= {
                     (after.creation, field, dot) for dot in after.fields[field]
                 }
 
@@ -154,22 +154,22 @@ class RevertMachine(RuleBasedStateMachine):
         source=st.sampled_from((*HONEST, EVIL)),
     )
     def exchange(self, to, source):
-        self.meet(to, source)
+        self.sync(to, source)
 
-    def meet(self, to, source):
-        if to != source and not (self.shut_out and EVIL in (to, source)):
+    def sync(self, to, source):
+        if to != source and not (self.is_blocked and EVIL in (to, source)):
             pull(self.sites[to], self.sites[source])
 
     @rule()
-    def shut_it_out(self):
-        self.shut_out = True
+    def block_hostile_site(self):
+        self.is_blocked = True
 
     @rule(site=st.sampled_from(HONEST))
-    def drop(self, site):
-        if self.shut_out:
-            self.drop_at(self.sites[site])
+    def revert_hostile_site(self, site):
+        if self.is_blocked:
+            self.revert_at(self.sites[site])
 
-    def drop_at(self, store):
+    def revert_at(self, store):
         for record in list(store.everything()):
             done = site_writes.revert_in_record(store, record.key, EVIL)
             after = store.get(record.kind, record.id)
@@ -182,10 +182,10 @@ class RevertMachine(RuleBasedStateMachine):
     def teardown(self):
         if not hasattr(self, 'sites'):
             return
-        self.shut_out = True
+        self.is_blocked = True
         honest = [self.sites[site] for site in HONEST]
         self.heal(honest)
-        self.drop_at(honest[0])
+        self.revert_at(honest[0])
         self.heal(honest)
         states = [
             {record.key: codec.encode(record) for record in store.everything()}
@@ -209,7 +209,7 @@ class RevertMachine(RuleBasedStateMachine):
                 for field in REVERTED_FIELDS[record.kind]
                 for dot in record.fields.get(field, ())
             ), record
-        assert not self.told - self.replaced - stored
+        assert not self.acknowledged - self.replaced - stored
 
     @staticmethod
     def heal(stores):

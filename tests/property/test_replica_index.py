@@ -159,45 +159,45 @@ class Site:
     """A site whose agent follows its records."""
 
     def __init__(self, name, node=''):
-        self.log = RecordStore(MemoryBackend(), name)
+        self.records = RecordStore(MemoryBackend(), name)
         self.node = node
         self.begin()
 
     def begin(self):
         """Start or restart the agent."""
-        self.telling = reporter.ReplicaReporter(self.log, NODE)
-        self.telling._acquire_token = lambda *_: True
-        self.gatherer = replicas_report_compaction.ReportCompactor(
-            self.log, self.node
+        self.reporter = reporter.ReplicaReporter(self.records, NODE)
+        self.reporter._acquire_token = lambda *_: True
+        self.compactor = replicas_report_compaction.ReportCompactor(
+            self.records, self.node
         )
         self.cursor = {}
 
     def follow(self):
-        vector = vectors.without_seals(self.log.vector())
-        for record in self.log.newer(self.cursor):
+        vector = vectors.without_seals(self.records.vector())
+        for record in self.records.newer(self.cursor):
             if record.kind == 'holding':
-                list(self.gatherer.process_record(record))
+                list(self.compactor.process_record(record))
         self.cursor = vector
 
-    def gather(self):
-        self.gatherer._next_check = self.gatherer._round = 0
-        self.gatherer.compact(self.cursor)
+    def compact(self):
+        self.compactor._next_check = self.compactor._round = 0
+        self.compactor.compact(self.cursor)
 
     def pull(self, other):
-        vector = other.log.vector()
-        for record in list(other.log.newer(self.log.vector())):
-            self.log.merge(record)
-        self.log.advance(vector)
+        vector = other.records.vector()
+        for record in list(other.records.newer(self.records.vector())):
+            self.records.merge(record)
+        self.records.advance(vector)
 
     def audit(self, other):
         """Merge all records of another site, as an audit does."""
-        for record in list(other.log.everything()):
-            if self.log.get(
+        for record in list(other.records.everything()):
+            if self.records.get(
                 record.kind, record.id
-            ) or not self.log.may_have_been_purged(record):
-                self.log.merge(record)
+            ) or not self.records.may_have_been_purged(record):
+                self.records.merge(record)
 
-    def shown(self):
+    def reported_replicas(self):
         """Return each image's reported replicas: the manifest and how much is
         stored.
         """
@@ -213,17 +213,19 @@ class Site:
                 for report in (
                     entry.report
                     for entry in replicas.read_reports(
-                        self.log, image_info, [NODE]
+                        self.records, image_info, [NODE]
                     )
                 )
                 if not is_empty(report)
             }
         return reports
 
-    def whole(self):
+    def complete_images(self):
         """Return the images that have a complete replica, queried in bulk."""
         replica_map = replicas.ReplicaMap(
-            self.log, map(_image_info, IMAGES), self.log.list('holding')
+            self.records,
+            map(_image_info, IMAGES),
+            self.records.list('holding'),
         )
         return {image for image in IMAGES if replica_map.complete_at(image)}
 
@@ -299,13 +301,13 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
     """
     paris, plain = Site('paris', NODE), Site('paris')
     rennes, old = Site('rennes'), Site('nantes')
-    plain.gatherer = None
-    paris.log.update('site', 'paris', lambda p: {'site': {'pages': True}})
+    plain.compactor = None
+    paris.records.update('site', 'paris', lambda p: {'site': {'pages': True}})
     for step, *arguments in history:
         if step == 'tell':
             image, manifest, here = arguments
             for site in (paris, plain):
-                site.telling.publish(
+                site.reporter.publish(
                     {
                         'image': image,
                         'site': 'paris',
@@ -319,21 +321,23 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
         elif step == 'end':
             image, manifest = arguments
             for site in (paris, plain):
-                site.telling.withdraw(
+                site.reporter.withdraw(
                     image, manifest and bytes.fromhex(manifest)
                 )
         elif step == 'gather':
             paris.follow()
-            paris.gather()
+            paris.compact()
         elif step == 'split':
-            for part in list(paris.gatherer._prefixes.get(NODE, ())):
+            for part in list(paris.compactor._prefixes.get(NODE, ())):
                 page = replica_index.read_page(
-                    paris.log.get('holding', replica_index.page_id(NODE, part))
+                    paris.records.get(
+                        'holding', replica_index.page_id(NODE, part)
+                    )
                 )
                 if page and len(part) < replica_index.DEPTH:
-                    paris.gatherer._prefixes[NODE].discard(part)
-                    paris.gatherer._prefixes[NODE] |= set(
-                        paris.gatherer._split(page, part)
+                    paris.compactor._prefixes[NODE].discard(part)
+                    paris.compactor._prefixes[NODE] |= set(
+                        paris.compactor._split(page, part)
                     )
         elif step == 'restart':
             paris.begin()
@@ -346,14 +350,17 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
             rennes.audit(old)
         else:
             rennes.pull(paris)
-            assert rennes.shown() == paris.shown()
+            assert rennes.reported_replicas() == paris.reported_replicas()
             rennes.follow()
-            assert rennes.shown() == paris.shown()
-        assert paris.shown() == plain.shown(), (step, arguments)
-        assert paris.complete_sites() == plain.complete_sites()
+            assert rennes.reported_replicas() == paris.reported_replicas()
+        assert paris.reported_replicas() == plain.reported_replicas(), (
+            step,
+            arguments,
+        )
+        assert paris.complete_images() == plain.complete_images()
     rennes.pull(paris)
     rennes.follow()
-    assert rennes.shown() == plain.shown()
+    assert rennes.reported_replicas() == plain.reported_replicas()
 
 
 def test_a_page_record_is_an_ordinary_record():

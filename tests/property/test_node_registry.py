@@ -21,76 +21,78 @@ from tests.support.site_nodes import NAMES
 
 
 class Nodes(RuleBasedStateMachine):
-    make_engine = MemoryBackend
+    make_backend = MemoryBackend
 
     def __init__(self):
         super().__init__()
-        self.site = site_nodes.Nodes(self.make_engine())
+        self.site = site_nodes.Nodes(self.make_backend())
         self.leases = {}
         #: nodes whose virtual machine was paused, including its clock
-        self.late = set()
+        self.paused = set()
         for name in NAMES:
             self.site.start(name)
 
     names = st.sampled_from(NAMES)
 
-    def tell(self, name):
+    def heartbeat(self, name):
         self.site.nodes[name].send_heartbeat(None)
-        self.late.discard(name)
+        self.paused.discard(name)
 
     @rule(name=names)
-    def tells(self, name):
-        self.tell(name)
+    def sends_heartbeat(self, name):
+        self.heartbeat(name)
 
     @rule(seconds=st.sampled_from([0.5, 2.0, 5.9, 8.0, 100.0]))
     def time_passes(self, seconds):
         self.site.wait(seconds)
 
     @rule(name=names, other=names, seconds=st.sampled_from([1.0, 8.0, 50.0]))
-    def stands_still_while_it_writes(self, name, other, seconds):
+    def pauses_during_write(self, name, other, seconds):
         def meanwhile():
             if other != name:
-                self.tell(other)
+                self.heartbeat(other)
                 self.site.wait(seconds)
-                self.tell(other)
+                self.heartbeat(other)
 
         self.site.engine.meanwhile = meanwhile
-        self.tell(name)
+        self.heartbeat(name)
 
     @rule(name=names, seconds=st.sampled_from([3.0, 20.0]))
-    def its_machine_stands_still(self, name, seconds):
+    def machine_pauses(self, name, seconds):
         self.site.wait(seconds)
         self.site.behind[name] += seconds
-        self.late.add(name)
+        self.paused.add(name)
 
     @rule(name=names, leaves=st.booleans())
-    def starts_again(self, name, leaves):
+    def restarts(self, name, leaves):
         if leaves:
             self.site.nodes[name].leave()
         self.site.start(name)
-        self.late.discard(name)
+        self.paused.discard(name)
 
     @precondition(lambda self: self.site.now > 0)
     @rule(name=names)
-    def the_last_one_leads(self, name):
+    def last_live_node_leads(self, name):
         for _ in range(10):
-            self.tell(name)
+            self.heartbeat(name)
             self.site.wait(AT_SITE.interval)
-        self.tell(name)
+        self.heartbeat(name)
         assert self.site.nodes[name].is_leader
 
     @invariant()
-    def one_leads(self):
-        leaders = [name for name in self.site.leaders if name not in self.late]
+    def at_most_one_leader(self):
+        leaders = [
+            name for name in self.site.leaders if name not in self.paused
+        ]
         assert len(leaders) <= 1
 
     @invariant()
     def no_lease_is_given_twice(self):
         for node in self.site.nodes.values():
             if node.number:
-                assert self.find_image_id(node) is node
+                assert self.lease_holder(node) is node
 
-    def find_image_id(self, node):
+    def lease_holder(self, node):
         return self.leases.setdefault(node.number, node)
 
 
@@ -99,9 +101,9 @@ class NodesWithSiblings(Nodes):
     stale read.
     """
 
-    make_engine = site_nodes.Siblings
+    make_backend = site_nodes.Siblings
 
-    def find_image_id(self, node):
+    def lease_holder(self, node):
         # two nodes may take the same number, but only one of them leads
         return node
 

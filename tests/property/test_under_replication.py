@@ -163,7 +163,7 @@ def test_a_site_without_space_for_an_image_is_not_excluded():
         )
     excluded = []
     absent = SimpleNamespace(
-        look=lambda sites: {}, known=lambda: {}, dead_after=1e-9
+        refresh=lambda sites: {}, known=lambda: {}, dead_after=1e-9
     )
     monitor = ReplicaHealthMonitor(
         coordinator('paris', records),

@@ -453,7 +453,7 @@ def sample(**values):
         HealthCheck.function_scoped_fixture,
     ],
 )
-def test_lists_are_those_of_glances_sql(stock, wanted, requests):
+def test_image_lists_match_stock_glance(stock, wanted, requests):
     compare(stock, wanted, requests)
 
 
@@ -470,5 +470,5 @@ def test_lists_are_those_of_glances_sql(stock, wanted, requests):
         HealthCheck.function_scoped_fixture,
     ],
 )
-def test_many_lists_are_those_of_glances_sql(stock, wanted, requests):
+def test_many_image_lists_match_stock_glance(stock, wanted, requests):
     compare(stock, wanted, requests)
