@@ -41,7 +41,8 @@ def main() -> None:
                 failures_by_kind[failure.problem.kind].append(failure)
         seconds_each = (time.monotonic() - start_time) / args.count
         print(
-            f'{family}: {args.count} histories, {seconds_each * 1000:.0f} ms each;'
+            f'{family}: {args.count} histories,'
+            f' {seconds_each * 1000:.0f} ms each;'
             f' failed: {sum(map(len, failures_by_kind.values()))}',
             flush=True,
         )

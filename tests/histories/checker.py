@@ -27,7 +27,7 @@ class Problem(AssertionError):
 
 
 def expect(problems: Iterable[Problem]) -> None:
-    """Raise the first problem, if any, and list the next five in its message."""
+    """Raise the first problem, if any, with the next five in its text."""
     all_problems = list(problems)
     if all_problems:
         others = ''.join(
@@ -135,7 +135,7 @@ def _present(expected: bool, field: str, seen: EntityView) -> Findings:
 
 
 def _values(live: set[Any], field: str, seen: EntityView) -> Findings:
-    """Check that a value wins over a removal, and all live values are listed."""
+    """Check that a value wins over a removal, and live values are listed."""
     shown = seen.fields.get(field)
     listed = {
         value for value in seen.conflicts.get(field, ()) if value is not None
@@ -253,7 +253,7 @@ def _ids(
     entity: Entity,
     seen: EntityView,
 ) -> Iterator[Problem]:
-    """Check that the first image created with an id keeps it, even if deleted."""
+    """Check that the first image with an id keeps it, even if deleted."""
     if entity.kind != 'image' or seen.id != entity.key:
         return
     for other in model.things.values():

@@ -16,7 +16,7 @@ from tests.histories.world import World
 def pull(
     world: World, step: Step, source: str, torn: int | None = None
 ) -> None:
-    """Pull from another site. The link breaks before record number ``torn``."""
+    """Pull from another site. The link breaks before record ``torn``."""
     world.pull(step.at, source, torn)
 
 

@@ -61,7 +61,7 @@ def _data_directory(family: Family) -> Iterator[Path | None]:
 
 
 def _catch_problem(call: Callable[[], None]) -> Problem | None:
-    """Run ``call`` and return its problem, if any. A crash is a problem too."""
+    """Run ``call`` and return its problem, if any. Crashes count too."""
     try:
         call()
     except Problem as problem:
@@ -129,7 +129,7 @@ def run_stability_rounds(world: World) -> None:
 
 
 def check_revoked(world: World) -> None:
-    """Check that keys from before a retirement stay revoked after readmission."""
+    """Check that keys from before a retirement stay revoked."""
     for name, at in itertools.product(sorted(world.retired), world.names):
         if at != name and world.takes_old_key(at, name):
             raise Problem(

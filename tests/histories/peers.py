@@ -195,7 +195,7 @@ def born(frame: bytes) -> int | None:
 
 
 def _seen(frame: bytes, incarnation: str) -> int:
-    """Return the highest sequence number of an incarnation that a record saw."""
+    """Return the highest sequence number of an incarnation in a frame."""
     document = msgpack.unpackb(frame[1:], raw=False, strict_map_key=False)
     return dict(document.get('c') or ()).get(incarnation, 0)
 

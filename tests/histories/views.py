@@ -200,7 +200,7 @@ def _rows(site: Site, kind: str) -> list[tuple[int | None, Any]]:
 
 
 def find(site: Site, kind: str, number: int) -> EntityView | None:
-    """Return a site's current view of an entity, or None if it is not listed."""
+    """Return a site's current view of an entity, or None if absent."""
     make_view = {'image': image, 'namespace': namespace, 'task': task}[kind]
     return next(
         (

@@ -75,7 +75,7 @@ ADMIN = RequestContext(
 
 
 class Site:
-    """One site: a backend, its data API and the replication part of an agent."""
+    """One site: a backend, its data API and an agent's replication code."""
 
     def __init__(self, world: 'World', name: str):
         self.site = name
@@ -279,7 +279,7 @@ class World:
                 audits.compare(site.records, site.peer(other), site.digests)
 
     def free(self, at: str) -> None:
-        """Delete the data of deleted images from a site's site-local stores."""
+        """Delete the data of deleted images from site-local stores."""
         site = self.at(at)
         cleaner = site_local_stores.SiteLocalStoreCleaner(
             at, site.records, lambda url, store: None, _ANY_AGE_DAYS

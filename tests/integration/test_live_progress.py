@@ -168,7 +168,7 @@ def rows(site, monkeypatch):
 
 
 def wait_for_estimate(site, monkeypatch):
-    """Wait until a site shows the time left for rennes, and return that row."""
+    """Wait until a site shows the time left for rennes, and return the row."""
     polled = []
 
     def tells():
@@ -274,9 +274,7 @@ def test_p7_invalid_progress_from_a_peer_is_not_shown(slow, monkeypatch):
             **rennes.agent.peer_server._calls,
             asking.CALL: lambda peer, document: (
                 requests.append(peer),
-                rennes.agent.peer_server._pack(
-                    {'holdings': next(bad_reports)}
-                ),
+                rennes.agent.peer_server._pack({'reports': next(bad_reports)}),
             )[1],
         },
     )

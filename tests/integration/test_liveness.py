@@ -171,7 +171,8 @@ def test_p9_status_and_health_agree_on_liveness(make, monkeypatch):
     wait(
         lambda: (
             told()
-            and 'nantes is unreachable from this site, but reachable from site rennes'
+            and 'nantes is unreachable from this site, '
+            'but reachable from site rennes'
             in health.summary(paris.agent.status())[1]
         )
     )

@@ -132,7 +132,7 @@ def test_p3_a_site_survives_the_loss_of_a_node(make, redis):
 # -- with a backend that all sites share -------------------------------------
 @pytest.fixture(params=['cockroachdb', 'riak', 'sql'])
 def shared(request, tmp_path):
-    """Return the URL of a shared backend, which may be Glance's SQL database."""
+    """Return the URL of a shared backend, possibly Glance's SQL database."""
     if request.param != 'sql':
         return metadata_backends.url(request.param, tmp_path)
     url = cockroach.database()

@@ -505,7 +505,8 @@ def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
         )
         assert (result.source, result.error) == (
             'paris',
-            'site paris is unreachable; site nantes does not have the image data',
+            'site paris is unreachable; '
+            'site nantes does not have the image data',
         )
         assert result.since and result.retry_seconds
         # The agent of paris counts its chunks on its own schedule.

@@ -35,7 +35,7 @@ def store(request, tmp_path):
 
 
 def dropped(store, kind='image'):
-    """Let an audit quarantine a record that another site permanently deleted."""
+    """Let an audit quarantine a record that a peer permanently deleted."""
     store.create(kind, 'i', lambda present: {'name': 'x'})
     store.is_marked = lambda key, creation: key == f'{kind}/i'
     assert (

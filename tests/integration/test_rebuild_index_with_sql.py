@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8: rebuilding a chunk store index when images are in Glance's SQL database."""
+"""P8: rebuilding a chunk store index when Glance uses its SQL database."""
 
 import types
 
@@ -28,7 +28,7 @@ CONF = {
 
 
 def rebuild(store):
-    """Rebuild the index, run garbage collection and return the reopened store."""
+    """Rebuild the index, run GC and return the reopened store."""
     store.close()
     store.directory.index.unlink()
     stores.rebuild_index(

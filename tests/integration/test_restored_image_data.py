@@ -95,7 +95,7 @@ def test_p8_an_upload_while_the_backup_was_made_stays(paris, monkeypatch):
 
 
 def test_p8_data_of_an_image_with_only_a_deletion_marker_is_freed(paris):
-    """The packs still have the data, and the metadata only a deletion marker."""
+    """The packs have the data, and the metadata only a deletion marker."""
     paris.create(IMAGE, data_of(400_000))
     paris.create(OTHER, data_of(400_000, 2))
     paris.delete(IMAGE)

@@ -174,7 +174,7 @@ def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):
 
 
 def replicate_to(node, manifest, *others):
-    """Read an image at a node, and wait until ``others`` know of the replica."""
+    """Read an image at a node, and wait until ``others`` know of it."""
     wait(lambda: node.records.get('image', IMAGE), 60)
     assert read(node, manifest) == DATA
     node.agent.transfers.fetcher.close_idle_sessions(force=True)
@@ -191,7 +191,7 @@ def replicate_to(node, manifest, *others):
 
 
 def test_p8_the_node_with_the_replica_grants_the_lease(make):
-    """It need not be the node through which the draining site knows the site."""
+    """It need not be the node that the draining site lists as its peer."""
     a, b, paris = make('rennes/a', 'rennes/b', 'paris')
     wait_for_neighbours(b), wait_for_nodes(paris, 'rennes', 2)
     manifest = paris.create(DATA)

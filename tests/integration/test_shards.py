@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P2, P8: a sharded image is complete at no site, but readable at all sites."""
+"""P2, P8: a sharded image is complete nowhere, but readable everywhere."""
 
 import pytest
 from geolab import uploads

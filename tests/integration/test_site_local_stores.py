@@ -58,7 +58,7 @@ def delete(data_api):
 
 
 def freed_by(data_api, free=None, trash_days=0.0):
-    """Run the site-local store cleaner once and return the deleted locations."""
+    """Run the site-local store cleaner once; return the deleted locations."""
     freed = []
     cleaner = site_local_stores.SiteLocalStoreCleaner(
         data_api.records.site,

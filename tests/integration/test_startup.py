@@ -477,7 +477,7 @@ def disk(tmp_path):
 
 
 def test_p3_the_agent_starts_on_a_read_only_disk_and_reports_it(site, disk):
-    """Stored data stays readable, and the agent reports that it is unhealthy."""
+    """Stored data stays readable, and the agent reports the problem."""
     url = f'sqlite:///{disk}/metadata.db'
     site.option('metadata_backend', url)
     site.option('geo_store_datadir', disk / 'chunks')

@@ -42,7 +42,7 @@ MANY = '11111111-2222-3333-4444-88888888888'
 
 
 def part_at(store, image, stored, number=0):
-    """Return the pack file and position of a segment of an image's manifest."""
+    """Return the pack file and position of a manifest segment."""
     view = store.view([image], stored.manifest)
     name = view.manifest().segments[number].name
     place = view.locate([name])[name]

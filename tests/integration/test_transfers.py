@@ -35,7 +35,7 @@ def wait_for_metadata(manifest, *readers):
 
 
 def start_read(site, manifest):
-    """Start a read, and return its first piece and an iterator over the rest."""
+    """Start a read; return its first piece and an iterator over the rest."""
     pieces, _ = ImageReader(
         site.store, IMAGE, manifest, site.agent.storage
     ).read()
@@ -115,7 +115,7 @@ def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
 def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
     sites, monkeypatch
 ):
-    """The part of the manifest that was read on the full disk was not stored."""
+    """The manifest data that was read on the full disk was not stored."""
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
@@ -259,7 +259,7 @@ def test_p5_the_first_bytes_come_with_the_first_answer(sites, monkeypatch):
 
 
 def test_p2_a_read_survives_a_change_of_dedup_scope(sites, monkeypatch):
-    """This happens when the image becomes public and its replica was evicted."""
+    """This happens if the image becomes public and its replica is evicted."""
     paris, rennes, _ = sites
     data = data_of(6_000_000)
     manifest = paris.create(data)

@@ -41,7 +41,7 @@ def zoned(sites):
 
 
 def request_chunks(site, other, manifest):
-    """Request chunks from another site, bypassing the local placement check."""
+    """Request chunks from another site, bypassing local placement checks."""
     with site.agent.peers[other.name].chunks(
         IMAGE, manifest, [manifest]
     ) as frames:
