@@ -55,25 +55,25 @@ some_site = st.integers(0, 59)
 class Convergence(RuleBasedStateMachine):
     """Sites that each have their own metadata backend."""
 
-    engine_name = 'memory'
+    backend_name = 'memory'
 
     @initialize(count=st.integers(2, 5))
     def start(self, count):
         self.names = SITES[:count]
         #: Whether sync alone, without an audit, must make all sites converge.
         self.only_syncs = True
-        self.folder = tempfile.mkdtemp(prefix='geo-converge-')
+        self.directory = tempfile.mkdtemp(prefix='geo-converge-')
         self.wall = 1_000_000
         self.skew = {site: n * 4000 for n, site in enumerate(self.names)}
         self.urls, self.sites, self.backups = {}, {}, {}
         #: (creation, field, dot) of every acknowledged write
-        self.told = set()
+        self.acknowledged = set()
         self.superseded = set()
         #: creations of records that were deleted and recreated
         self.replaced = set()
         for site in self.names:
             self.urls[site] = metadata_backends.url(
-                self.engine_name, self.folder
+                self.backend_name, self.directory
             )
             self.open(site, open_backend(self.urls[site]))
             self.sites[site].update(
@@ -142,7 +142,7 @@ class Convergence(RuleBasedStateMachine):
                     for dot in before.fields.get(field, {})
                 }
             if value is not REMOVED:
-                self.told |= {
+                self.acknowledged |= {
                     (creation, field, dot) for dot in after.fields[field]
                 }
 
@@ -152,7 +152,7 @@ class Convergence(RuleBasedStateMachine):
         kind=st.sampled_from(KINDS),
         aside=st.booleans(),
     )
-    def create_anew(self, site, id, kind, aside):
+    def recreate(self, site, id, kind, aside):
         """Recreate a record, like a deleted namespace, possibly at the key of
         a displaced record.
         """
@@ -220,7 +220,7 @@ class Convergence(RuleBasedStateMachine):
             if other != site
             for fact in facts(store)
         }
-        self.told &= stored
+        self.acknowledged &= stored
 
     @rule(by=some_site, site=some_site)
     def retire(self, by, site):
@@ -235,10 +235,10 @@ class Convergence(RuleBasedStateMachine):
                 retirement.retire(self.sites[by], site, by, force=True)
 
     @rule(site=some_site, source=some_site)
-    def begin_anew_somewhere(self, site, source):
-        self.begin_anew(self.at(site), self.at(source))
+    def rebootstrap_somewhere(self, site, source):
+        self.rebootstrap(self.at(site), self.at(source))
 
-    def begin_anew(self, site, source):
+    def rebootstrap(self, site, source):
         if site == source or not self.retired(source, site):
             return
         self.lost_with(site)
@@ -254,11 +254,11 @@ class Convergence(RuleBasedStateMachine):
             bootstrap.run(store, Wire(store, self.sites[source]))
 
     @rule(site=some_site)
-    def forget_somewhere(self, site):
+    def collect_tombstones_somewhere(self, site):
         self.only_syncs = False
-        self.forget(self.at(site))
+        self.collect_tombstones(self.at(site))
 
-    def forget(self, site):
+    def collect_tombstones(self, site):
         store = self.sites[site]
         for other in self.names:
             if (
@@ -278,7 +278,7 @@ class Convergence(RuleBasedStateMachine):
             tombstone_gc.TombstoneStats(),
         )
         # A deletion that all sites have seen supersedes the values.
-        self.told -= before - set(facts(store))
+        self.acknowledged -= before - set(facts(store))
 
     # -- final checks -------------------------------------------------------
     def teardown(self):
@@ -292,13 +292,13 @@ class Convergence(RuleBasedStateMachine):
         finally:
             for store in self.sites.values():
                 store.backend.close()
-            shutil.rmtree(self.folder, ignore_errors=True)
+            shutil.rmtree(self.directory, ignore_errors=True)
 
     def heal(self):
         for _ in self.names:
             for site, source in itertools.permutations(self.names, 2):
                 if self.retired(source, site):
-                    self.begin_anew(site, source)
+                    self.rebootstrap(site, source)
             for to, source in itertools.permutations(self.names, 2):
                 self.pull(to, source)
         if self.only_syncs:
@@ -312,7 +312,7 @@ class Convergence(RuleBasedStateMachine):
             # collects it once it knows that all sites have seen it.
             for _ in range(2):
                 for site in self.names:
-                    self.forget(site)
+                    self.collect_tombstones(site)
 
     def audit(self, to, source):
         """Audit by Merkle ranges, or record by record if paris takes part."""
@@ -344,7 +344,7 @@ class Convergence(RuleBasedStateMachine):
         stored = set(facts(self.sites['paris']))
         missing = {
             fact
-            for fact in self.told - self.superseded - stored
+            for fact in self.acknowledged - self.superseded - stored
             if fact[0] not in self.replaced
         }
         assert not missing, missing
@@ -369,7 +369,7 @@ EXAMPLES = {'memory': 30, 'sqlite': 15, 'redis': 15}
 )
 def test_p4_sites_converge(name):
     machine = type(
-        f'ConvergenceOn{name}', (Convergence,), {'engine_name': name}
+        f'ConvergenceOn{name}', (Convergence,), {'backend_name': name}
     )
     run_state_machine_as_test(
         machine,

@@ -93,21 +93,21 @@ class Cloud:
     def __init__(self, rtt, liars=()):
         self.rtt = rtt
         self.liars = liars
-        self.told = {}
+        self.positions = {}
         self.writes = 0
         self.measured = {site: set() for site in range(SITES)}
 
-    def run(self, looks, rng):
-        for look in looks:
+    def run(self, checks, rng):
+        for check in checks:
             for site in rng.sample(range(SITES), SITES):
-                for draw in range(2**look, 2 ** (look + 1)):
+                for draw in range(2**check, 2 ** (check + 1)):
                     self.measured[site] |= self._partners(site, draw)
                 if site in self.liars:
-                    self.told[site] = coordinates.decode_position(
+                    self.positions[site] = coordinates.decode_position(
                         [rng.randrange(30_000) for _ in range(3)]
                     )
                 else:
-                    self._look(site)
+                    self._check_position(site)
 
     def _partners(self, site, draw):
         others = {f'{n}': self.rtt[site, n] for n in range(SITES) if n != site}
@@ -115,18 +115,20 @@ class Cloud:
             map(int, overlay.select_gossip_peers(f'{site}', others, (), draw))
         )
 
-    def _look(self, site):
+    def _check_position(self, site):
         position = coordinates.improve_position(
-            self.told.get(site),
+            self.positions.get(site),
             [
-                RTTSample(self.rtt[site, other], self.told[other])
-                for other in sorted(self.measured[site] & self.told.keys())
+                RTTSample(self.rtt[site, other], self.positions[other])
+                for other in sorted(
+                    self.measured[site] & self.positions.keys()
+                )
             ],
             f'{site}',
         )
         if position is not None:
             self.writes += 1
-            self.told[site] = coordinates.decode_position(
+            self.positions[site] = coordinates.decode_position(
                 coordinates.encode_position(position)
             )
 
@@ -135,7 +137,11 @@ class Cloud:
         measured.
         """
         return statistics.median(
-            abs(coordinates.distance(self.told[a], self.told[b]) / took - 1)
+            abs(
+                coordinates.distance(self.positions[a], self.positions[b])
+                / took
+                - 1
+            )
             for (a, b), took in self.rtt.items()
             if b not in self.measured[a] and not {a, b} & {*self.liars}
         )

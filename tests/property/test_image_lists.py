@@ -226,7 +226,7 @@ class CountingBackend(MetadataBackend):
     """Backend wrapper that counts calls and the keys read."""
 
     def __init__(self, backend):
-        self._engine = backend
+        self._backend = backend
         self.traits = backend.traits
         self.calls, self.touched = 0, 0
 
@@ -238,52 +238,52 @@ class CountingBackend(MetadataBackend):
     def get_many(self, keys):
         self.calls += 1
         self.touched += len(keys)
-        return self._engine.get_many(keys)
+        return self._backend.get_many(keys)
 
     def scan_and_get(self, ranges, keys=()):
         self.calls += 1
         self.touched += len(keys)
-        return self._engine.scan_and_get(ranges, keys)
+        return self._backend.scan_and_get(ranges, keys)
 
     def fetch_many(self, ranges):
         self.calls += 1
-        results = self._engine.fetch_many(ranges)
+        results = self._backend.fetch_many(ranges)
         self.touched += sum(len(part) for part in results)
         return results
 
     def put(self, *arguments, **options):
         self.calls += 1
-        return self._engine.put(*arguments, **options)
+        return self._backend.put(*arguments, **options)
 
     def delete(self, *arguments):
         self.calls += 1
-        return self._engine.delete(*arguments)
+        return self._backend.delete(*arguments)
 
     def generation(self):
-        return self._engine.generation()
+        return self._backend.generation()
 
     def indexes(self, prefix):
         self.calls += 1
-        return self._engine.indexes(prefix)
+        return self._backend.indexes(prefix)
 
     def entries(self):
-        return self._engine.entries()
+        return self._backend.entries()
 
     def postings(self):
-        return self._engine.postings()
+        return self._backend.postings()
 
     def repair(self, repair):
-        return self._engine.repair(repair)
+        return self._backend.repair(repair)
 
     def last_number(self):
         self.calls += 1
-        return self._engine.last_number()
+        return self._backend.last_number()
 
     def reset(self):
-        self._engine.reset()
+        self._backend.reset()
 
     def close(self):
-        self._engine.close()
+        self._backend.close()
 
 
 SORT_KEYS = (
@@ -310,7 +310,7 @@ def many():
     store = RecordStore(backend, 'local')
     # Project usage is recounted every ten seconds. Freeze the clock so that no
     # measured call triggers a recount.
-    store._limiter._now = lambda: 0.0
+    store._limiter._projects._now = lambda: 0.0
     data_api = DataAPI(store, NoAgent())
     for number in range(20_000):
         is_owned = number % 1000 == 7

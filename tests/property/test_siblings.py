@@ -22,12 +22,12 @@ class StaleBackend(MetadataBackend):
     """Backend wrapper that may return stale values, like a lagging replica."""
 
     def __init__(self, backend, rng):
-        self._engine, self._rng = backend, rng
+        self._backend, self._rng = backend, rng
         self.traits = backend.traits
         self._before = {}
 
     def get_many(self, keys):
-        values = self._engine.get_many(keys)
+        values = self._backend.get_many(keys)
         for key in keys:
             history = self._before.setdefault(key, [None])
             history.append(values.get(key))
@@ -39,34 +39,34 @@ class StaleBackend(MetadataBackend):
         return values
 
     def put(self, *arguments, **options):
-        return self._engine.put(*arguments, **options)
+        return self._backend.put(*arguments, **options)
 
     def delete(self, key, token=None):
-        self._engine.delete(key, token)
+        self._backend.delete(key, token)
 
     def scan_and_get(self, ranges, keys=()):
-        return self._engine.scan_and_get(ranges)[0], self.get_many(keys)
+        return self._backend.scan_and_get(ranges)[0], self.get_many(keys)
 
     def indexes(self, prefix):
         return []
 
     def entries(self):
-        return self._engine.entries()
+        return self._backend.entries()
 
     def postings(self):
-        return self._engine.postings()
+        return self._backend.postings()
 
     def repair(self, repair):
-        return self._engine.repair(repair)
+        return self._backend.repair(repair)
 
     def last_number(self):
         return 0
 
     def reset(self):
-        self._engine.reset()
+        self._backend.reset()
 
     def close(self):
-        self._engine.close()
+        self._backend.close()
 
 
 @pytest.mark.parametrize('seed', range(20))
