@@ -8,7 +8,7 @@ x-container: &container
     dockerfile: deploy/container/Containerfile
   init: true
   # Debian reserves this number for glance. A mode would not do: runc gives the
-  # mount that of the folder in the image.
+  # mount that of the directory in the image.
   tmpfs: /run/glance-geo:uid=64062,gid=64062
   restart: on-failure
 

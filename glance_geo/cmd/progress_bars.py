@@ -89,7 +89,7 @@ class AgentWithProgress:
         # Progress is optional. The main call reports an agent that fails.
         with contextlib.suppress(errors.GeoError):
             while not finished.wait(_REFRESH_SECONDS):
-                step = self._agent.call('/headway', {}).get(path)
+                step = self._agent.call('/command-progress', {}).get(path)
                 with self._draw_lock:
                     if step and not finished.is_set():
                         draw(*step)

@@ -160,9 +160,9 @@ def get_status(
     """
     live, unreachable_sites, agent_error, missing = [], set(), None, None
     try:
-        response = agent.call('/holdings', {'image': record.id})
+        response = agent.call('/replica-progress', {'image': record.id})
         live, unreachable_sites = (
-            response['holdings'],
+            response['reports'],
             {*response.get('away', ())},
         )
         missing = response.get('missing')

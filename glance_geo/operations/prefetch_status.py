@@ -121,7 +121,7 @@ def get_status(
     agent_error, unreachable = None, set[str]()
     for image in order[:_MAX_LIVE_QUERIES]:
         try:
-            response = agent.call('/holdings', {'image': image})
+            response = agent.call('/replica-progress', {'image': image})
         except errors.Unreachable as error:
             agent_error = str(error)
             break
@@ -129,7 +129,7 @@ def get_status(
         entries, image_info = requests_by_image[image]
         statuses[image] = list(
             _get_image_status(
-                records, image_info, entries, nodes, response['holdings']
+                records, image_info, entries, nodes, response['reports']
             )
         )
     rows = _add_estimates(

@@ -206,7 +206,7 @@ class Agent:
             self.actions.act,
             {
                 '/invite': self.sync_service.invitations.offer,
-                '/holdings': storage.cluster_progress.collect_progress,
+                '/replica-progress': storage.cluster_progress.collect_progress,
                 ARRIVED: self.chunks.handle_imported,
                 claim_verification.CALL: functools.partial(
                     claim_verification.answer, self.syncs.ask

@@ -1,7 +1,7 @@
 ---
 upgrade:
   - |
-    The properties ``geo_holdings`` and ``geo_home`` are reserved like
+    The properties ``geo_replica_sites`` and ``geo_home`` are reserved like
     ``geo_conflicts``: dropped from what clients write, and not shown where
     they were stored.
 fixes:

@@ -109,7 +109,7 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
 
     twins = DuplicateSiteDetector(lyon.records, 'lyon', 'lyon/lyon', connect)
     twins.answering = lambda: [
-        types.SimpleNamespace(standing=lambda: codec.encode(forged))
+        types.SimpleNamespace(get_site_status=lambda: codec.encode(forged))
     ]
     twins.check(lyon.address())
     assert asked == [Address('127.0.0.1', 1)]
@@ -118,7 +118,9 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
 def test_p9_a_twin_is_one_whatever_its_record_is_like():
     log = RecordStore(MemoryBackend(), 'lyon')
     log.create('site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}})
-    twin = types.SimpleNamespace(standing=lambda: b'later', close=lambda: None)
+    twin = types.SimpleNamespace(
+        get_site_status=lambda: b'later', close=lambda: None
+    )
     twins = DuplicateSiteDetector(
         log, 'lyon', 'lyon/lyon', lambda site, address: twin
     )

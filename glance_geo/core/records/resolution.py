@@ -48,7 +48,7 @@ from glance_geo.core.records.record import (
 )
 
 CONFLICTS = 'geo_conflicts'
-COMPUTED = (CONFLICTS, 'geo_holdings', 'geo_home')
+COMPUTED = (CONFLICTS, 'geo_replica_sites', 'geo_home')
 'Properties that are computed when an image is read, and never stored.'
 
 UPLOADING_STATUSES = ('saving', 'uploading', 'importing')

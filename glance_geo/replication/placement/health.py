@@ -131,7 +131,7 @@ class ReplicaHealthMonitor(ImageController):
         placement. Safe to call repeatedly.
         """
         nodes = self._nodes()
-        dead_sites = self._detector.look(nodes.keys())
+        dead_sites = self._detector.refresh(nodes.keys())
         # Compare nodes too: a node can leave while its site remains.
         sites = (
             frozenset(itertools.chain.from_iterable(nodes.values())),

@@ -99,7 +99,7 @@ class ClusterProgress:
         Waits for at most one second for other agents.
 
         :param request: its ``image`` key is the image ID
-        :returns: the replica reports under ``holdings``, the unreachable sites
+        :returns: the replica reports under ``reports``, the unreachable sites
             under ``away``, and a description of missing replicas under
             ``missing``
         """
@@ -115,7 +115,7 @@ class ClusterProgress:
             if site in self._syncs and site not in unreachable
         }
         return {
-            'holdings': [
+            'reports': [
                 *self._local_progress.current_reports(image),
                 *self._poll(
                     image,
@@ -137,7 +137,7 @@ class ClusterProgress:
 
         :param caller: the requesting site. Another site also receives the
             cached reports of this site's other nodes.
-        :returns: the replica reports under the key ``holdings``
+        :returns: the replica reports under the key ``reports``
         :raises PeerMisbehaved: the request has no valid image ID
         """
         image = request.get('image')
@@ -148,7 +148,7 @@ class ClusterProgress:
             )
         assert isinstance(image, str)
         return {
-            'holdings': [
+            'reports': [
                 *self._local_progress.current_reports(image),
                 # A handler never waits for other nodes. Their responses are
                 # cached for the next request.
@@ -227,7 +227,7 @@ class ClusterProgress:
         reports: Reports = ()
         seconds = _UNREACHABLE_SECONDS
         try:
-            received = peer.ask(CALL, {'image': key[0]}).get('holdings')
+            received = peer.ask(CALL, {'image': key[0]}).get('reports')
             reports = _validate_reports(received, key[0], peer.site)
             seconds = (
                 _IDLE_SECONDS

@@ -201,7 +201,7 @@ def serve_local(
     }
     pools['/collect'] = pools['/compact'] = pools['/pins'] = pools['/audit']
     pools['/reach'] = pools['/leave'] = FairThreadPool('sites', _CLAIM_THREADS)
-    pools['/holdings'] = pools['/latest'] = pools['/reach']
+    pools['/replica-progress'] = pools['/latest'] = pools['/reach']
     status_pool = FairThreadPool('status', _STATUS_THREADS)
     try:
         ownership.make_directory(os.path.dirname(path))

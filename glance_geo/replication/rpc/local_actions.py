@@ -50,7 +50,7 @@ class LocalActions:
         self._prober = prober
         self._steps: dict[str, progress_context.Step] = {}
         self._actions = {
-            '/headway': self._progress,
+            '/command-progress': self._progress,
             '/sync': self._sync,
             '/audit': self._audit,
             '/collect': self._collect_garbage,
