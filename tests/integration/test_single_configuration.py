@@ -235,7 +235,7 @@ PROGRAMS = sorted(
     'program', tiers.variants(PROGRAMS, ['api', 'manage'])
 )
 def test_reading_a_configuration_opens_nothing(run, tmp_path, program):
-    """A command run as root must leave no file that glance-api cannot write."""
+    """A root command must leave no file that glance-api cannot write."""
     run(f'from glance.cmd import {program}', 'glance_reads("paris.conf")')
     assert not (tmp_path / 'paris.db').exists()
 
