@@ -16,11 +16,9 @@ _T = TypeVar('_T')
 _WAIT_SECONDS = 7.0
 
 CLOSE_ON_FORK: set[int] = set()
-(
-    'File descriptors that a forked child must close. A lock belongs to the '
-    'open file, so the child would otherwise keep it after its holder has '
-    'died.'
-)
+"""File descriptors that a forked child must close. A lock belongs to the open
+file, so the child would otherwise keep it after its holder has died.
+"""
 
 
 class _ForkGuard:

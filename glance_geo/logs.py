@@ -18,7 +18,8 @@ from glance_geo import forks
 from glance_geo.core import errors, units
 
 TEXT_MAXIMUM = 1000
-('The maximum length of a log message in characters, which prevents flooding.')
+"""The maximum length of a log message in characters, which prevents flooding.
+"""
 _PARTS = re.compile('[:;] ')
 # The maximum number of messages per operation and hour, even if the operation
 # alternates between failure and success.

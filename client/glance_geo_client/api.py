@@ -116,7 +116,9 @@ class Api:
         return response
 
     def call(self, method: str, path: str, **kwargs: Any) -> Document:
-        """Send a request as ``request`` does, and return the parsed JSON body."""
+        """Send a request as ``request`` does, and return the parsed JSON
+        body.
+        """
         response = self.request(method, path, **kwargs)
         try:
             return dict(response.json())
@@ -172,7 +174,9 @@ class Api:
         }
 
     def items(self, path: str, key: str, **query: Any) -> list[Document]:
-        """Fetch all pages of a list and return the items stored under ``key``."""
+        """Fetch all pages of a list and return the items stored under
+        ``key``.
+        """
         return self.get_all_pages(path, key, **query)[key]
 
     def image(self, name: str) -> Document:
@@ -205,5 +209,7 @@ class Api:
         )
 
     def image_id(self, name: str) -> str:
-        """Resolve an image name to its ID. An ID is returned without a lookup."""
+        """Resolve an image name to its ID. An ID is returned without a
+        lookup.
+        """
         return name if re.fullmatch(IMAGE_ID, name) else self.image(name)['id']

@@ -15,7 +15,9 @@ _COLOURS = {
 
 
 def printable(text: str) -> str:
-    """Replace control characters, except newlines, in untrusted text by "?"."""
+    """Replace control characters, except newlines, in untrusted text by
+    "?".
+    """
     return ''.join(c if c.isprintable() or c == '\n' else '?' for c in text)
 
 

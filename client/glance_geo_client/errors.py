@@ -5,7 +5,9 @@ import enum
 
 
 class Exit(enum.IntEnum):
-    """Exit status of a command; ``doc/source/scope.rst`` explains each value."""
+    """Exit status of a command; ``doc/source/scope.rst`` explains each
+    value.
+    """
 
     DONE = 0
     FAILED = 1
@@ -28,7 +30,9 @@ class UsageInvalid(ClientError):
 
 
 class Unavailable(ClientError):
-    """A site is unreachable or returned a server error; a retry may succeed."""
+    """A site is unreachable or returned a server error; a retry may
+    succeed.
+    """
 
 
 class RequestRejected(ClientError):

@@ -59,7 +59,9 @@ def bar(label: str, total: int | None) -> Any:
 
 @contextlib.contextmanager
 def elapsed(label: str) -> Iterator[None]:
-    """Show a label and the elapsed time on the terminal while the block runs."""
+    """Show a label and the elapsed time on the terminal while the block
+    runs.
+    """
     finished = threading.Event()
 
     def tick() -> None:

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the IPFS clients and the agent's IPFS backend from the configuration."""
+"""Builds the IPFS clients and the agent's IPFS backend from the
+configuration.
+"""
 
 from __future__ import annotations
 

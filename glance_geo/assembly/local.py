@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connects glance-api and the command-line tool to the agent on the same node."""
+"""Connects glance-api and the command-line tool to the agent on the same
+node.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,9 @@ _local_agents: dict[str, LocalAgent] = {}
 
 
 def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
-    """Return the process-wide client for the agent's Unix socket on this node."""
+    """Return the process-wide client for the agent's Unix socket on this
+    node.
+    """
     from glance_geo.replication.rpc.local import LocalAgent
 
     registration.register(conf)
@@ -30,7 +34,9 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
 
 
 def known_sites(conf: cfg.ConfigOpts) -> set[str]:
-    """Return the names of this site and of all sites in the ``peers`` option."""
+    """Return the names of this site and of all sites in the ``peers``
+    option.
+    """
     return {
         conf[options.GROUP].site_name,
         *(site for site, _, _ in agent_options.peers(conf)),

@@ -174,7 +174,9 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
 
 
 def create_sql_record_tables(conf: cfg.ConfigOpts) -> None:
-    """Create the agents' tables in Glance's CockroachDB database, if missing."""
+    """Create the agents' tables in Glance's CockroachDB database, if
+    missing.
+    """
     from glance_geo.db.backends import open_backend
 
     open_backend(conf.database.connection).close()

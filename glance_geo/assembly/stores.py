@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Opens the node's chunk store, and enforces placement on reads and uploads."""
+"""Opens the node's chunk store, and enforces placement on reads and
+uploads.
+"""
 
 from __future__ import annotations
 

@@ -174,10 +174,10 @@ def _format_create_warnings(result):
     """Yield a message with advice for the data that a new bundle lacks."""
     if result.unavailable:
         yield (
-            f'This node has no complete replica of '
-            f'{_format_images(result.unavailable)}, so the bundle has only the '
-            f'data that is present. Use --fetch to download the rest from '
-            f'other sites first.'
+            'This node has no complete replica of '
+            f'{_format_images(result.unavailable)}, so the bundle has only '
+            'the data that is present. Use --fetch to download the rest '
+            'from other sites first.'
         )
     if result.omitted:
         yield (
@@ -248,8 +248,8 @@ def _format_import_warnings(result):
         )
     if result.store_full_error:
         yield (
-            f'{result.store_full_error}. The data imported so far is kept. Free some '
-            f'space, and run the command again.'
+            f'{result.store_full_error}. The data imported so far is kept. '
+            'Free some space, and run the command again.'
         )
     if result.incomplete:
         yield (
@@ -258,8 +258,9 @@ def _format_import_warnings(result):
         )
     if result.stale_reason:
         yield (
-            f'This site currently rejects writes: {result.stale_reason}. If no '
-            f'other site is reachable, "glance-geo site resume" allows writes.'
+            f'This site currently rejects writes: {result.stale_reason}. If '
+            'no other site is reachable, "glance-geo site resume" allows '
+            'writes.'
         )
 
 

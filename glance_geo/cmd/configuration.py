@@ -88,7 +88,8 @@ def read(
             project=PROJECT,
             prog=program,
             description=description,
-            epilog=f'example: {program} --config-file {_DEFAULT_DIRECTORY}/{_FILES[-1]}',
+            epilog=f'example: {program} --config-file '
+            f'{_DEFAULT_DIRECTORY}/{_FILES[-1]}',
             default_config_files=default_files(),
             default_config_dirs=cfg.find_config_dirs(PROJECT, PROGRAM),
         )

@@ -82,9 +82,10 @@ def _format_unfinished(site, status):
     text = f'Do not switch site {site} off yet: {status.blocked_reason}.'
     if status.seconds_left:
         text += (
-            f' Handed off {cells.size(status.bytes_handed_off, status.bytes)}. '
-            f'The rest will take about {cells.duration(status.seconds_left)} '
-            f'at {cells.rate(status.bytes_per_second)}.'
+            ' Handed off '
+            f'{cells.size(status.bytes_handed_off, status.bytes)}. The rest '
+            f'will take about {cells.duration(status.seconds_left)} at '
+            f'{cells.rate(status.bytes_per_second)}.'
         )
     return text
 

@@ -94,7 +94,10 @@ def _library_problems(unused: Collection[str]) -> Iterator[str]:
         # Builds from git have pre-release numbers, so compare the base
         # version.
         if installed and installed.base_version not in requirement.specifier:
-            yield f'{requirement.name} is {installed}, and {requirement} is needed'
+            yield (
+                f'{requirement.name} is {installed}, and {requirement} is '
+                'needed'
+            )
 
 
 def is_glance_newer() -> bool:
@@ -104,7 +107,9 @@ def is_glance_newer() -> bool:
 
 
 def warn_if_glance_duplicated() -> None:
-    """Log a warning if Glance is installed more than once on the Python path."""
+    """Log a warning if Glance is installed more than once on the Python
+    path.
+    """
     versions = {
         os.path.realpath(
             str(distribution.locate_file(''))

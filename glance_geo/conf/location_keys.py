@@ -87,7 +87,9 @@ def _next_snapshot(
     file: tuple[int, ...],
     keys: Mapping[str, bytes],
 ) -> _KeySnapshot:
-    """Return the snapshot of a changed file, with its recently removed keys."""
+    """Return the snapshot of a changed file, with its recently removed
+    keys.
+    """
     if before is None:
         return _KeySnapshot(file, keys, {}, 0.0)
     if list(before.keys.items()) == list(keys.items()):
@@ -204,7 +206,9 @@ class LocationKeys:
         return before
 
     def _last_valid(self, error: Exception) -> _KeySnapshot:
-        """Report that the file is unusable, and return its last valid content."""
+        """Report that the file is unusable, and return its last valid
+        content.
+        """
         text = (
             str(error)
             if isinstance(error, errors.GeoError)

@@ -27,7 +27,9 @@ def _program(conf: cfg.ConfigOpts) -> str:
 
 
 def is_geo_program(conf: cfg.ConfigOpts) -> bool:
-    """Return True if this process is a glance-geo program, such as the agent."""
+    """Return True if this process is a glance-geo program, such as the
+    agent.
+    """
     return _program(conf).startswith(_COMMAND)
 
 

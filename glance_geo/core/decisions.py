@@ -34,7 +34,9 @@ from glance_geo.core.records.resolution import resolved_values
 
 
 def zone_of(record: Record | None) -> str:
-    """Return the zone that a site record declares, or '' if it declares none."""
+    """Return the zone that a site record declares, or '' if it declares
+    none.
+    """
     site_fields = (
         {} if record is None else resolved_values(record).get('site') or {}
     )
@@ -142,7 +144,8 @@ class Placement:
         if self._image_info.default_origin is not None:
             decision = dataclasses.replace(
                 decision,
-                reason=f'{decision.reason} ({self._image_info.default_origin})',
+                reason=f'{decision.reason} '
+                f'({self._image_info.default_origin})',
             )
         if decision.required and not decision.shard or not decision.allowed:
             return decision
@@ -219,14 +222,16 @@ class Placement:
         """
         if not self.is_in_zones(site):
             raise errors.PlacementForbidden.public(
-                f'the data of image {self._image_info.image} may not be stored at '
-                f'site {site}, which is outside geo_zones='
-                f'{",".join(self._zones)}. Use a site in those zones, or '
-                f'change the property'
+                f'the data of image {self._image_info.image} may not be '
+                f'stored at site {site}, which is outside '
+                f'geo_zones={",".join(self._zones)}. Use a site in those '
+                'zones, or change the property'
             )
 
     def _zone(self, site: str) -> str:
-        """Return a site's zone, or '' if the decision does not depend on it."""
+        """Return a site's zone, or '' if the decision does not depend on
+        it.
+        """
         if policy.is_in_zones(self._zones, site):
             return ''
         try:

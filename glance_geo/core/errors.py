@@ -152,7 +152,9 @@ class ChunkCorrupt(GeoError):
 
 
 class ManifestInvalid(GeoError):
-    """A manifest (the list of an image's chunks) is malformed or inconsistent."""
+    """A manifest (the list of an image's chunks) is malformed or
+    inconsistent.
+    """
 
 
 class CIDInvalid(GeoError):

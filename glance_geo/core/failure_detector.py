@@ -18,10 +18,9 @@ The caller supplies all times; this module reads no clock.
 from collections.abc import Mapping
 
 GRACE_SECONDS = 10.0
-(
-    'Seconds without a response that are tolerated. An agent restart takes '
-    'less time.'
-)
+"""Seconds without a response that are tolerated. An agent restart takes less
+time.
+"""
 # The fraction of requests that a good link loses, and that the worst usable
 # link loses.
 _MIN_LOSS_RATE, _MAX_LOSS_RATE = 0.001, 0.3

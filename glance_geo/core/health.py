@@ -15,15 +15,13 @@ from glance_geo.core.images.progress import ReplicaState
 _MIN_FREE_BYTES = 64 * 1024 * 1024
 
 EXPIRY_DAYS = 30
-'Certificates that expire within this many days are reported.'
+"""Certificates that expire within this many days are reported."""
 
 
 CLOCK_SECONDS = 60
-(
-    'Clock differences above this many seconds are reported, because '
-    'certificate validity, revocations and the order of listings depend on '
-    'the clock.'
-)
+"""Clock differences above this many seconds are reported, because certificate
+validity, revocations and the order of listings depend on the clock.
+"""
 
 
 class Level(IntEnum):
@@ -41,7 +39,7 @@ class Readiness(StrEnum):
 
     READY = 'ready'
     DEGRADED = 'degraded'
-    'The node serves local requests, but a problem needs attention.'
+    """The node serves local requests, but a problem needs attention."""
     FAILING = 'failing'
 
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import TypeVar
 
 Step = tuple[str, int, int]
-'A progress report: (kind of item, number done, total number).'
+"""A progress report: (kind of item, number done, total number)."""
 _Item = TypeVar('_Item')
 _watcher: contextvars.ContextVar[Callable[[Step], object]]
 _watcher = contextvars.ContextVar('watcher', default=lambda step: None)

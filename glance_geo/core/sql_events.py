@@ -14,18 +14,16 @@ class SQLEvent(StrEnum):
     """
 
     RETRY = 'sql:retry'
-    'A transaction was retried after a conflict or a lost connection.'
+    """A transaction was retried after a conflict or a lost connection."""
     FAILURE = 'sql:failure'
-    'A database call failed and was not retried any further.'
+    """A database call failed and was not retried any further."""
     COMMITTED = 'sql:committed'
-    ('The response to a commit was lost, and the transaction had committed.')
+    """The response to a commit was lost, and the transaction had committed."""
     ABORTED = 'sql:aborted'
-    (
-        'The response to a commit was lost, and the transaction had not '
-        'committed.'
-    )
+    """The response to a commit was lost, and the transaction had not
+    committed.
+    """
     UNKNOWN = 'sql:unknown'
-    (
-        'The response to a commit was lost, and the outcome could not be '
-        'determined.'
-    )
+    """The response to a commit was lost, and the outcome could not be
+    determined.
+    """

@@ -12,7 +12,8 @@ import uuid
 from typing import NamedTuple, NewType
 
 NodeName = NewType('NodeName', str)
-('A node name of the form ``<site>/<node>``, which is unique in the cluster.')
+"""A node name of the form ``<site>/<node>``, which is unique in the cluster.
+"""
 
 _ORDER = re.compile(r'[1-9][0-9]{0,12}', re.ASCII)
 

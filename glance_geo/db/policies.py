@@ -39,7 +39,9 @@ def list_rules() -> list[policy.RuleDefault]:
 
 
 def _register(enforcer: policy.Enforcer) -> None:
-    """Register the rules with one of Glance's enforcers. Safe to call again."""
+    """Register the rules with one of Glance's enforcers. Safe to call
+    again.
+    """
     for rule in _RULES:
         if rule.name not in enforcer.registered_rules:
             enforcer.registered_rules[rule.name] = copy.deepcopy(rule)

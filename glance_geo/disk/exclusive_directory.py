@@ -49,7 +49,7 @@ def locked(directory: Path, purpose: str) -> Iterator[None]:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
             raise errors.ConfigurationInvalid(
-                f'another {purpose} is being created in {directory}: wait for it '
-                'to finish'
+                f'another {purpose} is being created in {directory}: wait '
+                'for it to finish'
             ) from error
         yield

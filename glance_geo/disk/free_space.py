@@ -13,10 +13,9 @@ from typing import IO
 from glance_geo.core import errors, units
 
 RESERVE = 64 * 1024 * 1024
-(
-    "The free space in bytes that an export must leave for the site's own "
-    'operation.'
-)
+"""The free space in bytes that an export must leave for the site's own
+operation.
+"""
 _CHECK_INTERVAL_BYTES = 1024 * 1024
 
 

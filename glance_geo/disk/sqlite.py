@@ -23,7 +23,7 @@ from glance_geo.disk import ownership
 from glance_geo.disk.write_queue import WriteQueue
 
 BUSY_SECONDS = 60.0
-"Seconds that a process waits for another process's database lock."
+"""Seconds that a process waits for another process's database lock."""
 _TURN_SECONDS = 10.0
 _FORK_SECONDS = 75.0
 # Limited because each idle connection has its own page cache.
@@ -354,7 +354,9 @@ class ConnectionPool:
         return connection
 
     def release(self, connection: sqlite3.Connection) -> None:
-        """Return a connection that was borrowed with ``acquire`` to the pool."""
+        """Return a connection that was borrowed with ``acquire`` to the
+        pool.
+        """
         self._pools[os.getpid()].release(
             connection, not (self._closed or connection.in_transaction)
         )

@@ -239,8 +239,8 @@ def _read_previous(
         return None
     if previous.node != node:
         raise errors.ConfigurationInvalid(
-            f'{directory} contains the backup of node {previous.node}, but this '
-            f'node is {node}: use a separate directory for each node'
+            f'{directory} contains the backup of node {previous.node}, but '
+            f'this node is {node}: use a separate directory for each node'
         )
     for has, keeps, part_name in (
         (previous.metadata, with_metadata, 'metadata'),
@@ -248,8 +248,9 @@ def _read_previous(
     ):
         if has is not None and not keeps:
             raise errors.ConfigurationInvalid(
-                f'{directory} contains a backup with {part_name}, which must not be '
-                f'replaced by a backup without {part_name}: use another directory'
+                f'{directory} contains a backup with {part_name}, which must '
+                f'not be replaced by a backup without {part_name}: use '
+                'another directory'
             )
     return previous
 
@@ -257,12 +258,14 @@ def _read_previous(
 def _make_data_loss_error(
     directory: Path, previous: Backup, part_name: str
 ) -> errors.ConfigurationInvalid:
-    """Return the error that protects a backup of data that the node has lost."""
+    """Return the error that protects a backup of data that the node has
+    lost.
+    """
     return errors.ConfigurationInvalid(
-        f"this node's {part_name} does not descend from the one in the backup of "
-        f'{previous.made} in {directory}: it was lost or rolled back. The backup '
-        'was kept: restore it with "glance-geo backup restore", or use '
-        'another directory'
+        f"this node's {part_name} does not descend from the one in the "
+        f'backup of {previous.made} in {directory}: it was lost or rolled '
+        'back. The backup was kept: restore it with "glance-geo backup '
+        'restore", or use another directory'
     )
 
 
@@ -273,7 +276,9 @@ def _add_metadata(
     records: BackendReader,
     progress: ProgressReporter,
 ) -> Backup:
-    """Export the records to a new file, and return the backup with that file."""
+    """Export the records to a new file, and return the backup with that
+    file.
+    """
     # Read the vector first: concurrent writes may or may not be in the file,
     # so the vector must not cover them.
     vector = records.vector()
@@ -318,7 +323,9 @@ def _remove_stale(directory: Path, backup: Backup) -> None:
 
 
 def path_of(directory: Path, file: BackupFile, backup: Backup) -> Path:
-    """Return the path of a backup's metadata file or of one of its pack files."""
+    """Return the path of a backup's metadata file or of one of its pack
+    files.
+    """
     return (
         directory if file == backup.metadata else packs_directory(directory)
     ) / (file.name)

@@ -172,8 +172,9 @@ class ChunkImporter:
             required_bytes = image.entry.stored * len(missing) // max(1, total)
             if required_bytes > free_bytes:
                 rejected[image.id] = (
-                    f'the image needs {units.size(required_bytes)} more, but only '
-                    f'{units.size(max(0, free_bytes))} is free for replicas'
+                    f'the image needs {units.size(required_bytes)} more, but '
+                    f'only {units.size(max(0, free_bytes))} is free for '
+                    'replicas'
                 )
                 if image.is_new:
                     self._store.drop_replica(*image.key)

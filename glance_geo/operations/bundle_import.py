@@ -143,7 +143,9 @@ def open_bundle(
 
 # -- previewing the records ---------------------------------------------------
 class _BundleRecordSource:
-    """Presents a bundle's records through the interface of a replication peer."""
+    """Presents a bundle's records through the interface of a replication
+    peer.
+    """
 
     def __init__(self, verified: VerifiedBundle, local_vector: Context):
         bundle = verified.bundle
@@ -173,7 +175,9 @@ class _BundleRecordSource:
         bootstrap: bool | str = False,
         **resume_options: Any,
     ) -> Iterator[_BundleRecordSource]:
-        """Open a stream of the bundle's records, like ``PeerClient.records``."""
+        """Open a stream of the bundle's records, like
+        ``PeerClient.records``.
+        """
         yield self
 
     def __iter__(self) -> Iterator[bytes]:
@@ -230,7 +234,9 @@ def _preview(
     images: Iterable[BundleImage],
     frames: Mapping[str, list[bytes]],
 ) -> RecordStore:
-    """Return an in-memory store with the images' records as after the import."""
+    """Return an in-memory store with the images' records as after the
+    import.
+    """
     keys = [f'site/{node.site}', *itertools.chain(*map(_keys, images))]
     preview = RecordStore(MemoryBackend(), node.site)
     for record in node.records.states(keys):
@@ -247,7 +253,9 @@ def _preview(
 def _select_images(
     node: ImportTarget, images: Iterable[BundleImage], records: RecordStore
 ) -> tuple[list[ImportCandidate], dict[str, str]]:
-    """Return the images that this site may store, and why others are rejected."""
+    """Return the images that this site may store, and why others are
+    rejected.
+    """
     selected, rejected = [], {}
     for entry in images:
         try:
@@ -282,7 +290,9 @@ def _select_images(
 def _prepare(
     verified: VerifiedBundle, node: ImportTarget
 ) -> tuple[_BundleRecordSource, list[ImportCandidate], dict[str, str]]:
-    """Return the bundle's record source, and the selected and rejected images."""
+    """Return the bundle's record source, and the selected and rejected
+    images.
+    """
     source = _BundleRecordSource(verified, node.records.vector())
     images = verified.bundle.images
     frames = _collect_image_records(verified.bundle, source, node.site)
@@ -377,7 +387,9 @@ def _pull(
     agent: AgentCalls | None,
     progress: ProgressReporter,
 ) -> int:
-    """Merge the bundle's records, and return how many local records changed."""
+    """Merge the bundle's records, and return how many local records
+    changed.
+    """
     done = 0
 
     def ask(site: str) -> LatestWrite | None:

@@ -167,8 +167,8 @@ def _make_change(
     }
     if resolution.site not in written:
         raise errors.ConfigurationInvalid(
-            f'no value of {name} was written at site {resolution.site}; sites: '
-            + ', '.join(sorted(written))
+            f'no value of {name} was written at site {resolution.site}; '
+            'sites: ' + ', '.join(sorted(written))
         )
     return {field: written[resolution.site]}
 

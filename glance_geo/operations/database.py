@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Manages the schema and data placement of Glance's database on CockroachDB."""
+"""Manages the schema and data placement of Glance's database on
+CockroachDB.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any

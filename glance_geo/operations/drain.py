@@ -101,7 +101,9 @@ def drain(
 
 
 def cancel(agent: AgentCalls) -> None:
-    """Cancel the drain of this site, so that it stays in service. Idempotent."""
+    """Cancel the drain of this site, so that it stays in service.
+    Idempotent.
+    """
     agent.call('/stay', {})
 
 

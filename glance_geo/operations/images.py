@@ -74,8 +74,8 @@ def find(records: RecordReader, id_or_name: str, site: str) -> Record:
         return matches[0]
     if matches:
         raise errors.ConfigurationInvalid(
-            f'{len(matches)} images have the name {id_or_name}; specify one by its '
-            'ID: ' + ', '.join(sorted(image.id for image in matches))
+            f'{len(matches)} images have the name {id_or_name}; specify one '
+            'by its ID: ' + ', '.join(sorted(image.id for image in matches))
         )
     raise errors.ConfigurationInvalid(
         f'no image {id_or_name} at site {site}: check the name or ID with '

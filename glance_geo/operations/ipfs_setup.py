@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Configures a Kubo (IPFS) node for a private network of the operator's sites."""
+"""Configures a Kubo (IPFS) node for a private network of the operator's
+sites.
+"""
 
 import dataclasses
 import json
@@ -136,7 +138,9 @@ def _init(program: str, repo: Path) -> None:
 
 
 def _with_http(api: str | list[str]) -> str:
-    """Return an RPC address in the form that the ``ipfs_api`` option expects."""
+    """Return an RPC address in the form that the ``ipfs_api`` option
+    expects.
+    """
     first = api if isinstance(api, str) else api[0]
     return first if first.startswith('/unix/') else f'{first}/http'
 

@@ -83,8 +83,8 @@ def invite(
     )
     if address is None:
         raise errors.ConfigurationInvalid(
-            f'site {local_site} does not advertise an address: set [glance_geo] '
-            'advertise_address, and restart its agent'
+            f'site {local_site} does not advertise an address: set '
+            '[glance_geo] advertise_address, and restart its agent'
         )
     trusted = agent.call('/status', {})['certificate']['trusted_cas']
     name = identity.authority_name(ca_dir)
@@ -134,17 +134,19 @@ def accept(text: str, site: str, paths: Sequence[str]) -> Token:
     token_certificate = token.certificate
     if token_certificate.site != site:
         raise errors.ConfigurationInvalid(
-            f'the token invites site {token_certificate.site}, but [glance_geo] site_name '
-            f'is {site}: correct the option, or use the token for this site'
+            f'the token invites site {token_certificate.site}, but '
+            f'[glance_geo] site_name is {site}: correct the option, or use '
+            'the token for this site'
         )
     if _has_keys(site, paths, token_certificate):
         return token
     if token_certificate.expires_at <= time.time_ns() // 1000:
         raise errors.ConfigurationInvalid(
-            f'the token expired {certificates.date(token_certificate.expires_at)}, and the local '
-            f'time is {certificates.date(time.time_ns() // 1000)}; if the '
-            f'clock is correct, run "glance-geo site invite {site}" at site '
-            f'{token.inviter} to get a new token'
+            'the token expired '
+            f'{certificates.date(token_certificate.expires_at)}, and the '
+            f'local time is {certificates.date(time.time_ns() // 1000)}; if '
+            f'the clock is correct, run "glance-geo site invite {site}" at '
+            f'site {token.inviter} to get a new token'
         )
     identity.write_keys(_fetch(token, site), *paths)
     return token

@@ -59,8 +59,8 @@ def _next_step(status: Mapping[str, Any]) -> str:
     mismatches = status['mismatches'].values()
     if any('unreported' in mismatch for mismatch in mismatches):
         return (
-            'Check the sites that are "unreported" first: they have not reported '
-            'their location keys. Run "glance-geo check" there.'
+            'Check the sites that are "unreported" first: they have not '
+            'reported their location keys. Run "glance-geo check" there.'
         )
     if mismatches:
         return (

@@ -162,8 +162,9 @@ def _raise_if_unreadable(
     """
     if unreadable:
         raise errors.MigrationIncomplete(
-            f'{len(unreadable)} records of {origin} are unreadable or invalid and '
-            f'were skipped; all others were processed: {_format_keys(unreadable)} '
+            f'{len(unreadable)} records of {origin} are unreadable or '
+            'invalid and were skipped; all others were processed: '
+            f'{_format_keys(unreadable)} '
             f'({next(iter(unreadable.values()))}){suffix}'
         )
 
@@ -185,6 +186,6 @@ def _raise_if_differing(differing: Collection[str], total: int) -> None:
             'the command again'
         )
     raise errors.MigrationIncomplete(
-        f'{len(differing)} of {total} records differ: {_format_keys(differing)}. '
-        f'{advice}'
+        f'{len(differing)} of {total} records differ: '
+        f'{_format_keys(differing)}. {advice}'
     )

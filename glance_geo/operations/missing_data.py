@@ -257,12 +257,16 @@ class MissingChunks:
         return stored is not None
 
     def pop_manifest_chunks(self) -> Iterator[ChunkHandle]:
-        """Yield the remaining manifest segments, removing each from the set."""
+        """Yield the remaining manifest segments, removing each from the
+        set.
+        """
         for view, names in self._walk():
             yield from self._pop_all(view, names[:1])
 
     def pop_data_chunks(self) -> Iterator[ChunkHandle]:
-        """Yield the remaining image data chunks, removing each from the set."""
+        """Yield the remaining image data chunks, removing each from the
+        set.
+        """
         for view, names in self._walk():
             yield from self._pop_all(view, names[1:])
 

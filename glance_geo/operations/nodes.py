@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists the nodes of this site, and removes nodes that are permanently gone."""
+"""Lists the nodes of this site, and removes nodes that are permanently
+gone.
+"""
 
 import dataclasses
 from collections.abc import Sequence
@@ -66,9 +68,9 @@ def remove(
     if lost and not force:
         raise errors.PeerRefused(
             f'node {node} may have the only replica of some '
-            f'images{retirement.describe_sole_replicas(lost)}. Start the node until '
-            'other nodes have replicas, or use --force to accept the loss '
-            'of these images'
+            f'images{retirement.describe_sole_replicas(lost)}. Start the '
+            'node until other nodes have replicas, or use --force to accept '
+            'the loss of these images'
         )
     node_registry.remove_node(records.local_state, node)
     records.update(

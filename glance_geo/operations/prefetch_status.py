@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports the progress of prefetch requests, and estimates their completion."""
+"""Reports the progress of prefetch requests, and estimates their
+completion.
+"""
 
 import dataclasses
 import math
@@ -144,7 +146,9 @@ def get_status(
 
 
 def _get_image_info(records: RecordReader, image: str) -> ImageInfo | None:
-    """Return an image's local information; None if it is deleted or unknown."""
+    """Return an image's local information; None if it is deleted or
+    unknown.
+    """
     for record in records.states([f'image/{image}']):
         if isinstance(record, Record) and not record.is_marker:
             image_info = read_image_info(record)

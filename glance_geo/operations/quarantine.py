@@ -87,7 +87,9 @@ def record_of(entry: QuarantineEntry) -> Record | None:
 
 
 def values_of(entry: QuarantineEntry) -> dict[str, Any] | None:
-    """Return field -> value of a quarantined record; None if it is unreadable."""
+    """Return field -> value of a quarantined record; None if it is
+    unreadable.
+    """
     record = record_of(entry)
     return None if record is None or record.sealed else resolved_values(record)
 
@@ -239,7 +241,9 @@ def reset_metadata(records: RecordStore) -> None:
 
 
 def suggest_action(entry: QuarantineEntry) -> str:
-    """Return a short hint on what an operator can do with a quarantine entry."""
+    """Return a short hint on what an operator can do with a quarantine
+    entry.
+    """
     if entry.kind == UNREADABLE:
         return 'audit, or discard'
     if entry.kind == REFUSED:

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists and reverts the metadata writes of a site that is no longer trusted."""
+"""Lists and reverts the metadata writes of a site that is no longer
+trusted.
+"""
 
 from collections.abc import Sequence
 from typing import Any

@@ -237,7 +237,9 @@ def resume(records: RecordStore) -> str | None:
 
 
 def describe_rejoin(records: SiteRecords, site: str) -> str:
-    """Return instructions for bringing a retired site back into the cluster."""
+    """Return instructions for bringing a retired site back into the
+    cluster.
+    """
     since = membership.retired(records.get('site', site))
     return f'{membership.rejoin_instructions(records, site, since or {})}.'
 

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Statistics, checks, repair and garbage collection of a node's chunk store."""
+"""Statistics, checks, repair and garbage collection of a node's chunk
+store.
+"""
 
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence

@@ -49,7 +49,9 @@ class TransferQueues:
 def list_transfers(
     agent: AgentCalls,
 ) -> tuple[list[TransferSummary], TransferQueues]:
-    """Return this node's transfer totals and pauses, and its bandwidth queues."""
+    """Return this node's transfer totals and pauses, and its bandwidth
+    queues.
+    """
     return _parse_state(agent.call('/transfers', {}))
 
 

@@ -49,7 +49,9 @@ class TrashedImage:
 
 
 def _get_expiry(record: Record, days: float) -> float | None:
-    """Return when an image leaves the trash; None if it is not in the trash."""
+    """Return when an image leaves the trash; None if it is not in the
+    trash.
+    """
     deleted_us = resolution.conflicting_deletion_time(record)
     if deleted_us is None:
         return None
@@ -160,16 +162,18 @@ def _choose_source(
         if home is not None:
             return origin, candidate, home
     raise errors.ConfigurationInvalid(
-        f'image {image_info.image} cannot be restored: no site reports a complete '
-        'replica of its data. If a disconnected or drained site has one, '
-        'restore the image there'
+        f'image {image_info.image} cannot be restored: no site reports a '
+        'complete replica of its data. If a disconnected or drained site '
+        'has one, restore the image there'
     )
 
 
 def _find_source_site(
     records: RecordStore, image_info: ImageInfo
 ) -> str | None:
-    """Return a site that reports having an image's data, preferring this site."""
+    """Return a site that reports having an image's data, preferring this
+    site.
+    """
     # A drained site may have been switched off since its last report.
     sites = [
         site

@@ -152,7 +152,9 @@ class Agent:
         self._expiry: CertificateMonitor | None = None
 
     def _peer_server(self) -> PeerServer:
-        """Create the WSGI application that handles requests from other agents."""
+        """Create the WSGI application that handles requests from other
+        agents.
+        """
         exchange, storage = self.sync_service, self.storage
         return PeerServer(
             self.site,
@@ -181,7 +183,9 @@ class Agent:
         )
 
     def _actions(self) -> LocalActions:
-        """Create the handler of maintenance requests from glance-geo commands."""
+        """Create the handler of maintenance requests from glance-geo
+        commands.
+        """
         exchange, storage = self.sync_service, self.storage
         return LocalActions(
             self.site,
@@ -197,7 +201,9 @@ class Agent:
         )
 
     def _local_server(self) -> LocalServer:
-        """Create the WSGI application that serves glance-api and glance-geo."""
+        """Create the WSGI application that serves glance-api and
+        glance-geo.
+        """
         storage, traffic = self.storage, self.transfers.traffic
         return LocalServer(
             storage,
@@ -365,7 +371,9 @@ class Agent:
         self.storage.watcher.changed()
 
     def _on_site_reachable(self) -> None:
-        """Retry failed downloads, because a site has become reachable again."""
+        """Retry failed downloads, because a site has become reachable
+        again.
+        """
         self.chunks.retry_now()
         self.storage.ipfs.retry_now()
 
@@ -401,7 +409,9 @@ class Agent:
         ]
 
     def status(self) -> dict[str, Any]:
-        """Return the agent's status report, as shown by ``glance-geo status``."""
+        """Return the agent's status report, as shown by ``glance-geo
+        status``.
+        """
         credentials = self._credentials
         report = {
             'site': self.site,

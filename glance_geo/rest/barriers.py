@@ -85,9 +85,9 @@ def _has_seen(call: Call) -> bool:
     except ValueError as error:
         raise ApiError(
             400,
-            f'The token is not a valid version of image {call.path_argument}. Send '
-            f'the value that GET /v2/geo/images/{call.path_argument}/version '
-            'returned.',
+            'The token is not a valid version of image '
+            f'{call.path_argument}. Send the value that GET '
+            f'/v2/geo/images/{call.path_argument}/version returned.',
         ) from error
     image = call.find(call.path_argument)
     return image is not None and barriers.has_arrived(image.record, writes)

@@ -103,11 +103,15 @@ class Call:
 
     @functools.cached_property
     def sees_details(self) -> bool:
-        """Whether the caller may see node names and internal error messages."""
+        """Whether the caller may see node names and internal error
+        messages.
+        """
         return self.is_allowed(policies.GET_DETAILS)
 
     def find(self, image: str) -> Image | None:
-        """Return an image by ID, or None if missing or hidden from the caller."""
+        """Return an image by ID, or None if missing or hidden from the
+        caller.
+        """
         document = self.glance.show(image)
         if document is None:
             return None

@@ -42,7 +42,9 @@ class GlanceImages:
         self._request = request
 
     def show(self, image: str) -> ImageDocument | None:
-        """Return an image by ID, or None if missing or hidden from the caller."""
+        """Return an image by ID, or None if missing or hidden from the
+        caller.
+        """
         response = self._send(self._subrequest(f'/{image}'))
         return None if response.status_int in _HIDDEN else _document(response)
 

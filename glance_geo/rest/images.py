@@ -37,11 +37,11 @@ ROUTES = Routes()
 _PAGE_SECONDS = 5.0
 # The errors that sites report can reveal addresses, paths and other images.
 _USER_MESSAGES = {
-    ReplicaState.FAILED: 'The site could not download the image and will retry '
-    'automatically. If the problem persists, contact the operator.',
-    ReplicaState.DOES_NOT_FIT: 'The site has too little free space for the image. '
-    'The download starts when space is available; alternatively, choose '
-    'another site.',
+    ReplicaState.FAILED: 'The site could not download the image and will '
+    'retry automatically. If the problem persists, contact the operator.',
+    ReplicaState.DOES_NOT_FIT: 'The site has too little free space for the '
+    'image. The download starts when space is available; alternatively, '
+    'choose another site.',
 }
 _IMAGE = all_of(
     id=IMAGE,

@@ -189,6 +189,6 @@ def _validate(label: str, value: Any, schema: Schema) -> Document:
     location = ''.join(f'{part}: ' for part in violation.path)
     raise ApiError(
         400,
-        f'The {label} is invalid: {location}{violation.message[:300]}. Allowed '
-        f'fields: {", ".join(schema["properties"]) or "none"}.',
+        f'The {label} is invalid: {location}{violation.message[:300]}. '
+        f'Allowed fields: {", ".join(schema["properties"]) or "none"}.',
     )

@@ -142,7 +142,9 @@ def _change(call: Call, settings: Mapping[str, Any]) -> Document:
 
 @ROUTES.add(f'GET {_PATH}', policies.GET_REPLICAS, _PLACEMENT)
 def show_placement(call: Call) -> Document:
-    """Show an image's placement policy and the sites that must hold a replica."""
+    """Show an image's placement policy and the sites that must hold a
+    replica.
+    """
     return _document(call, call.image)
 
 
@@ -180,7 +182,9 @@ def unset_placement(call: Call) -> Document:
     paged(),
 )
 def explain_placement(call: Call) -> Document:
-    """Explain why each site must, may or must not hold a replica of an image."""
+    """Explain why each site must, may or must not hold a replica of an
+    image.
+    """
     site, image = call.site, call.image
     if protected_properties(image):
         raise ApiError(

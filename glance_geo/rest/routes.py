@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API's routing table, and the handlers for version and schema discovery."""
+"""The API's routing table, and the handlers for version and schema
+discovery.
+"""
 
 from oslo_policy import policy
 

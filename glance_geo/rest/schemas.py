@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Helpers that build JSON schemas. The API reference shows the descriptions."""
+"""Helpers that build JSON schemas. The API reference shows the
+descriptions.
+"""
 
 from typing import Any
 
@@ -9,7 +11,9 @@ LIMIT, LIMIT_MAXIMUM = 100, 1000
 
 
 def text(description: str, **rules: Any) -> Schema:
-    """Return the JSON schema of a string; ``rules`` are extra schema keywords."""
+    """Return the JSON schema of a string; ``rules`` are extra schema
+    keywords.
+    """
     return {'type': 'string', 'description': description, **rules}
 
 
@@ -41,7 +45,9 @@ def flag(description: str, **rules: Any) -> Schema:
 
 
 def array(description: str, items: Schema | None = None) -> Schema:
-    """Return the JSON schema of an array, whose items are strings by default."""
+    """Return the JSON schema of an array, whose items are strings by
+    default.
+    """
     return {
         'type': 'array',
         'description': description,
@@ -56,7 +62,9 @@ def or_null(schema: Schema) -> Schema:
 
 
 def some_of(**properties: Schema) -> Schema:
-    """Return the JSON schema of an object with only these optional properties."""
+    """Return the JSON schema of an object with only these optional
+    properties.
+    """
     return {
         'type': 'object',
         'properties': properties,

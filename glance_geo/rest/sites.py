@@ -92,7 +92,9 @@ def _sites(call: Call, origin: str) -> dict[str, Document]:
 
 
 def unknown_site_error(status: int, site: str) -> ApiError:
-    """Create the HTTP error, with the given status, for an unknown site name."""
+    """Create the HTTP error, with the given status, for an unknown site
+    name.
+    """
     return ApiError(
         status,
         f'There is no site {site}. GET /v2/geo/sites lists the valid names.',

@@ -29,7 +29,9 @@ class Readable(Protocol):
 
 
 class SizeMismatch(errors.GeoError):
-    """An upload is shorter or longer than the size that the client declared."""
+    """An upload is shorter or longer than the size that the client
+    declared.
+    """
 
 
 class _InlineExecutor(Executor):
@@ -161,7 +163,9 @@ class ImageBody:
 
     @property
     def checksum(self) -> str:
-        """The MD5 of the upload in hex, valid after all blocks have been read."""
+        """The MD5 of the upload in hex, valid after all blocks have been
+        read.
+        """
         return self._md5.hexdigest()
 
     @property

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: on every metadata backend, an audit finds the records that a site lost."""
+"""P4: on every metadata backend, an audit finds the records that a site
+lost.
+"""
 
 import pytest
 

@@ -102,7 +102,9 @@ data_api.close()
 
 
 def test_p1_sqlite_is_rejected_after_a_fork_without_hooks(tmp_path):
-    """The child would not hold the locks that its connection records as held."""
+    """The child would not hold the locks that its connection records as
+    held.
+    """
     url = f'sqlite:///{tmp_path}/m.db'
     subprocess.run(
         [sys.executable, '-W', 'ignore', '-c', _RAW_FORK_SCRIPT, url],

@@ -185,7 +185,9 @@ def test_at_most_one_node_leads_in_real_time(engine):
 
 # -- leader tasks -----------------------------------------------------------
 class Work:
-    """Publishes the site record from one node while that node is the leader."""
+    """Publishes the site record from one node while that node is the
+    leader.
+    """
 
     def __init__(self, site, name):
         self.node = site.start(name)

@@ -148,7 +148,9 @@ class Client(threading.Thread):
                         self.errors.append(error)
 
     def _do_something(self):
-        """Run a random operation, which must not depend on another site (P3)."""
+        """Run a random operation, which must not depend on another site
+        (P3).
+        """
         own = self._live
         may_make = len(self.images) < self._most
         if may_make and (len(own) < 3 or self._rng.random() < 0.4):
@@ -192,7 +194,9 @@ class Client(threading.Thread):
         reads(self.node, image, NoSource())
 
     def _read_others(self, image):
-        """Read another site's image, which may fail but not return wrong data."""
+        """Read another site's image, which may fail but not return wrong
+        data.
+        """
         other = self._rng.choice(self._others)
         images = list(other.images)
         if images:

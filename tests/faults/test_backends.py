@@ -356,7 +356,9 @@ def test_p4_restored_sqlite_file_gets_a_new_incarnation(tmp_path):
 
 
 class Silent:
-    """A port that accepts connections and never responds, like a paused node."""
+    """A port that accepts connections and never responds, like a paused
+    node.
+    """
 
     def __init__(self):
         self.socket = socket.create_server(('127.0.0.1', 0))

@@ -338,7 +338,9 @@ def test_a_backup_without_the_done_table_is_restored_meanwhile(engine):
 
 
 def _count(url, number, acked_values):
-    """Increment this writer's key for ever and publish the acknowledged value."""
+    """Increment this writer's key for ever and publish the acknowledged
+    value.
+    """
     engine = open_backend(url)
     generation = engine.generation()
     entry = engine.get(f'image/{number}')

@@ -38,7 +38,9 @@ def retry(call, seconds=60):
 
 
 class Job(threading.Thread):
-    """Uploads, reads and renames images, and records the acknowledged changes."""
+    """Uploads, reads and renames images, and records the acknowledged
+    changes.
+    """
 
     def __init__(self, lab, rng, acknowledged):
         super().__init__(daemon=True)

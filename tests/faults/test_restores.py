@@ -114,7 +114,9 @@ def test_p4_no_sequence_number_is_reused_after_a_restore(
 def test_p4_repeated_restores_of_one_backup_are_detected(
     tmp_path, way, writes
 ):
-    """Each restore is detected, regardless of the number of writes in between."""
+    """Each restore is detected, regardless of the number of writes in
+    between.
+    """
     directory = tmp_path / 'data'
     store = opened(directory)
     write(store)

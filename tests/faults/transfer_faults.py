@@ -118,7 +118,9 @@ def lies(stage):
 
 
 def floods(stage):
-    """The helper sends endless responses and floods its peers with requests."""
+    """The helper sends endless responses and floods its peers with
+    requests.
+    """
     piece = stage.rng.randbytes(100_000)
 
     def frames(rogue, count):

@@ -138,7 +138,9 @@ def with_files(url, **files):
 
 
 def run_db_check(tmp_path, url):
-    """Run ``db check``; return (exit code, output). Errors must be one line."""
+    """Run ``db check``; return (exit code, output). Errors must be one
+    line.
+    """
     result = run(
         'glance-geo',
         configuration(tmp_path, url.render_as_string(hide_password=False)),

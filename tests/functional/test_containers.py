@@ -75,7 +75,9 @@ def build(network, directory):
 
 
 def arguments(service, image, directory):
-    """Yield the systemd-nspawn arguments that run a service as Docker would."""
+    """Yield the systemd-nspawn arguments that run a service as Docker
+    would.
+    """
     for volume in service['volumes']:
         name, inside, *read_only = volume.split(':')
         outside = directory / f'volume-{name}'

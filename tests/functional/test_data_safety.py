@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Faults that involve several features, tested through HTTP and the commands."""
+"""Faults that involve several features, tested through HTTP and the
+commands.
+"""
 
 import contextlib
 import json

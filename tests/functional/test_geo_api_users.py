@@ -44,7 +44,9 @@ def image(alice):
 
 
 def send(client, route, image):
-    """Return a route's status and body, without the image ID and request ID."""
+    """Return a route's status and body, without the image ID and request
+    ID.
+    """
     path = route.path.format(
         image_id=image, id=image, name='paris', operation='show_api'
     )

@@ -50,7 +50,9 @@ def test_a_miss_fails_within_the_time_limit(nodes, rng):
 
 
 def test_a_block_that_comes_late_is_asked_for_again(nodes, rng):
-    """The request is repeated before the timeout, because a node may drop it."""
+    """The request is repeated before the timeout, because a node may drop
+    it.
+    """
     data = rng.randbytes(1000)
     cid = cids.of_leaf(data)
     timer = threading.Timer(5.0, lambda: store(nodes[1].node(), data))
@@ -186,7 +188,9 @@ def test_p8_a_file_stays_pinned_until_its_last_image_is_deleted(here):
     'times', [15, pytest.param(400, marks=pytest.mark.long)]
 )
 def test_p8_concurrent_store_and_unpin_of_one_file(here, times, rng):
-    """In every interleaving, an acknowledged file ends up pinned and complete."""
+    """In every interleaving, an acknowledged file ends up pinned and
+    complete.
+    """
     data = data_of(MIB + 1, 30)
     nodes = [here.node(timeout=2.0) for _ in range(3)]
 

@@ -121,7 +121,9 @@ def test_the_openstack_client_with_an_image_in_ipfs(lab, tmp_path):
 
 
 def read_or_none(client, image):
-    """Return an image's data, or None if the read failed or was interrupted."""
+    """Return an image's data, or None if the read failed or was
+    interrupted.
+    """
     try:
         answer = client.read(image)
     except httpx.RemoteProtocolError:

@@ -44,7 +44,9 @@ def lab(tmp_path_factory):
 
 
 def replica_states(lab, image):
-    """Return an image's replica state at each site, as the last site sees it."""
+    """Return an image's replica state at each site, as the last site sees
+    it.
+    """
     rows = json.loads(
         command(
             lab, SITES[-1], 'glance-geo', 'image', 'show', image, '-f', 'json'

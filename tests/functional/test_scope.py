@@ -173,8 +173,8 @@ def test_an_import_is_awaited(alice, file):
     alice.run(f'{BOTH} import {image} --wait {LONG_WAIT}')
     assert alice.held('nantes', image) == 'complete'
     result = alice.run(
-        f'{BOTH} import {alice.at["rennes"].create("lost")} --wait {LONG_WAIT} '
-        f'--method web-download --uri https://127.0.0.1/none',
+        f'{BOTH} import {alice.at["rennes"].create("lost")} --wait '
+        f'{LONG_WAIT} --method web-download --uri https://127.0.0.1/none',
         1,
     )
     assert result.stderr.startswith('rennes: ') and '400' in result.stderr

@@ -53,7 +53,9 @@ policy_default_rule = nosuch
 
 @pytest.fixture
 def machine(tmp_path):
-    """The machine's /etc/glance, configured for a site with its own database."""
+    """The machine's /etc/glance, configured for a site with its own
+    database.
+    """
     if subprocess.run([*_UNSHARE, 'true'], capture_output=True).returncode:
         pytest.skip('no mount namespace can be made here')
     subprocess.run(['cp', '-a', '/etc', str(tmp_path)], capture_output=True)
@@ -67,7 +69,9 @@ def machine(tmp_path):
 
 
 def poison(directory):
-    """Write invalid configuration files that break any process reading them."""
+    """Write invalid configuration files that break any process reading
+    them.
+    """
     for name in (
         'glance-api.conf.d',
         'glance.conf.d',

@@ -49,7 +49,9 @@ def kinds(above=errors.GeoError):
 
 
 def poisoned():
-    """Return one error of each class, containing a library's sensitive text."""
+    """Return one error of each class, containing a library's sensitive
+    text.
+    """
     return [
         *(kind(TEXT) for kind in dict.fromkeys(kinds())),
         OSError(13, TEXT, '/run/secret/agent.sock'),

@@ -34,7 +34,9 @@ def said(caplog):
 
 
 def disable_backoff(site):
-    """Disable a site's pull backoff; return a list that collects its failures."""
+    """Disable a site's pull backoff; return a list that collects its
+    failures.
+    """
     failures, puller = [], site.agent.chunks.puller
     puller.queue._retry = puller.queue._max_backoff = 0.001
     record_failure = puller._failed

@@ -29,7 +29,9 @@ sites = manual_sync.sites  # a fixture
 
 
 def modify_responses(paris, change):
-    """Modify a site's responses to record requests; return an undo function."""
+    """Modify a site's responses to record requests; return an undo
+    function.
+    """
     server = paris.agent.peer_server
 
     def application(environ, start_response):
@@ -151,7 +153,9 @@ def test_p1_a_link_failure_after_the_download_loses_nothing(sites):
 
 # -- other commands -----------------------------------------------------------
 def test_p8_an_unreadable_record_blocks_retirement(sites):
-    """An unreadable record may describe an image that only this site stores."""
+    """An unreadable record may describe an image that only this site
+    stores.
+    """
     sync_sites(sites)
     create(
         sites['nantes'],

@@ -159,7 +159,9 @@ def test_p3_a_request_survives_an_agent_restart(local):
 
 
 def test_a_failure_on_a_new_connection_is_not_retried(local, application):
-    """A server that aborts every connection does not get each request twice."""
+    """A server that aborts every connection does not get each request
+    twice.
+    """
     agent, proxy = local
     proxy.broken = True
     with pytest.raises(errors.Unreachable):

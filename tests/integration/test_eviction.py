@@ -133,7 +133,9 @@ def test_surplus_replicas_are_evicted_before_cached_ones(sites):
 
 
 def test_p8_concurrent_evictions_do_not_rely_on_each_other(sites):
-    """The home is down, and both remaining sites try to evict their replica."""
+    """The home is down, and both remaining sites try to evict their
+    replica.
+    """
     paris, rennes, nantes = sites
     manifest = fetched(sites)
     paris.serving.stop()

@@ -83,7 +83,9 @@ def filled_bytes(site):
 
 
 def replica_at(site):
-    """Return the image's replica status at a site, from that site's records."""
+    """Return the image's replica status at a site, from that site's
+    records.
+    """
     image_info = read_image_info(site.records.get('image', IMAGE))
     (replica,) = replica_status.list_replicas(
         site.records,

@@ -23,7 +23,9 @@ def error_classes(kind=errors.GeoError):
 
 @pytest.fixture
 def node(tmp_path):
-    """A client of an agent that raises the last error in a list, and the list."""
+    """A client of an agent that raises the last error in a list, and the
+    list.
+    """
     raised = []
 
     def fail(*_):
@@ -113,7 +115,9 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
 
 
 def test_p2_the_timeout_starts_when_the_agent_exits(tmp_path, monkeypatch):
-    """By then, the agent may have been fetching for minutes over a slow link."""
+    """By then, the agent may have been fetching for minutes over a slow
+    link.
+    """
     clock = SimpleNamespace(now=0, monotonic=lambda: clock.now, sleep=float)
     monkeypatch.setattr('glance_geo.replication.rpc.local.time', clock)
 

@@ -355,7 +355,9 @@ def test_p4_a_damaged_site_record_is_repaired_from_that_site(sites):
 
 
 def test_p4_tombstones_wait_while_a_sites_record_is_damaged(sites):
-    """Regression: a site with an unreadable record did not count as a member."""
+    """Regression: a site with an unreadable record did not count as a
+    member.
+    """
     create(sites['paris'], 'i', name='x')
     sync_sites(sites)
     delete(sites['paris'], 'i')

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4, P5: restoring a site from its backup while the other sites keep running."""
+"""P4, P5: restoring a site from its backup while the other sites keep
+running.
+"""
 
 import pytest
 

@@ -66,7 +66,9 @@ def test_zero_blocks_are_holes():
 
 
 def test_boundaries_are_pinned():
-    """Changing the boundaries breaks deduplication against all stored images."""
+    """Changing the boundaries breaks deduplication against all stored
+    images.
+    """
     data = random.Random(20260101).randbytes(1_000_000)
     lengths = [len(piece) for piece in split(data, [])]
     assert lengths == PINNED

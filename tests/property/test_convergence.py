@@ -213,7 +213,9 @@ class Convergence(RuleBasedStateMachine):
         )
 
     def lost_with(self, site):
-        """Stop expecting the acknowledged writes that exist only at this site."""
+        """Stop expecting the acknowledged writes that exist only at this
+        site.
+        """
         stored = {
             fact
             for other, store in self.sites.items()

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two sites find their differing records by comparing sums of record digests."""
+"""Two sites find their differing records by comparing sums of record
+digests.
+"""
 
 import hashlib
 import random

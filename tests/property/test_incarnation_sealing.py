@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: an incarnation is sealed once all its writes have arrived, in any order."""
+"""P4: an incarnation is sealed once all its writes have arrived, in any
+order.
+"""
 
 import pytest
 

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Task and namespace lists match those of Glance's own SQL data API on SQLite."""
+"""Task and namespace lists match those of Glance's own SQL data API on
+SQLite.
+"""
 
 import datetime
 

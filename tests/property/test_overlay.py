@@ -9,7 +9,9 @@ from glance_geo.core import overlay
 
 
 def cloud(count, rng):
-    """Return site -> distances to all other sites, for random points on a map."""
+    """Return site -> distances to all other sites, for random points on a
+    map.
+    """
     places = {f's{n}': (rng.random(), rng.random()) for n in range(count)}
     return {
         site: {

@@ -30,7 +30,8 @@ def data_api(run):
     _passes(run, f"{_PYTEST} {cases} -m 'not long' -k 'OnSQLite or OnRedis'")
     _passes(
         run,
-        f'{_PYTEST} tests/integration/test_data_api_selection.py -m "not long"',
+        f'{_PYTEST} tests/integration/test_data_api_selection.py -m "not '
+        'long"',
     )
 
 
@@ -42,7 +43,9 @@ def _failed(result):
 
 
 def v2_api(run):
-    """Run that release's Glance suite; any failure must also occur on stock."""
+    """Run that release's Glance suite; any failure must also occur on
+    stock.
+    """
     result = run(f'{_PYTEST} {_V2} -m "not long"')
     failed = _failed(result)
     # A broken setup would fail all tests, on stock Glance too.

@@ -14,7 +14,9 @@ from glance_geo_client.api import Api, Document
 
 
 class Column(NamedTuple):
-    """A table column: its heading, its JSON key and its formatting function."""
+    """A table column: its heading, its JSON key and its formatting
+    function.
+    """
 
     heading: str
     key: str
@@ -40,7 +42,9 @@ class Command(command.Command):
         return self.app.client_manager.image_geo
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
-        """Add the command's arguments to the parser. Subclasses override this."""
+        """Add the command's arguments to the parser. Subclasses override
+        this.
+        """
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)

@@ -41,7 +41,8 @@ def _changed_lines(before, now):
     def lines(replicas):
         return [
             f'{replica["site"]}: {replica["state"]} '
-            f'{int(replica["percent"] or 0) // 10 * 10}% {replica["error"] or ""}'
+            f'{int(replica["percent"] or 0) // 10 * 10}% '
+            f'{replica["error"] or ""}'
             for replica in replicas
             if replica['placement'] == 'required'
         ]

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands for the trash: images deleted at one site and changed at another."""
+"""Commands for the trash: images deleted at one site and changed at
+another.
+"""
 
 from glance_geo_client import api, cells
 from glance_geo_client.commands import base

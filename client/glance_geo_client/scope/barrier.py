@@ -137,7 +137,9 @@ class Barrier:
             backoff = min(backoff * 2, _MAX_BACKOFF)
 
     def _versions(self) -> dict[str, api.Document]:
-        """Return the body of the arrival check request for each written image."""
+        """Return the body of the arrival check request for each written
+        image.
+        """
         versions: dict[str, api.Document] = {}
         for image, is_deleted in self._changes.images.items():
             if is_deleted:

@@ -30,7 +30,9 @@ class _NoSourceLeft(Exception):
 
 
 class _Download:
-    """Iterates over an image's data in order, using the sites that still work."""
+    """Iterates over an image's data in order, using the sites that still
+    work.
+    """
 
     def __init__(self, sites: Sites, image: Document, query: Document):
         self._sites, self._query = sites, query

@@ -31,7 +31,9 @@ _MAX_DEPTH = 32
 
 @dataclasses.dataclass(frozen=True)
 class Around:
-    """Selects all sites within ``rtt_ms`` round-trip time of site ``centre``."""
+    """Selects all sites within ``rtt_ms`` round-trip time of site
+    ``centre``.
+    """
 
     centre: str
     rtt_ms: float
@@ -39,7 +41,9 @@ class Around:
 
 @dataclasses.dataclass(frozen=True)
 class Group:
-    """Site expressions joined by ``&`` (all), ``|`` (first) or ``%`` (spread)."""
+    """Site expressions joined by ``&`` (all), ``|`` (first) or ``%``
+    (spread).
+    """
 
     operator: str
     parts: tuple[Scope, ...]

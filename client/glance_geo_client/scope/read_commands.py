@@ -55,7 +55,9 @@ def run(command: Any, parsed_args: Any, sites: Sites) -> Exit:
 
 
 def _watch(command: Any, parsed_args: Any, sites: Sites) -> Exit:
-    """Run ``--watch`` at one site, since each knows the progress of all sites."""
+    """Run ``--watch`` at one site, since each knows the progress of all
+    sites.
+    """
     while alive := list(sites.run_on_selected(Site.probe)):
         try:
             table = sites[alive[0]].run(command, parsed_args)

@@ -168,7 +168,9 @@ class Site:
 
 
 def _endpoints(manager: Any) -> dict[str, str]:
-    """Map each region to its image service URL, with the user's region first."""
+    """Map each region to its image service URL, with the user's region
+    first.
+    """
     listed = manager.auth_ref and (
         manager.auth_ref.service_catalog.get_endpoint_data_list(
             service_type='image', interface=manager.interface or 'public'

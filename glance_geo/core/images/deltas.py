@@ -27,7 +27,7 @@ from glance_geo.core.images.chunker import MAXIMUM, Data
 _PIECE = 512
 _HASHES = 16
 BASES = 2
-'The maximum number of base chunks for one delta.'
+"""The maximum number of base chunks for one delta."""
 # A higher zstd level takes 50 % longer and saves 1 %.
 _LEVEL = 2
 _CHUNK_NUMBER_BITS = 32

@@ -176,7 +176,9 @@ class ManifestBuilder:
         return data
 
     def root(self) -> bytes:
-        """Return the encoded root of the manifest. Call this after ``finish``."""
+        """Return the encoded root of the manifest. Call this after
+        ``finish``.
+        """
         size = sum(ref.length for ref in self._refs)
         return _ROOT_HEAD.pack(_ROOT_MAGIC, size, len(self._refs)) + b''.join(
             _ROOT_ENTRY.pack(ref.length, ref.size, ref.name)
@@ -304,7 +306,7 @@ def parse_names(ref: SegmentRef, data: bytes) -> list[bytes]:
 
 
 ChunkFilter = Callable[[bytes], bool]
-'A predicate that selects chunks of an image by name.'
+"""A predicate that selects chunks of an image by name."""
 
 
 def all_chunks(chunk: bytes) -> bool:

@@ -22,29 +22,25 @@ class ReplicaState(StrEnum):
 
     COMPLETE = 'complete'
     SHARD = 'shard'
-    (
-        'The site has its entire shard of an image that is spread over '
-        'several sites.'
-    )
+    """The site has its entire shard of an image that is spread over several
+    sites.
+    """
     PULLING = 'pulling'
-    'The image is required at the site and is being downloaded.'
+    """The image is required at the site and is being downloaded."""
     WAITING = 'waiting'
-    'The image is required at the site and is queued for download.'
+    """The image is required at the site and is queued for download."""
     FAILED = 'failed'
-    (
-        'The image is required at the site, but its download failed and '
-        'will be retried.'
-    )
+    """The image is required at the site, but its download failed and will be
+    retried.
+    """
     DOES_NOT_FIT = 'does not fit'
-    (
-        'The image is required at the site, and will be downloaded when '
-        'there is enough free space.'
-    )
+    """The image is required at the site, and will be downloaded when there is
+    enough free space.
+    """
     PARTIAL = 'partial'
-    (
-        'Parts of the image were cached by reads at the site, and the rest '
-        'is not required.'
-    )
+    """Parts of the image were cached by reads at the site, and the rest is not
+    required.
+    """
     NONE = 'none'
 
 
@@ -54,7 +50,7 @@ PULL_STATES = (
     ReplicaState.FAILED,
     ReplicaState.DOES_NOT_FIT,
 )
-'The states of an image that a site requires but does not have yet.'
+"""The states of an image that a site requires but does not have yet."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -43,7 +43,7 @@ ReplicaReport = Mapping[str, Any]
 # arrived.
 _STEPS = 100
 ERROR_MAXIMUM = 160
-'The maximum length of an error in a replica report, in characters.'
+"""The maximum length of an error in a replica report, in characters."""
 
 
 class ReportUrgency(Enum):

@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterable
 from typing import TypeVar
 
 COPY = 'copy'
-('The nonce of a reference that keeps a replica downloaded from another node.')
+"""The nonce of a reference that keeps a replica downloaded from another node.
+"""
 
 Content = TypeVar('Content')
 

@@ -43,12 +43,11 @@ class Entry:
 
 
 UNREADABLE = b''
-(
-    'Placeholder for the value of an entry that exists but cannot be read.\n'
-    '\n'
-    'It does not decode as a record, so readers report the entry as corrupt '
-    'instead of treating it as absent.'
-)
+"""Placeholder for the value of an entry that exists but cannot be read.
+
+It does not decode as a record, so readers report the entry as corrupt instead
+of treating it as absent.
+"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -70,7 +69,7 @@ class Term:
 
 
 Position = tuple[bytes, str]
-'A position in an index, as (term, key).'
+"""A position in an index, as (term, key)."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -104,7 +103,7 @@ class PutResult:
 
 
 Posting = tuple[str, bytes]
-'An index entry of a key, as (index name, term).'
+"""An index entry of a key, as (index name, term)."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -161,13 +160,11 @@ class MetadataBackend(abc.ABC):
 
     traits: frozenset[Trait] = frozenset()
     data_location: str | None = None
-    (
-        'Identifies the database. It is the same in every process of the '
-        'node and contains no secret. None if the data cannot be restored '
-        'from an older copy.'
-    )
+    """Identifies the database. It is the same in every process of the node and
+    contains no secret. None if the data cannot be restored from an older copy.
+    """
     file: str | None = None
-    'Path of the database, if it is a single file.'
+    """Path of the database, if it is a single file."""
 
     def generation(self) -> str:
         """Return an identifier of the database's current history.

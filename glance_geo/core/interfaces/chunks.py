@@ -125,8 +125,8 @@ class ChunkView(Protocol):
 
         The disk is not examined; ``ChunkCounts.check_consistency`` does that.
 
-        :param chunk_filter: selects the data chunks to count; the manifest's own
-            chunks are always counted
+        :param chunk_filter: selects the data chunks to count; the manifest's
+            own chunks are always counted
         :returns: (chunks present, total chunks, stored bytes of the present
             chunks)
         """
@@ -140,8 +140,8 @@ class ChunkView(Protocol):
         """Read and verify the image's chunks, and return True if all are
         present and intact.
 
-        :param chunk_filter: selects the data chunks to verify; the manifest's own
-            chunks are always verified
+        :param chunk_filter: selects the data chunks to verify; the manifest's
+            own chunks are always verified
         """
 
 
@@ -219,8 +219,8 @@ class ChunkWriter(ChunkReader, Protocol):
 
         :param project: the project within which chunks are deduplicated; ''
             for the scope that all projects share
-        :param is_replica: the data comes from other sites, so it must not use the
-            space that is reserved for uploads
+        :param is_replica: the data comes from other sites, so it must not use
+            the space that is reserved for uploads
         :raises StoreFull: no space is left
         """
 
@@ -343,8 +343,8 @@ class ChunkMaintenance(Protocol):
             be evicted; used only for the statistics
         :param always: run even if no garbage has been created since the last
             run
-        :param chunk_filters: for each (image ID, manifest name) of which only some
-            chunks are needed, a predicate that selects those chunks
+        :param chunk_filters: for each (image ID, manifest name) of which only
+            some chunks are needed, a predicate that selects those chunks
         """
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
@@ -373,7 +373,9 @@ class ChunkMaintenance(Protocol):
         """
 
     def used_bytes(self) -> int:
-        """Return the disk space that the store's pack files occupy, in bytes."""
+        """Return the disk space that the store's pack files occupy, in
+        bytes.
+        """
 
     def live_bytes(self) -> int:
         """Return the size in bytes that the pack files would have without dead

@@ -28,7 +28,9 @@ from glance_geo.core.records.stability_rounds import Round
 
 
 class RecordReader(Protocol):
-    """Read access to metadata records, including deleted records (tombstones)."""
+    """Read access to metadata records, including deleted records
+    (tombstones).
+    """
 
     def get(self, kind: str, id: str) -> Record | None:
         """Return the record with the given kind and ID, or None if it does not
@@ -140,7 +142,9 @@ class RecordReplication(Protocol):
         """
 
     def vector(self) -> Context:
-        """Return the version vector of the writes that this site has applied."""
+        """Return the version vector of the writes that this site has
+        applied.
+        """
 
     def advance(self, seen: Mapping[str, int]) -> None:
         """Advance the local version vector after all writes covered by the

@@ -16,7 +16,9 @@ class ChunkProvider(Protocol):
 
     @property
     def label(self) -> str:
-        """The name of the provider in error messages, such as ``site paris``."""
+        """The name of the provider in error messages, such as ``site
+        paris``.
+        """
 
     def chunks(
         self,
@@ -74,7 +76,9 @@ class ReadPosition(NamedTuple):
 
 
 class ChunkSource(Protocol):
-    """Downloads missing chunks on demand, and stores them locally if possible."""
+    """Downloads missing chunks on demand, and stores them locally if
+    possible.
+    """
 
     def ensure(
         self,
@@ -90,8 +94,8 @@ class ChunkSource(Protocol):
         The call is safe to retry. Concurrent calls for the same chunk cause
         one transfer.
 
-        :param use_store: if False, return all chunks, regardless of what the local
-            store contains
+        :param use_store: if False, return all chunks, regardless of what the
+            local store contains
         :param priority: priority of the download
         :param reading: position of the client that needs the chunks
         :returns: a mapping from name to content of the chunks that could not

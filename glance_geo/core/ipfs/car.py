@@ -39,7 +39,9 @@ class _Stream:
         self._buffer = bytearray()
 
     def take(self, length: int) -> bytes:
-        """Return the next ``length`` bytes, or fewer at the end of the stream."""
+        """Return the next ``length`` bytes, or fewer at the end of the
+        stream.
+        """
         while len(self._buffer) < length:
             piece = next(self._pieces, None)
             if piece is None:

@@ -26,7 +26,7 @@ DAG_PB = 0x70
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
 BLOCK_MAXIMUM = 2 * 1024 * 1024
-'The size in bytes of the largest block that IPFS nodes exchange.'
+"""The size in bytes of the largest block that IPFS nodes exchange."""
 _VERSION = 1
 _DIGEST_BYTES = 32
 _BINARY_BYTES = 4 + _DIGEST_BYTES

@@ -24,7 +24,8 @@ from glance_geo.core.ipfs.cids import CID
 _DIRECTORY, _FILE = 1, 2
 _RAW_TYPE = 0
 DEPTH_MAXIMUM = 32
-("The maximum depth of a file's tree. Real files have fewer than ten levels.")
+"""The maximum depth of a file's tree. Real files have fewer than ten levels.
+"""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ cached replicas starts earlier still.
 import dataclasses
 
 UPLOAD_RESERVE_FRACTION = 0.05
-"Default fraction of a store's capacity that is reserved for uploads."
+"""Default fraction of a store's capacity that is reserved for uploads."""
 
 # Cached replicas are evicted once this fraction of the unreserved capacity is
 # in use.
@@ -35,7 +35,9 @@ class Capacity:
 
     @property
     def free_for_uploads(self) -> int:
-        """Bytes that are still available for uploads, including the reserve."""
+        """Bytes that are still available for uploads, including the
+        reserve.
+        """
         return self.limit - self.used
 
     @property

@@ -29,10 +29,9 @@ _STEPS = tuple(0.0005 * _RATIO**step for step in range(255))
 _FARTHEST = len(_STEPS)
 
 GAIN = 7
-(
-    'Minimum improvement, in distance steps, that justifies moving a '
-    'replica. It corresponds to at least 20%.'
-)
+"""Minimum improvement, in distance steps, that justifies moving a replica. It
+corresponds to at least 20%.
+"""
 
 # A site may replace a centre if the result is at most this many steps worse.
 _SLACK = 2

@@ -16,7 +16,7 @@ from typing import Any
 from glance_geo.core.placement import policy
 
 FIELD = 'placement_default'
-'Field of an image record that stores the default placement.'
+"""Field of an image record that stores the default placement."""
 # Maximum length of the conditions. Record validation limits the stored text.
 _MAX_CONDITIONS_LENGTH = 128
 TAG = 'tag'

@@ -16,10 +16,9 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard
 
 PREFIX = 'geo_'
-(
-    'Prefix of the reserved image properties. Of these, users may set only '
-    'the placement properties.'
-)
+"""Prefix of the reserved image properties. Of these, users may set only the
+placement properties.
+"""
 PROPERTIES = (
     'geo_policy',
     'geo_sites',
@@ -31,30 +30,27 @@ PROPERTIES = (
 REPLICAS, SPREAD = 'replicas', 'spread'
 POLICIES = ('on-demand', 'local', 'sites', 'everywhere', REPLICAS, SPREAD)
 MULTI_SITE_POLICIES = ('sites', 'everywhere', REPLICAS, SPREAD)
-'Policies that require an image at several sites.'
+"""Policies that require an image at several sites."""
 PLANNED_POLICIES = (REPLICAS, SPREAD)
-('Policies whose sites are selected by the planner and stored in a record.')
+"""Policies whose sites are selected by the planner and stored in a record."""
 DEFAULT_POLICY = 'on-demand'
 DEFAULT_REPLICAS = 2
-(
-    'Default number of replicas of an image, or of each chunk of a spread '
-    'image. With two, the image survives the loss of one site.'
-)
+"""Default number of replicas of an image, or of each chunk of a spread image.
+With two, the image survives the loss of one site.
+"""
 MAX_REPLICAS = 64
 MAX_ZONES_LENGTH = 2048
-(
-    'Maximum length of ``geo_zones`` in characters. It is limited because '
-    'every site is matched against every pattern repeatedly.'
-)
+"""Maximum length of ``geo_zones`` in characters. It is limited because every
+site is matched against every pattern repeatedly.
+"""
 # A pattern with an empty character range, which matches no name.
 _NOWHERE = '[z-a]'
 FILLS = ('never', 'read', 'always')
-(
-    'Values of ``geo_fill``, which controls whether a site downloads the '
-    'rest of a partially read image: ``never``; ``read``, after an '
-    'interrupted download of the complete image; ``always``, after any '
-    'read, including the range reads of a booting guest.'
-)
+"""Values of ``geo_fill``, which controls whether a site downloads the rest of
+a partially read image: ``never``; ``read``, after an interrupted download of
+the complete image; ``always``, after any read, including the range reads of a
+booting guest.
+"""
 DEFAULT_FILL = 'never'
 
 

@@ -18,7 +18,7 @@ from glance_geo.core.placement.policy import is_in_zones
 from glance_geo.core.placement.rules import parse_rule
 
 FIELD = 'placement_refused'
-('Field of an image record that explains why the quota denies it replicas.')
+"""Field of an image record that explains why the quota denies it replicas."""
 EVERYWHERE = 0xFFFF
 # Limits on the length of geo_zones and on the number of cached values. Beyond
 # them all sites are counted, which is fast and can only overestimate.

@@ -16,7 +16,7 @@ from typing import Any
 from glance_geo.core.placement.shards import Shard
 
 FIELD = 'decision'
-'Field of a placement record that stores the replica set.'
+"""Field of a placement record that stores the replica set."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -81,7 +81,9 @@ def from_document(document: Mapping[str, Any] | None) -> ReplicaSet | None:
 
 
 def to_document(replica_set: ReplicaSet) -> dict[str, Any]:
-    """Convert a replica set to the dictionary that a placement record stores."""
+    """Convert a replica set to the dictionary that a placement record
+    stores.
+    """
     return {
         'sites': list(replica_set.sites),
         'why': replica_set.reason,

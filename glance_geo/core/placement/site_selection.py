@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Selects the replica sites of one image, moving as few replicas as possible."""
+"""Selects the replica sites of one image, moving as few replicas as
+possible.
+"""
 
 from __future__ import annotations
 

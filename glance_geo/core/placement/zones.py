@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Restricts site selection so that replicas are in as many zones as possible."""
+"""Restricts site selection so that replicas are in as many zones as
+possible.
+"""
 
 from __future__ import annotations
 

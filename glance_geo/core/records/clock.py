@@ -20,7 +20,9 @@ def pack(milliseconds: int, logical: int = 0) -> int:
 
 
 def milliseconds(reading: int) -> int:
-    """Return the wall-clock part of a hybrid clock reading, in ms since 1970."""
+    """Return the wall-clock part of a hybrid clock reading, in ms since
+    1970.
+    """
     return reading >> _LOGICAL_BITS
 
 

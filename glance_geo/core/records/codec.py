@@ -33,10 +33,9 @@ from glance_geo.core.records.record import (
 
 VERSION = 1
 MAX_RECORD_BYTES = 4 * 1024 * 1024
-(
-    'Maximum encoded size that a write may produce. Merging can exceed it, '
-    'so larger records are accepted from peers.'
-)
+"""Maximum encoded size that a write may produce. Merging can exceed it, so
+larger records are accepted from peers.
+"""
 _KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'h'))
 # Top-level entries that this release understands. Some are interpreted by
 # other modules.
@@ -54,7 +53,7 @@ _UNDERSTOOD = frozenset(
 _UNREADABLE = b'\0'
 _CHECK_BYTES = 8
 NUMBER_END = 1 << 63
-'Exclusive upper bound for write counters and clock readings.'
+"""Exclusive upper bound for write counters and clock readings."""
 
 
 def _pack(document: Any) -> bytes:

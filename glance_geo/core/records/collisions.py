@@ -32,40 +32,35 @@ from glance_geo.core.records.record import (
 )
 
 USER_KEYED_KINDS = ('image', 'namespace')
-(
-    'Record kinds whose keys are chosen by users, so that two sites may '
-    'create the same key.'
-)
+"""Record kinds whose keys are chosen by users, so that two sites may create
+the same key.
+"""
 
 REPLACES = 'replaces'
-(
-    'Entry of a record that reuses the key of a deleted record: the '
-    'creations that it permanently replaces, oldest first.'
-)
+"""Entry of a record that reuses the key of a deleted record: the creations
+that it permanently replaces, oldest first.
+"""
 
 MOVED_FROM = 'moved_from'
-'Entry of a displaced record: the ID with which it was created.'
+"""Entry of a displaced record: the ID with which it was created."""
 
 PLACE = 'place'
-(
-    'Entry of a displaced record: the nonce of the creation from which its '
-    'key is derived, and the number of the attempt that produced the key.'
-)
+"""Entry of a displaced record: the nonce of the creation from which its key is
+derived, and the number of the attempt that produced the key.
+"""
 
 ISOLATED_OFFSET = 1 << 62
-(
-    'Added to the creation time at a site that has peers but has not yet '
-    'contacted any. Such a creation loses against those of connected sites, '
-    'regardless of the clocks.'
-)
+"""Added to the creation time at a site that has peers but has not yet
+contacted any. Such a creation loses against those of connected sites,
+regardless of the clocks.
+"""
 
 _DERIVED = uuid.UUID('b4e0c7a1-63b8-5d0a-9a52-6c6a0f1d7e11')
 _NAME_MAXIMUM = 80
 _MAX_LINEAGE_LENGTH = 32
-(
-    'Number of replaced creations that are kept even after every site has '
-    'seen them.'
-)
+"""Number of replaced creations that are kept even after every site has seen
+them.
+"""
 
 
 def creation_hlc(creation: Creation) -> int:

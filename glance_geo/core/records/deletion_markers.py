@@ -35,13 +35,13 @@ from glance_geo.core.records.resolution import resolved_values
 _BYTES = 8
 
 KINDS_WITHOUT_MARKERS = ('resource_type',)
-'Record kinds whose tombstones are never replaced by markers.'
+"""Record kinds whose tombstones are never replaced by markers."""
 
 KINDS_WITH_UNIQUE_IDS = ('image', 'task')
-('Record kinds whose IDs are never reused. The names of other kinds can be.')
+"""Record kinds whose IDs are never reused. The names of other kinds can be."""
 
 IMAGE_DEPENDENT_KINDS = ('holding', 'placement')
-'Record kinds that are obsolete once their image is a deletion marker.'
+"""Record kinds that are obsolete once their image is a deletion marker."""
 
 
 def owner_hash(owner: str | None) -> bytes:

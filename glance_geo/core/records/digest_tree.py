@@ -17,13 +17,11 @@ from glance_geo.core.records import digests
 
 DIGITS = '0123456789abcdef'
 DEPTH = 15
-'Number of hexadecimal digits in the name of the smallest ranges.'
+"""Number of hexadecimal digits in the name of the smallest ranges."""
 SUM_BYTES = 8
-(
-    "Size of a range's sum. Different ranges have equal sums by chance "
-    'with a probability of 2 ** -64. A malicious peer could forge its sums '
-    'at any size.'
-)
+"""Size of a range's sum. Different ranges have equal sums by chance with a
+probability of 2 ** -64. A malicious peer could forge its sums at any size.
+"""
 _MODULUS = 1 << (8 * SUM_BYTES)
 # A range with more records than this is split into subranges.
 _MAX_LEAF_RECORDS = 64

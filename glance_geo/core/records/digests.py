@@ -16,10 +16,9 @@ from glance_geo.core.records.record import Record, Unreadable
 BUCKETS = 256
 BYTES = 16
 UNREADABLE = b''
-(
-    'Digest of a record that a site has but cannot read. It shows that the '
-    'site needs a copy, without claiming that the record is absent.'
-)
+"""Digest of a record that a site has but cannot read. It shows that the site
+needs a copy, without claiming that the record is absent.
+"""
 _MODULUS = 1 << (8 * BYTES)
 
 

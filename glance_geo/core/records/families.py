@@ -50,14 +50,12 @@ class Family:
 
 PROPERTIES = Family('prop:')
 SITE_PROPERTIES = Family('own:')
-(
-    "Glance's internal properties (``os_glance_*``), which are local to "
-    'one site.'
-)
+"""Glance's internal properties (``os_glance_*``), which are local to one site.
+"""
 TAGS = Family('tag:')
 LOCATIONS = Family('loc:')
 MEMBERS = Family('member:')
 MEMBER_STATUSES = Family('mstatus:')
-'Statuses of image memberships, by membership ID.'
+"""Statuses of image memberships, by membership ID."""
 PREFETCHES = Family('staged:')
-'Prefetch requests, by site name.'
+"""Prefetch requests, by site name."""

@@ -453,7 +453,7 @@ _SELF_WRITTEN_SITE_FIELDS = (
 )
 
 SELF_WRITTEN_KINDS = ('site', 'holding')
-'Record kinds in which a site describes itself.'
+"""Record kinds in which a site describes itself."""
 
 
 def exclusive_writer(record: Record, name: str, value: Any) -> str | None:

@@ -9,10 +9,9 @@ from glance_geo.core.records.record import UNTIL, Record
 from glance_geo.core.records.resolution import resolved_values
 
 TASK_DAYS = 365
-(
-    'Days after which an unfinished task is considered abandoned and '
-    'expires. Glance itself expires finished tasks after 48 hours.'
-)
+"""Days after which an unfinished task is considered abandoned and expires.
+Glance itself expires finished tasks after 48 hours.
+"""
 _DAY_US = 86_400_000_000
 
 

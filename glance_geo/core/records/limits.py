@@ -67,10 +67,9 @@ class MetadataLimits:
 
 
 WIDEST = MetadataLimits(codec.MAX_RECORD_BYTES, codec.MAX_RECORD_BYTES, 0)
-(
-    'Limits for records that users do not write: those that an operator '
-    'imports or an agent writes.'
-)
+"""Limits for records that users do not write: those that an operator imports
+or an agent writes.
+"""
 
 
 def _is_removal(data: Any) -> bool:

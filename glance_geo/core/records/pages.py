@@ -7,7 +7,7 @@ from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record, Unreadable
 
 DELTA_ENCODED = 1
-'Last item of a page trailer whose version vectors are delta-encoded.'
+"""Last item of a page trailer whose version vectors are delta-encoded."""
 
 
 class RecordPage:

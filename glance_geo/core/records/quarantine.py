@@ -4,14 +4,15 @@
 import dataclasses
 
 REFUSED = 'refused'
-'A record from a peer failed validation.'
+"""A record from a peer failed validation."""
 DAMAGED = 'damaged'
-'A local record was unreadable, and a readable copy has replaced it.'
+"""A local record was unreadable, and a readable copy has replaced it."""
 DROPPED = 'dropped'
-('A local record was dropped because another site had permanently deleted it.')
+"""A local record was dropped because another site had permanently deleted it.
+"""
 
 TAKEN_OUT = 'taken out'
-'Values were removed from a record because they made it too large.'
+"""Values were removed from a record because they made it too large."""
 
 
 @dataclasses.dataclass(frozen=True)

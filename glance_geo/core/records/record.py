@@ -20,38 +20,35 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 Dot = tuple[str, int]
-'The unique ID of one write: (site incarnation, counter).'
+"""The unique ID of one write: (site incarnation, counter)."""
 
 Context = dict[str, int]
-'A version vector: the highest counter seen for each site incarnation.'
+"""A version vector: the highest counter seen for each site incarnation."""
 
 PENDING = 0
-'Counter of a write that the metadata backend has not numbered yet.'
+"""Counter of a write that the metadata backend has not numbered yet."""
 
 
 NO_SITE = 'moved.'
-(
-    'Incarnation prefix of synthetic dots, which every site derives '
-    'identically. Replication ignores these incarnations.'
-)
+"""Incarnation prefix of synthetic dots, which every site derives identically.
+Replication ignores these incarnations.
+"""
 
 
 GONE = 'gone'
-('Entry that identifies a deletion marker. Its value is a hash of the owner.')
+"""Entry that identifies a deletion marker. Its value is a hash of the owner.
+"""
 
 UNTIL = 'until'
-(
-    'Entry of a temporary deletion marker: its expiry time in microseconds '
-    'since 1970.'
-)
+"""Entry of a temporary deletion marker: its expiry time in microseconds since
+1970.
+"""
 
 REVOKED = 'revoked'
-(
-    'Entry of a site record: certificates issued up to this time, in '
-    'microseconds since 1970, are revoked. It never decreases, because '
-    'entries outside the fields merge by maximum, regardless of the version '
-    'vector.'
-)
+"""Entry of a site record: certificates issued up to this time, in microseconds
+since 1970, are revoked. It never decreases, because entries outside the fields
+merge by maximum, regardless of the version vector.
+"""
 
 KEPT_BY_MARKERS = frozenset((GONE, UNTIL, 'moved_from', 'place', 'replaces'))
 

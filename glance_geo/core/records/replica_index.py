@@ -31,14 +31,14 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import incarnation_site
 
 FIELD = 'holdings'
-'Field that makes a record of the kind ``holding`` an index page.'
+"""Field that makes a record of the kind ``holding`` an index page."""
 IPFS_SUFFIX = '.ipfs'
-"Suffix of a node's name in the records about its ipfs store."
+"""Suffix of a node's name in the records about its ipfs store."""
 
 IMAGES_MAXIMUM = 16_384
-'Maximum number of images in a page. Larger pages are rejected.'
+"""Maximum number of images in a page. Larger pages are rejected."""
 DEPTH = 3
-"Maximum length of a page's prefix, in hexadecimal digits."
+"""Maximum length of a page's prefix, in hexadecimal digits."""
 
 _PREFIX = 'page.'
 _ID = re.compile(r'page\.(.+)\.([0-9a-f]{0,3})', re.DOTALL)

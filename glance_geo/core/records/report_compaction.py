@@ -25,12 +25,11 @@ from glance_geo.core.records.replica_index import (
 from glance_geo.core.records.resolution import resolved_values
 
 SPLIT_THRESHOLD = 512
-'A page with more images than this is split.'
+"""A page with more images than this is split."""
 MERGE_THRESHOLD = SPLIT_THRESHOLD // 4
-(
-    'The subpages of a page are merged again if they have at most this many '
-    'images.'
-)
+"""The subpages of a page are merged again if they have at most this many
+images.
+"""
 DIGITS = '0123456789abcdef'
 _UUID = re.compile(r'[0-9a-f]{8}-([0-9a-f]{4}-){3}[0-9a-f]{12}')
 

@@ -49,16 +49,15 @@ from glance_geo.core.records.record import (
 
 CONFLICTS = 'geo_conflicts'
 COMPUTED = (CONFLICTS, 'geo_replica_sites', 'geo_home')
-'Properties that are computed when an image is read, and never stored.'
+"""Properties that are computed when an image is read, and never stored."""
 
 UPLOADING_STATUSES = ('saving', 'uploading', 'importing')
-(
-    'Statuses of an image whose data is being uploaded or imported at its '
-    'home site.'
-)
+"""Statuses of an image whose data is being uploaded or imported at its home
+site.
+"""
 
 GENERATED_KEYS = frozenset(('id', 'order', 'created_at', 'updated_at'))
-'Attributes of a metadata definition that the site generates.'
+"""Attributes of a metadata definition that the site generates."""
 _COMPUTED = frozenset(PROPERTIES.field(name) for name in COMPUTED)
 _NARROWNESS = {'private': 3, 'shared': 2, 'community': 1, 'public': 0}
 

@@ -54,13 +54,12 @@ DELETED, FIELD_REMOVED, REPLACED, STAYS = (
     'replaced',
     'stays',
 )
-(
-    'Effects of a revert on a value: the entire record is deleted, the '
-    'field is removed, another value replaces it, or it stays.'
-)
+"""Effects of a revert on a value: the entire record is deleted, the field is
+removed, another value replaces it, or it stays.
+"""
 
 ALL = '(entire record)'
-'Pseudo field name for a record that only the reverted site wrote.'
+"""Pseudo field name for a record that only the reverted site wrote."""
 
 _CREATED = ('image', 'namespace', 'resource_type', 'task')
 # Fields that can be removed. The others are required, or describe the image

@@ -14,7 +14,7 @@ from typing import Any
 from glance_geo.core.records.families import PROPERTIES, SITE_PROPERTIES
 
 IMPORT_LOCK = 'os_glance_import_task'
-'Property with which an import locks an image at its site.'
+"""Property with which an import locks an image at its site."""
 _GLANCE_PREFIX = 'os_glance_'
 # Such a field names no site, so it is ignored: otherwise a peer could set
 # Glance's internal properties at every site.

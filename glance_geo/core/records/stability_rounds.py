@@ -119,8 +119,8 @@ def check_number(round_: Round, now: float) -> None:
     """
     if round_.number > now + _CLOCK_MARGIN_SECONDS:
         raise errors.PeerMisbehaved(
-            f'the peer sent stability round {round_.number}, which is too high '
-            'to be a valid round number'
+            f'the peer sent stability round {round_.number}, which is too '
+            'high to be a valid round number'
         )
 
 
@@ -256,7 +256,9 @@ def _next(current: Round | None, site: str, done: Round | None) -> Round:
 
 
 def minimum(first: Mapping[str, int], second: Mapping[str, int]) -> Context:
-    """Return the version vector of the writes that both given vectors include."""
+    """Return the version vector of the writes that both given vectors
+    include.
+    """
     return Vector(
         {
             name: number
@@ -321,7 +323,9 @@ def to_document(round_: Round, base: Mapping[str, int]) -> list[Any]:
 
 
 def _to_bitmap(names: Sequence[str], subset: Collection[str]) -> bytes:
-    """Return a bitmap with one bit per name, set if the name is in the subset."""
+    """Return a bitmap with one bit per name, set if the name is in the
+    subset.
+    """
     number = sum(
         1 << index for index, name in enumerate(names) if name in subset
     )

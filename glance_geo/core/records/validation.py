@@ -39,15 +39,13 @@ KINDS = frozenset(
         'placement',
     )
 )
-(
-    'Record kinds that are replicated. Records of the kind ``local`` never '
-    'leave their site.'
-)
+"""Record kinds that are replicated. Records of the kind ``local`` never leave
+their site.
+"""
 _KINDS_WITH_MARKERS = frozenset(('image', 'namespace', 'task'))
-(
-    'Record kinds that may be deletion markers. A marker for a site would '
-    'undo its retirement.'
-)
+"""Record kinds that may be deletion markers. A marker for a site would undo
+its retirement.
+"""
 
 INCARNATIONS_MAXIMUM = 10_000
 _KEY_BYTES = 1024
@@ -61,7 +59,7 @@ _KIND = re.compile(r'[a-z][a-z_]{0,31}')
 # merging does, compares them as numbers.
 _REVOCATIONS = range(10**15, 10**16)
 _AHEAD_US = 86_400_000_000
-'Accepted clock skew between sites, the same as for certificates.'
+"""Accepted clock skew between sites, the same as for certificates."""
 
 
 def check_record(incoming: Record) -> None:

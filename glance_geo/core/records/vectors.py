@@ -27,15 +27,13 @@ from glance_geo.core.topology import (
 )
 
 SEALED = 1 << 62
-(
-    'Flag bit in the counter of a sealed incarnation. No write has so high '
-    'a counter.'
-)
+"""Flag bit in the counter of a sealed incarnation. No write has so high a
+counter.
+"""
 PRUNED = 2 * SEALED - 1
-(
-    'Counter that a vector returns for a pruned incarnation. It covers all '
-    "of the incarnation's writes."
-)
+"""Counter that a vector returns for a pruned incarnation. It covers all of the
+incarnation's writes.
+"""
 
 
 class Vector(Context):

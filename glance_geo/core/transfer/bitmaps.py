@@ -88,7 +88,9 @@ def lowest_bits(mask: int, limit: int) -> int:
 
 
 def count(positions: Mapping[int, int]) -> int:
-    """Return the number of chunk positions (set bits) in a map of bit masks."""
+    """Return the number of chunk positions (set bits) in a map of bit
+    masks.
+    """
     return sum(mask.bit_count() for mask in positions.values())
 
 
@@ -101,7 +103,9 @@ def add(masks: dict[Key, int], key: Key, mask: int) -> None:
 
 
 def remove(masks: dict[Key, int], key: Key, mask: int) -> None:
-    """Clear the bits of ``mask`` in ``masks[key]``, and drop an empty entry."""
+    """Clear the bits of ``mask`` in ``masks[key]``, and drop an empty
+    entry.
+    """
     remaining = masks.get(key, 0) & ~mask
     if remaining:
         masks[key] = remaining

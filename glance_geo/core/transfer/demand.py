@@ -68,7 +68,9 @@ class ChunkDemand:
             self._priorities.pop(reader, None)
 
     def count(self, reader: str) -> int:
-        """Return the number of chunks that a reader still needs; 0 if unknown."""
+        """Return the number of chunks that a reader still needs; 0 if
+        unknown.
+        """
         return count(self._readers.get(reader, {}))
 
     def discard(self, part: int, mask: int) -> None:
@@ -93,7 +95,9 @@ class ChunkDemand:
         yield None, self._planned
 
     def rotate_reader(self, reader: str) -> None:
-        """Move a reader to the end of the round-robin order after serving it."""
+        """Move a reader to the end of the round-robin order after serving
+        it.
+        """
         self._readers[reader] = self._readers.pop(reader)
 
     def has(self, part: int, mask: int) -> bool:

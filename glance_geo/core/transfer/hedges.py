@@ -104,7 +104,9 @@ class Hedges:
         limit: int,
         now: float,
     ) -> list[ChunkRequest]:
-        """Return the requests that a hedge would speed up, largest gain first."""
+        """Return the requests that a hedge would speed up, largest gain
+        first.
+        """
         gains: dict[ChunkRequest, float] = {}
         for request in requests:
             usual_speed = self._providers[request.provider].speed

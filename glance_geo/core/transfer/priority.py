@@ -24,7 +24,9 @@ class Priority(enum.IntEnum):
 
     @property
     def label(self) -> str:
-        """The lower-case name of the priority, for status output and metrics."""
+        """The lower-case name of the priority, for status output and
+        metrics.
+        """
         return self.name.lower()
 
     @classmethod

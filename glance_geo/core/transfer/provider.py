@@ -41,7 +41,9 @@ _SHARED_CONNECTIONS = 2
 
 
 class SourceRank(enum.IntEnum):
-    """The preference class of a download source for an image; lowest is best."""
+    """The preference class of a download source for an image; lowest is
+    best.
+    """
 
     SAME_SITE = 1
     """A node of this site with some or all of the image. Other sites are asked
@@ -408,7 +410,9 @@ class Providers:
         self.refresh_shared()
 
     def members(self) -> Iterator[Provider]:
-        """Yield the responsive providers that are still downloading the image."""
+        """Yield the responsive providers that are still downloading the
+        image.
+        """
         for provider in self:
             if provider.rank is SourceRank.PARTIAL and provider.is_responsive:
                 yield provider

@@ -74,8 +74,9 @@ def _parse_rate(text: str) -> float | None:
     rate = float(match[1]) * _UNITS[match[2].upper()]
     if rate < MIN_RATE:
         raise ValueError(
-            f'bandwidth limit {text!r} is below the minimum of {MIN_RATE} bytes '
-            'per second: to stop transfers, run "glance-geo transfer pause"'
+            f'bandwidth limit {text!r} is below the minimum of {MIN_RATE} '
+            'bytes per second: to stop transfers, run "glance-geo transfer '
+            'pause"'
         )
     return rate
 

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests for chunks, and the information that accompanies their responses."""
+"""Requests for chunks, and the information that accompanies their
+responses.
+"""
 
 import dataclasses
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -333,7 +333,9 @@ class Schedule:
                     request.was_stalled = True
 
     def _live_requests(self) -> list[ChunkRequest]:
-        """Return the requests in flight whose providers are still responding."""
+        """Return the requests in flight whose providers are still
+        responding.
+        """
         return [
             request
             for request in self._requests

@@ -92,7 +92,9 @@ class Stragglers:
         return self._rates.get(name, math.inf) < _OVERDUE_FRACTION * rate
 
     def requests_to_take_over(self, provider: Provider) -> list[ChunkRequest]:
-        """Return the slow requests whose chunks ``provider`` should take over."""
+        """Return the slow requests whose chunks ``provider`` should take
+        over.
+        """
         if provider.rank is SourceRank.PARTIAL:
             return []
         rate = self._rate(provider)

@@ -58,7 +58,9 @@ class _Bucket:
         self.level = min(self._burst, self.level + self.rate * elapsed)
 
     def step(self, nbytes: int) -> float:
-        """Return the level that the bucket needs before it grants a request."""
+        """Return the level that the bucket needs before it grants a
+        request.
+        """
         return min(nbytes, max(self._burst / _STEPS, MIN_BURST_BYTES))
 
     def has_credit(self, ticket: 'Ticket') -> bool:
@@ -193,7 +195,9 @@ class TokenBuckets:
         }
 
     def _admit(self, now: float) -> None:
-        """Grant bandwidth to the waiting tickets that can be served, in order."""
+        """Grant bandwidth to the waiting tickets that can be served, in
+        order.
+        """
         for bucket in self._buckets.values():
             bucket.fill(now)
         reserved: set[str] = set()

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Converts internal errors of the data API to HTTP errors for Glance's users."""
+"""Converts internal errors of the data API to HTTP errors for Glance's
+users.
+"""
 
 import logging
 

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Permission checks for images, following the rules of Glance's SQL data API."""
+"""Permission checks for images, following the rules of Glance's SQL data
+API.
+"""
 
 import logging
 from collections.abc import Callable, Mapping

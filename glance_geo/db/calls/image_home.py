@@ -196,6 +196,6 @@ class HomeClaims:
             raise exception.InvalidImageStatusTransition(
                 f'Image {image_id} was created at site {home}, which must '
                 f'agree before site {self._site} can accept its data, but '
-                f'that site {outcome}. Upload or import the data at {home}, or '
-                'try again later.'
+                f'that site {outcome}. Upload or import the data at {home}, '
+                'or try again later.'
             ) from error

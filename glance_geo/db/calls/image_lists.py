@@ -28,7 +28,9 @@ from glance_geo.db.records import index_terms
 
 
 class ImageListCalls(DataAPICalls):
-    """Implements ``image_get_all``, the data API function that lists images."""
+    """Implements ``image_get_all``, the data API function that lists
+    images.
+    """
 
     def __init__(self, *dependencies: Any):
         super().__init__(*dependencies)

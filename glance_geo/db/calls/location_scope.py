@@ -21,7 +21,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 
 _UNKNOWN = '*'
-('Placeholder for a site that is not known here yet. No site has this name.')
+"""Placeholder for a site that is not known here yet. No site has this name."""
 
 
 def global_location_fields(values: Mapping[str, Any]) -> set[str]:
@@ -164,8 +164,8 @@ def removal_error(
             f'Image {record.id} would be left without data at other sites: '
             'none of its remaining locations could be read by them'
             + (
-                f' (only the site-local stores of {", ".join(owning_sites)} would '
-                'have the data)'
+                f' (only the site-local stores of {", ".join(owning_sites)} '
+                'would have the data)'
                 if owning_sites
                 else ''
             )

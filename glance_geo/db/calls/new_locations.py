@@ -21,7 +21,8 @@ from glance_geo.core.images import location
 LOG = logging.getLogger(__name__)
 
 LocationVerifier = Callable[[location.Location], None]
-('A function that raises LocationInvalid if no geo store issued the location.')
+"""A function that raises LocationInvalid if no geo store issued the location.
+"""
 
 
 def skip_verification(geo_location: location.Location) -> None:

@@ -49,7 +49,7 @@ class PlacementSettings:
 
 
 NO_PLACEMENT_SETTINGS = PlacementSettings()
-'Settings without default placements and without replica quotas.'
+"""Settings without default placements and without replica quotas."""
 
 
 class _ReplicaQuotaExceeded(Exception):

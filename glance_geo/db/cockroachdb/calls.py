@@ -112,7 +112,9 @@ _TRIES = 20
 
 
 def _read_back(name: str, api: Any, arguments: dict[str, Any]) -> Any:
-    """Read the result of a committed call in one round trip; Glance takes two."""
+    """Read the result of a committed call in one round trip; Glance takes
+    two.
+    """
     context, values = arguments['context'], arguments['values']
     if name.startswith('image'):
         return api.image_get(

@@ -62,7 +62,8 @@ def prepare(execute: Callable[[str], Any]) -> bool:
     if execute(_EXISTS):
         try:
             execute(
-                f"DELETE FROM {TABLE} WHERE at < now() - INTERVAL '{_RETENTION}'"
+                f'DELETE FROM {TABLE} WHERE at < now() - INTERVAL '
+                f"'{_RETENTION}'"
             )
         except psycopg2.Error as error:
             LOG.info(

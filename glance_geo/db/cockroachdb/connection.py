@@ -92,7 +92,9 @@ def verb(query: str) -> str:
 
 
 class Cursor(extensions.cursor):
-    """A cursor that sends BEGIN together with a transaction's first statement."""
+    """A cursor that sends BEGIN together with a transaction's first
+    statement.
+    """
 
     connection: 'CockroachDBConnection'
 

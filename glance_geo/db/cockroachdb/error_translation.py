@@ -60,7 +60,9 @@ def _first_line(error: BaseException) -> str:
 
 
 def explain(error: BaseException) -> str:
-    """Return a one-line description of a database error, with advice if known."""
+    """Return a one-line description of a database error, with advice if
+    known.
+    """
     cause = getattr(error, 'inner_exception', None) or error
     line = _first_line(cause).strip()
     for text, advice in _ADVICE:

@@ -108,7 +108,9 @@ def parameters(url: str, present: str, seconds: float) -> str:
 
 
 def with_plugin(url: URL) -> URL:
-    """Return a database URL with ``plugin=glance_geo`` added if it is missing."""
+    """Return a database URL with ``plugin=glance_geo`` added if it is
+    missing.
+    """
     plugins = url.query.get('plugin', ())
     if 'glance_geo' in ((plugins,) if isinstance(plugins, str) else plugins):
         return url

@@ -109,7 +109,9 @@ def _tables() -> Iterator[sa.Table]:
 
 
 def differences(engine: Any) -> list[str]:
-    """Describe each table, column and index of Glance that the database lacks."""
+    """Describe each table, column and index of Glance that the database
+    lacks.
+    """
     problems = []
     inspector = sa.inspect(engine)
     present = set(inspector.get_table_names())

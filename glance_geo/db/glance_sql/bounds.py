@@ -37,10 +37,10 @@ def check(filters: Mapping[str, Any], sort_key: Collection[str]) -> None:
     if filter_count > MAX_FILTERS:
         raise exception.InvalidParameterValue(
             f'An image list accepts at most {MAX_FILTERS} tags, properties '
-            f'and other filters in total, but the request has {filter_count}. Use '
-            'fewer filters. Pass each tag in a separate "tag" parameter, '
-            'because every character of a "tags" parameter counts as one '
-            'filter.'
+            'and other filters in total, but the request has '
+            f'{filter_count}. Use fewer filters. Pass each tag in a separate '
+            '"tag" parameter, because every character of a "tags" parameter '
+            'counts as one filter.'
         )
     if len(sort_key) > MAX_SORT_KEYS:
         raise exception.InvalidSortKey(

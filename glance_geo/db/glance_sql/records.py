@@ -35,7 +35,8 @@ _BATCH = 200
 # Placement decisions are rare and not urgent, so they are polled less often.
 _PLACEMENT_POLL_SECONDS = 30.0
 SITE = 'site'
-("Key in a location's metadata that names the site that received the upload.")
+"""Key in a location's metadata that names the site that received the upload.
+"""
 
 
 def _check_agent_kind(kind: str) -> None:

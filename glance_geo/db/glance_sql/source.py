@@ -22,7 +22,7 @@ _BATCH = 500
 _SCHEMES = ('mysql', 'mariadb', 'postgresql', 'cockroachdb')
 
 RecordFields = tuple[str, str, dict[str, Any]]
-"A record's kind, ID and fields."
+"""A record's kind, ID and fields."""
 
 
 def is_sql(url: str) -> bool:
@@ -104,9 +104,9 @@ class SQLSource:
             raise errors.ConfigurationInvalid(
                 "cannot read Glance's database: it has schema "
                 f'{", ".join(sorted(revisions))}, but the installed Glance '
-                f"requires {required}; upgrade the database with this Glance's "
-                '"glance-manage db_sync", or install the Glance release '
-                'that created it'
+                f'requires {required}; upgrade the database with this '
+                'Glance\'s "glance-manage db_sync", or install the Glance '
+                'release that created it'
             )
 
     def rows(self, query: Any) -> list[Any]:
@@ -286,7 +286,9 @@ class SQLSource:
         return self._convert_rows('image', models.Image, convert)
 
     def deleted_images(self) -> Iterator[tuple[str, str | None]]:
-        """Yield (ID, owner) for each image that Glance has marked as deleted."""
+        """Yield (ID, owner) for each image that Glance has marked as
+        deleted.
+        """
         table = _table(models.Image)
         for page in self._pages(models.Image, deleted=True):
             query = sa.select(table.c.id, table.c.owner)

@@ -31,7 +31,7 @@ from glance_geo.db.lists.filters import SortOrder, parse_number
 from glance_geo.db.records import index_terms
 
 MAX_CANDIDATES = 500
-'A filter is selective if it matches at most this many records.'
+"""A filter is selective if it matches at most this many records."""
 
 _MEMBER_STATUSES = ('pending', 'accepted', 'rejected')
 # Nearly all images match these values (None: any value), so counting their
@@ -43,10 +43,8 @@ _UNSELECTIVE_VALUES = {
 }
 
 RangeSet = tuple[Range, ...]
-(
-    'Index ranges that together contain every image of a list, and possibly '
-    'more.'
-)
+"""Index ranges that together contain every image of a list, and possibly more.
+"""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -23,10 +23,9 @@ _SLACK = 7  # extra records per batch, because filters reject some
 _MAX_BATCH = 500
 
 Accept = Callable[[Record], Row | None]
-(
-    "A function that returns a record's row, or None if the list excludes "
-    'the image.'
-)
+"""A function that returns a record's row, or None if the list excludes the
+image.
+"""
 
 
 class _RangeCursor:

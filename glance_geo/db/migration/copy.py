@@ -25,7 +25,7 @@ from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import Change, RecordStore
 
 Step = Callable[[], object]
-'A progress callback that is called once per record.'
+"""A progress callback that is called once per record."""
 
 
 class MigrationSource(Protocol):
@@ -239,10 +239,9 @@ def _if_absent(fields: dict[str, Any]) -> Change:
 
 
 DEFINITION_KINDS = ('namespace', 'resource_type')
-(
-    "Record kinds that the target may already have loaded from Glance's "
-    'definition files.'
-)
+"""Record kinds that the target may already have loaded from Glance's
+definition files.
+"""
 
 
 def _normalized(kind: str, value: Any) -> Any:

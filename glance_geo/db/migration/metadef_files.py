@@ -148,7 +148,9 @@ def _record(kind: str, id: str, fields: dict[str, Any]) -> Record:
 
 
 def _load_one(store: RecordStore, record: Record) -> bool:
-    """Store the record unless a live one exists. Return True if it was stored."""
+    """Store the record unless a live one exists. Return True if it was
+    stored.
+    """
     stored = store.get(record.kind, record.id)
     if stored is not None and not resolved_values(stored).get('deleted'):
         return False

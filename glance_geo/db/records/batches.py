@@ -259,7 +259,9 @@ class RecordPages(StabilityTracker):
 
 
 def _position_after(position: bytes) -> bytes:
-    """Return the first position after ``position``; b'' precedes all others."""
+    """Return the first position after ``position``; b'' precedes all
+    others.
+    """
     return position + b'\0' if position else b''
 
 

@@ -122,7 +122,9 @@ class RecordEntries:
     def _store_merged(
         self, record: Record, displaced: Sequence[Record], entry: Entry
     ) -> None:
-        """Store the result of merging siblings; overridden by writable stores."""
+        """Store the result of merging siblings; overridden by writable
+        stores.
+        """
 
     def get(self, kind: str, id: str) -> Record | None:
         """Return a record by kind and ID, even if it is a tombstone.
@@ -231,7 +233,9 @@ class RecordEntries:
                 self._note_unreadable(key, str(error))
 
     def get_keys(self, keys: Sequence[str]) -> Iterator[Record]:
-        """Yield the records at ``keys``, skipping absent and unreadable ones."""
+        """Yield the records at ``keys``, skipping absent and unreadable
+        ones.
+        """
         entries = self.backend.get_many(keys)
         return self.readable(
             (key, entries[key]) for key in keys if key in entries

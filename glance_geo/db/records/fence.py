@@ -86,7 +86,9 @@ class _File:
             os.close(descriptor)
 
     def read(self) -> tuple[str, int]:
-        """Return the stored boot ID and number, or ('', 0) if there are none."""
+        """Return the stored boot ID and number, or ('', 0) if there are
+        none.
+        """
         try:
             with open(self._path, 'rb') as file:
                 return _parse(file.read(_BYTES))
@@ -162,7 +164,9 @@ class Fence:
             return False
 
     def number(self) -> int:
-        """Return the highest recorded sequence number, or 0 if there is none."""
+        """Return the highest recorded sequence number, or 0 if there is
+        none.
+        """
         highest = 0
         for file in self._files:
             with contextlib.suppress(OSError):

@@ -29,7 +29,9 @@ class WriteName:
 
 
 def fresh_incarnation(site: str) -> str:
-    """Return a random incarnation (writer name) for use by a single process."""
+    """Return a random incarnation (writer name) for use by a single
+    process.
+    """
     return f'{site}.{uuid.uuid4().hex[:12]}'
 
 

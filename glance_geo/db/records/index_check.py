@@ -37,7 +37,9 @@ class Indexed(Protocol):
     backend: MetadataBackend
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the index terms that an entry should have; None if unknown."""
+        """Return the index terms that an entry should have; None if
+        unknown.
+        """
 
 
 def _bucket(key: str) -> int:

@@ -82,7 +82,9 @@ def kind_index(kind: str) -> str:
 
 
 def quarantine_index(category: str, peer: str | None) -> str:
-    """Return the name of the quarantine index for one category and peer site."""
+    """Return the name of the quarantine index for one category and peer
+    site.
+    """
     return f'{QUARANTINE}/{category}/{peer or ""}'
 
 
@@ -111,7 +113,9 @@ _OWNED = ('image', 'namespace', 'task')
 
 
 def live_index(kind: str) -> str:
-    """Return the name of the index of a kind's records that are not deleted."""
+    """Return the name of the index of a kind's records that are not
+    deleted.
+    """
     return f'live/{kind}'
 
 
@@ -332,7 +336,9 @@ def _image(record: Record) -> Iterator[Term]:
 def _listed(
     id: str, values: dict[str, Any], members: list[Any]
 ) -> Iterator[Term]:
-    """Yield an image's list terms: per sort key, one global and one per scope."""
+    """Yield an image's list terms: per sort key, one global and one per
+    scope.
+    """
     scopes = ['', '/' + visibility_scope(values['visibility'])]
     if values['owner'] is not None:
         scopes.append('/' + owner_scope(values['owner']))

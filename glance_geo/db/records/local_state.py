@@ -78,7 +78,9 @@ class LocalStateStore:
 
     @property
     def keeps_siblings(self) -> bool:
-        """Whether the backend keeps both of two concurrent writes as siblings."""
+        """Whether the backend keeps both of two concurrent writes as
+        siblings.
+        """
         return Trait.SIBLINGS in self._backend.traits
 
     def key(self, name: str) -> str:

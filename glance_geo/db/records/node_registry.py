@@ -131,11 +131,15 @@ class BackendNodeRegistry:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node holds an unexpired leader lease, by its own clock."""
+        """Whether this node holds an unexpired leader lease, by its own
+        clock.
+        """
         return self._clock() < self._leads_until
 
     def list_nodes(self) -> Mapping[NodeName, Node]:
-        """Return the site's nodes by name, as of this node's last heartbeat."""
+        """Return the site's nodes by name, as of this node's last
+        heartbeat.
+        """
         return self._nodes
 
     # -- membership --
@@ -152,9 +156,10 @@ class BackendNodeRegistry:
             if heartbeat[:2] != first[:2]:
                 raise errors.ConfigurationInvalid(
                     f'[glance_geo] node_name: an agent of node {self._node} '
-                    f'is already running ({self._describe_other_agent()}): give '
-                    'each node of a site a unique name and a certificate '
-                    'for that name ("glance-geo site init --node")'
+                    f'is already running ({self._describe_other_agent()}): '
+                    'give each node of a site a unique name and a '
+                    'certificate for that name ("glance-geo site init '
+                    '--node")'
                 )
             self._sleep(self._heartbeat.interval / 4)
 
@@ -167,8 +172,9 @@ class BackendNodeRegistry:
         if not self._write_heartbeat(address):
             raise errors.ConfigurationInvalid(
                 f'another agent took over the node name {self._node} while '
-                f'this agent was unresponsive ({self._describe_other_agent()}): '
-                'stop one of the two agents'
+                'this agent was unresponsive '
+                f'({self._describe_other_agent()}): stop one of the two '
+                'agents'
             )
         return self._heartbeat.interval
 
@@ -292,7 +298,10 @@ class BackendNodeRegistry:
             .get('nodes', {})
             .get(self._node, {})
         )
-        return f'{node_entry.get("place")}, reached at {node_entry.get("address")}'
+        return (
+            f'{node_entry.get("place")}, reached at '
+            f'{node_entry.get("address")}'
+        )
 
 
 def _mark_stopped(present: Document, node: str, **more: Any) -> Document:

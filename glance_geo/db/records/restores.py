@@ -190,7 +190,9 @@ class RollbackDetector(RecordVectors):
         )
 
     def _accept_claim(self, account: str) -> bool:
-        """Count a rollback claim; return False if the daily limit is exceeded."""
+        """Count a rollback claim; return False if the daily limit is
+        exceeded.
+        """
         now = time.monotonic()
         claims = [
             at

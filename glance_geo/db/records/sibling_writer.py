@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Assigns dots to writes on backends that keep concurrent values (siblings)."""
+"""Assigns dots to writes on backends that keep concurrent values
+(siblings).
+"""
 
 from __future__ import annotations
 

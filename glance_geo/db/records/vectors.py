@@ -56,7 +56,9 @@ class RecordVectors(RecordEntries):
 
     @property
     def incarnation(self) -> str:
-        """The writer name under which this site currently numbers its writes."""
+        """The writer name under which this site currently numbers its
+        writes.
+        """
         return self._writer.incarnation
 
     # -- the local vector --
@@ -133,7 +135,9 @@ class RecordVectors(RecordEntries):
         )
 
     def _has_synced(self) -> bool:
-        """Return True if this site has ever synced writes from another site."""
+        """Return True if this site has ever synced writes from another
+        site.
+        """
         return any(
             not name.startswith(f'{self.site}.')
             for name in self.local_state.get('vector')

@@ -89,7 +89,9 @@ class NumberingWriter:
 
     @property
     def incarnation(self) -> str:
-        """The writer name under which the site currently numbers its writes."""
+        """The writer name under which the site currently numbers its
+        writes.
+        """
         return self._identity.incarnation
 
     @property
@@ -146,7 +148,9 @@ class NumberingWriter:
         )
 
     def _decode_identity(self, entry: Entry | None) -> Identity | None:
-        """Decode the stored identity; return None if it is absent or invalid."""
+        """Decode the stored identity; return None if it is absent or
+        invalid.
+        """
         if entry is None:
             return None
         try:
@@ -259,7 +263,9 @@ class NumberingWriter:
         return record
 
     def name(self) -> WriteName:
-        """Return the incarnation and database generation for the next write."""
+        """Return the incarnation and database generation for the next
+        write.
+        """
         identity = self._identity
         return WriteName(identity.incarnation, identity.generation)
 
@@ -276,8 +282,8 @@ class NumberingWriter:
         if self._identity.blocks_writes:
             raise errors.SiteStale(
                 f'site {self._site} has an older copy of its metadata '
-                f'({self._identity.stale_reason}) and is read-only until it has '
-                'caught up with another site. If no other site is '
+                f'({self._identity.stale_reason}) and is read-only until it '
+                'has caught up with another site. If no other site is '
                 'reachable, run "glance-geo site resume" to allow writes'
             )
 

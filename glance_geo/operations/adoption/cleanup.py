@@ -173,7 +173,9 @@ class OldCopyDeleter:
     def _verify(
         self, record: Record, copy: OldCopy, new: GeoLocation, advance: Advance
     ) -> None:
-        """Verify the new copy, and repair it from the old copy if necessary."""
+        """Verify the new copy, and repair it from the old copy if
+        necessary.
+        """
         expected = verification.get_recorded_digest(record)
         # If the old location is already removed, an earlier run compared both
         # copies.

@@ -93,7 +93,8 @@ class _BlockReader:
 def _make_damage_error(problem: str) -> NotAdopted:
     return NotAdopted(
         AdoptionState.DAMAGED,
-        f'the old copy {problem}; restore it from a backup, or delete the image',
+        f'the old copy {problem}; restore it from a backup, or delete the '
+        'image',
     )
 
 

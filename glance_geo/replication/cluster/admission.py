@@ -208,11 +208,12 @@ def check_certificate(record: Record | None, certificate: Certificate) -> None:
     until = membership.revoked(record)
     if certificate.issued <= until:
         raise errors.PeerRefused(
-            f'the certificate of {certificate.site}/{certificate.node}, issued '
-            f'{certificates.date(certificate.issued)}, is revoked, like all of the '
-            f"site's certificates issued until {certificates.date(until)}, "
-            'when the site was retired: create new keys with "glance-geo '
-            f'site init {certificate.site} --overwrite"'
+            f'the certificate of {certificate.site}/{certificate.node}, '
+            f'issued {certificates.date(certificate.issued)}, is revoked, '
+            "like all of the site's certificates issued until "
+            f'{certificates.date(until)}, when the site was retired: create '
+            f'new keys with "glance-geo site init {certificate.site} '
+            '--overwrite"'
         )
     if certificate.expires_at <= time.time_ns() // 1000:
         raise errors.PeerRefused(certificates.expired_message(certificate))

@@ -39,7 +39,8 @@ class DeadSiteDetector:
     """Tracks how long other sites have been unreachable, and reports those
     that count as dead. Thread-safe.
 
-    :param local_state: this site's local state, in which downtimes are persisted
+    :param local_state: this site's local state, in which downtimes are
+        persisted
     :param reached_by: returns another site that is known to reach a peer, or
         None
     :ivar dead_after: seconds of downtime after which a site is dead; 0 means

@@ -116,7 +116,9 @@ class Discovery:
                 self.worker.wake()
 
     def _has_node(self, site: str, address: Address) -> bool:
-        """Return True if the address belongs to a node of a multi-node site."""
+        """Return True if the address belongs to a node of a multi-node
+        site.
+        """
         return address in self._admission.reached(site)
 
     def _called(self) -> dict[str, Address]:

@@ -86,7 +86,9 @@ class DuplicateSiteDetector:
     def _ask(
         self, name: NodeName, address: Address
     ) -> membership.Nodes | None:
-        """Ask the node at an address for this site's nodes; see ``_nodes_at``."""
+        """Ask the node at an address for this site's nodes; see
+        ``_nodes_at``.
+        """
         peer = self._connect(self._site, address)
         peer.node = name
         try:

@@ -52,10 +52,10 @@ def _check_unused(record: Record | None, certificate: Certificate) -> None:
     """Check that neither this token nor a newer one has been redeemed."""
     if certificate.issued <= membership.revoked(record):
         raise errors.PeerRefused(
-            f'this invitation token for site {certificate.site}, or a newer one, was '
-            'already used. If you did not use it, it may have been stolen: '
-            f'retire site {certificate.site}. Run "glance-geo site invite" to create '
-            'a new token'
+            f'this invitation token for site {certificate.site}, or a newer '
+            'one, was already used. If you did not use it, it may have been '
+            f'stolen: retire site {certificate.site}. Run "glance-geo site '
+            'invite" to create a new token'
         )
 
 

@@ -92,7 +92,9 @@ class NodeHeartbeat:
         return self._nodes.list_nodes()
 
     def join(self) -> None:
-        """Add this node to its site's node registry; see ``SiteNodes.join``."""
+        """Add this node to its site's node registry; see
+        ``SiteNodes.join``.
+        """
         self._nodes.join(self._address())
 
     def start(self) -> None:

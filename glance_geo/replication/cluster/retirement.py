@@ -171,7 +171,8 @@ def retire(
         )
     if lost and not force:
         raise errors.PeerRefused(
-            f'retiring site {site} would lose image data{describe_sole_replicas(lost)}'
+            f'retiring site {site} would lose image '
+            f'data{describe_sole_replicas(lost)}'
             + '. First replicate them to another site '
             '(geo_policy=everywhere, or geo_sites) and copy data in its '
             'site-local stores to a store that all sites share, or use '
@@ -238,7 +239,9 @@ def _is_held_by(record: Record, of: str, name: str) -> bool:
 
 
 def _ended(present: Record | None) -> dict[str, Any] | None:
-    """Return the change that empties a replica report or replica index page."""
+    """Return the change that empties a replica report or replica index
+    page.
+    """
     if replica_index.read_page(present) is not None:
         return {replica_index.FIELD: None}
     report = resolved_values(present).get('holding') if present else None

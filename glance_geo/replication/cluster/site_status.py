@@ -29,7 +29,9 @@ def release() -> str | None:
 
 
 def _free(record: Record | None) -> int | None:
-    """Return the free space in bytes that a site record advertises, or None."""
+    """Return the free space in bytes that a site record advertises, or
+    None.
+    """
     advertised = (
         {} if record is None else resolved_values(record).get('site') or {}
     )

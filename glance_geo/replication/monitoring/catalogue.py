@@ -61,7 +61,9 @@ class Catalogue:
         self._sequence = itertools.count()
 
     def note(self, record: Record) -> None:
-        """Update the index with a new or changed metadata record. Idempotent."""
+        """Update the index with a new or changed metadata record.
+        Idempotent.
+        """
         # Peers validate only the records that the agents replicate.
         if not self._records.replicates and _invalid_reason(record):
             with self._lock:

@@ -55,7 +55,9 @@ class Monitor:
         self._sql = dict.fromkeys(_SQL_EVENTS.values(), 0)
 
     def metrics(self) -> Any:
-        """Return the WSGI application for Prometheus metrics and ``/healthz``."""
+        """Return the WSGI application for Prometheus metrics and
+        ``/healthz``.
+        """
         status = self._probe.status
         return healthz.with_healthz(
             metrics.application(status, self._site), status

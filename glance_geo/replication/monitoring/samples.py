@@ -93,7 +93,9 @@ def by_direction(path: str) -> Reader:
 
 
 def by_peer(name: str) -> Reader:
-    """Create a metric reader for the field ``name`` of each non-retired peer."""
+    """Create a metric reader for the field ``name`` of each non-retired
+    peer.
+    """
     return lambda status: (
         ((peer['site'],), peer[name])
         for peer in status.get('peers', ())
@@ -133,7 +135,9 @@ def from_zero(read: Reader, *labels: Sequence[str] | None) -> Reader:
 
 
 def health(status: Status) -> Samples:
-    """Yield a sample for each health state: true only for the current state."""
+    """Yield a sample for each health state: true only for the current
+    state.
+    """
     for state in Readiness:
         yield (str(state),), state == status.get('health')
 

@@ -39,7 +39,9 @@ class Notifier:
             self._worker.start()
 
     def stop(self) -> None:
-        """Stop sending keep-alives to systemd, without waiting for the thread."""
+        """Stop sending keep-alives to systemd, without waiting for the
+        thread.
+        """
         self._worker.stop(0)
 
     def _notify(self) -> float | None:

@@ -140,7 +140,9 @@ def common_name(name: x509.Name) -> str:
 
 
 def addresses(certificate: x509.Certificate) -> list[str]:
-    """Return the IP addresses and host names for which a certificate is valid."""
+    """Return the IP addresses and host names for which a certificate is
+    valid.
+    """
     names = _names(certificate)
     return [
         *map(str, names.get_values_for_type(x509.IPAddress)),
@@ -173,13 +175,15 @@ def check_member(certificate: Certificate) -> None:
     """
     if certificate.is_invitation:
         raise errors.PeerRefused(
-            f'the certificate of {certificate.site} belongs to an invitation, which '
-            f'is only valid for "glance-geo site join"'
+            f'the certificate of {certificate.site} belongs to an '
+            'invitation, which is only valid for "glance-geo site join"'
         )
 
 
 def expired_message(certificate: Certificate) -> str:
-    """Return an error message for an expired certificate, with renewal advice."""
+    """Return an error message for an expired certificate, with renewal
+    advice.
+    """
     return (
         f'the certificate of {certificate.site}/{certificate.node} expired on '
         f'{date(certificate.expires_at)}; {renewal_advice(certificate.site)}'

@@ -216,8 +216,8 @@ class Credentials:
             fault = certificates.expired_message(certificate)
         elif signing.issuer(chain[0], [*chain[1:], *authorities]) is None:
             fault = (
-                f'{cert_file} is signed by the CA "{certificate.authority}", which '
-                f'is missing from {ca_file}'
+                f'{cert_file} is signed by the CA "{certificate.authority}", '
+                f'which is missing from {ca_file}'
             )
         return _State(
             content,

@@ -89,8 +89,8 @@ def create_authority(directory: Path, replaces: Path | None = None) -> None:
     """
     if (directory / 'ca.key').exists():
         raise errors.ConfigurationInvalid(
-            f'{directory} already contains a certificate authority (CA), which '
-            'is never overwritten: choose another directory'
+            f'{directory} already contains a certificate authority (CA), '
+            'which is never overwritten: choose another directory'
         )
     location_keys = f'k1 {secrets.token_hex(32)}\n'.encode()
     trusted = b''
@@ -163,10 +163,10 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
     )
     if affected_sites and not force:
         raise errors.ConfigurationInvalid(
-            f'{", ".join(affected_sites)} would be locked out, because the latest '
-            'certificate was signed by the replaced CA. Renew it with '
-            '"glance-geo keys renew", or use --force if no such site exists '
-            'any more'
+            f'{", ".join(affected_sites)} would be locked out, because the '
+            'latest certificate was signed by the replaced CA. Renew it '
+            'with "glance-geo keys renew", or use --force if no such site '
+            'exists any more'
         )
     _write(
         directory / 'ca.crt',
@@ -313,7 +313,8 @@ def create_node(
     ca = _Authority(authority)
     if (directory / 'site.key').exists() and not overwrite:
         raise errors.ConfigurationInvalid(
-            f'{directory} already contains keys; use --overwrite to replace them'
+            f'{directory} already contains keys; use --overwrite to replace '
+            'them'
         )
     pair = ca.issue(site, node, addresses, days)
     ownership.make_directory(directory)

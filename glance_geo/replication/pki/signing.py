@@ -38,8 +38,8 @@ class Signed(NamedTuple):
 class _TrustedCertificate(NamedTuple):
     """A certificate that was issued by a trusted CA.
 
-    :ivar expires_at: the earlier of the expiry times of the certificate and the CA,
-        in microseconds since 1970
+    :ivar expires_at: the earlier of the expiry times of the certificate and
+        the CA, in microseconds since 1970
     """
 
     certificate: Certificate
@@ -122,7 +122,9 @@ def _private_key(key: bytes) -> ec.EllipticCurvePrivateKey | None:
 def _load_trusted(
     certificate: bytes, authorities: bytes
 ) -> _TrustedCertificate | None:
-    """Parse a DER node certificate; return None unless a trusted CA issued it."""
+    """Parse a DER node certificate; return None unless a trusted CA issued
+    it.
+    """
     try:
         parsed = x509.load_der_x509_certificate(certificate)
         identity, key = certificates.read(parsed), parsed.public_key()
@@ -142,7 +144,9 @@ def _load_trusted(
 def issuer(
     certificate: x509.Certificate, authorities: Iterable[x509.Certificate]
 ) -> x509.Certificate | None:
-    """Return the CA among ``authorities`` that signed a certificate, or None."""
+    """Return the CA among ``authorities`` that signed a certificate, or
+    None.
+    """
     for ca in authorities:
         try:
             certificate.verify_directly_issued_by(ca)

@@ -40,7 +40,9 @@ _LOCAL_CERTIFICATE_ERRORS = {
 
 
 def is_expiry_error(error: BaseException | None) -> bool:
-    """Return True if an error, or its cause, is an expired peer certificate."""
+    """Return True if an error, or its cause, is an expired peer
+    certificate.
+    """
     while error is not None:
         if isinstance(error, ssl.SSLCertVerificationError):
             return error.verify_code == _EXPIRED_CODE

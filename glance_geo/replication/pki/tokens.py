@@ -42,7 +42,9 @@ class Token(NamedTuple):
 
     @property
     def certificate(self) -> Certificate:
-        """The token's short-lived certificate, which names the invited site."""
+        """The token's short-lived certificate, which names the invited
+        site.
+        """
         return certificates.read(
             x509.load_pem_x509_certificate(self.keys.certificate)
         )

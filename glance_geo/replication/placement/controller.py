@@ -175,7 +175,9 @@ class PlacementController(ImageController):
         return _CHECK_SECONDS
 
     def _take_due(self) -> dict[str, str | None]:
-        """Dequeue the images that need planning; return image ID -> home site."""
+        """Dequeue the images that need planning; return image ID -> home
+        site.
+        """
         with self._lock:
             # Space may have become available for incomplete replica sets.
             due = self._due | {

@@ -41,7 +41,9 @@ class Coordinator:
         return self.is_leader() and not self.records.stale_reason
 
     def sites(self) -> dict[str, Record]:
-        """Return site name -> site record for all sites that are not retired."""
+        """Return site name -> site record for all sites that are not
+        retired.
+        """
         return {
             record.id: record
             for record in self.records.list('site')

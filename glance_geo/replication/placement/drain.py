@@ -339,7 +339,9 @@ class DrainController:
         state: DrainProgress,
         sites: Sequence[Record],
     ) -> None:
-        """Hand off the images in batches and record the result in ``state``."""
+        """Hand off the images in batches and record the result in
+        ``state``.
+        """
         members = {*self._syncs.members()}
         self._handoff.leaving = {
             record.id for record in sites if membership.leaving(record)

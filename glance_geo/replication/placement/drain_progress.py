@@ -50,7 +50,9 @@ class DrainProgress:
         return cls(len(remaining), sum(remaining.values()), remaining)
 
     def mark_done(self, image: str) -> None:
-        """Mark an image as done: it is safe at another site, or was deleted."""
+        """Mark an image as done: it is safe at another site, or was
+        deleted.
+        """
         for mapping in (self.remaining, self.pending, self.stuck):
             mapping.pop(image, None)
 

@@ -80,7 +80,9 @@ class ExclusionList:
             self._excluded_until[site] = expires_at
 
     def clear_image(self, image: str) -> None:
-        """Discard the exclusions of an image that no longer needs placement."""
+        """Discard the exclusions of an image that no longer needs
+        placement.
+        """
         with self._lock:
             self._by_image.pop(image, None)
 

@@ -306,8 +306,8 @@ class ImageHandoff:
             )
         if not allowed:
             raise HandoffBlocked(
-                f'{placement.at("").reason}: give it another geo_policy, or name '
-                f'another site in geo_sites'
+                f'{placement.at("").reason}: give it another geo_policy, or '
+                'name another site in geo_sites'
             )
         if full.issuperset(allowed):
             raise HandoffBlocked(

@@ -146,7 +146,9 @@ class PrefetchScheduler(ImageController):
         return ended
 
     def _expire(self, image: str, now: int, is_deleted: bool) -> bool:
-        """Remove an image's expired requests, or all of them if it is deleted."""
+        """Remove an image's expired requests, or all of them if it is
+        deleted.
+        """
         expired: list[str] = []
 
         def change(present: Record | None) -> dict[str, Any] | None:

@@ -79,7 +79,9 @@ class PullAttempts:
             attempt.fill = fill
 
     def record_progress(self, image: str) -> None:
-        """Set a tracked image's state to pulling, because data for it arrived."""
+        """Set a tracked image's state to pulling, because data for it
+        arrived.
+        """
         with self._lock:
             attempt = self._open.get(image)
             if (
@@ -89,7 +91,9 @@ class PullAttempts:
                 attempt.state, attempt.since = ReplicaState.PULLING, _now()
 
     def fail(self, image: str, state: ReplicaState, error: Exception) -> None:
-        """Record the error and new state of a download that will be retried."""
+        """Record the error and new state of a download that will be
+        retried.
+        """
         with self._lock:
             attempt = self._open.setdefault(image, PullAttempt(state, _now()))
             if attempt.state is not state:
@@ -117,7 +121,9 @@ class PullAttempts:
             self._open.pop(image, None)
 
     def states(self) -> dict[str, PullAttempt]:
-        """Return a snapshot of image ID -> state of its unfinished download."""
+        """Return a snapshot of image ID -> state of its unfinished
+        download.
+        """
         with self._lock:
             return {
                 image: dataclasses.replace(attempt)

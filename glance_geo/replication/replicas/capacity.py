@@ -182,14 +182,14 @@ class CapacityChecker:
 def _describe_shortage(need: int, capacity: Capacity) -> str:
     return (
         f'the image needs {units.size(need)} more, but only '
-        f'{units.size(max(0, capacity.free_for_replicas))} is free for replicas: '
-        f'{_describe_usage(capacity)}'
+        f'{units.size(max(0, capacity.free_for_replicas))} is free for '
+        f'replicas: {_describe_usage(capacity)}'
     )
 
 
 def _describe_usage(capacity: Capacity) -> str:
     return (
         f'the chunk store uses {units.size(capacity.used)} of '
-        f'{units.size(capacity.limit)}, of which {units.size(capacity.reserve)} is '
-        'reserved for uploads'
+        f'{units.size(capacity.limit)}, of which '
+        f'{units.size(capacity.reserve)} is reserved for uploads'
     )

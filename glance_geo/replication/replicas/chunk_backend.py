@@ -171,7 +171,9 @@ class ChunkBackend(ImageController):
         stored: int,
         source: str | None,
     ) -> None:
-        """Update counts and download states after the fetcher stored chunks."""
+        """Update counts and download states after the fetcher stored
+        chunks.
+        """
         self._counts.add_received(image, manifest, chunks, stored)
         if source is not None:
             self.inventory.record_source(manifest, source)

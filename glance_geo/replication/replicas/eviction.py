@@ -207,7 +207,9 @@ class Evictor:
     def _free_space(
         self, images: Iterable[str] | None, unfit: Collection[str]
     ) -> dict[str, str]:
-        """Evict replicas; return image ID -> reason for each failed eviction."""
+        """Evict replicas; return image ID -> reason for each failed
+        eviction.
+        """
         retained: dict[str, str] = {}
         capacity = self._store.capacity()
         # Use live bytes, not pack sizes: compaction reclaims the dead bytes.

@@ -141,7 +141,9 @@ class Filler:
             self.queue.retry_now(image)
 
     def schedule_fills(self) -> None:
-        """Queue background fills for incomplete images whose reads have ended."""
+        """Queue background fills for incomplete images whose reads have
+        ended.
+        """
         while (finished := self._pop_finished_read()) is not None:
             name, manifest, is_full_read = finished
             image_info = find_by_manifest(

@@ -266,7 +266,9 @@ class ReplicaInventory:
         return False
 
     def report_touched(self) -> None:
-        """Publish reports for the replicas that changed since the last call."""
+        """Publish reports for the replicas that changed since the last
+        call.
+        """
         touched, self._touched = self._touched, set()
         for image, manifest in touched:
             image_info = find_by_manifest(self.images_of(image), manifest)

@@ -63,7 +63,9 @@ class IPFSBackend:
 
     @property
     def controllers(self) -> Sequence[PinBackend | ReplicaPublisher]:
-        """The enabled IPFS components that must be notified of image changes."""
+        """The enabled IPFS components that must be notified of image
+        changes.
+        """
         return [
             part for part in (self._pins, self._publisher) if part is not None
         ]
@@ -84,7 +86,9 @@ class IPFSBackend:
             controller.retry_now()
 
     def reconcile_soon(self) -> None:
-        """Schedule a background reconciliation of IPFS pins and publications."""
+        """Schedule a background reconciliation of IPFS pins and
+        publications.
+        """
         for controller in self.controllers:
             controller.reconcile_soon()
 

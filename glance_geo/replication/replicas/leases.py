@@ -85,7 +85,9 @@ def _is_replica_key(value: object) -> bool:
 def _request_batch(
     peer: PeerClient, replicas: Sequence[LeaseRequest]
 ) -> _Answers:
-    """Send one lease request to a node. Errors of the peer client propagate."""
+    """Send one lease request to a node. Errors of the peer client
+    propagate.
+    """
     answers = peer.ask(
         CALL,
         {
@@ -129,13 +131,17 @@ def _request_all(
 
 
 class LeaseRequester:
-    """Obtains and caches other nodes' commitments (leases) to keep replicas."""
+    """Obtains and caches other nodes' commitments (leases) to keep
+    replicas.
+    """
 
     def __init__(self) -> None:
         self._grantors: dict[_ReplicaKey, str] = {}
 
     def clear(self) -> None:
-        """Discard the cached leases, so that all of them are requested again."""
+        """Discard the cached leases, so that all of them are requested
+        again.
+        """
         self._grantors.clear()
 
     def _has_lease(self, replica: LeaseRequest) -> bool:
@@ -203,7 +209,9 @@ class LeaseRequester:
 def _next_batches(
     untried: Mapping[LeaseRequest, list[NodeName]],
 ) -> dict[NodeName, list[LeaseRequest]]:
-    """Pop the next node for each replica; return node -> replicas to request."""
+    """Pop the next node for each replica; return node -> replicas to
+    request.
+    """
     batches = collections.defaultdict(list)
     for replica, nodes in untried.items():
         if nodes:

@@ -158,7 +158,9 @@ class PinBackend(ImageController):
         )
 
     def _release_obsolete(self, name: str) -> None:
-        """Remove the pins under an image ID that the metadata no longer lists."""
+        """Remove the pins under an image ID that the metadata no longer
+        lists.
+        """
         pinned = self._refs.get(name, set())
         unpin_requests = self._unpin_requests.get(name, set())
         if not pinned and not unpin_requests:
@@ -198,7 +200,9 @@ class PinBackend(ImageController):
             self._report(record.id, ref.cid, None)
 
     def _apply_placement(self, image_info: ImageInfo) -> None:
-        """Pin or unpin an image as placement requires, and report the replica."""
+        """Pin or unpin an image as placement requires, and report the
+        replica.
+        """
         decision = decisions.decide(self._records, image_info, self._site)
         is_pinned = False
         for location in sorted(
@@ -374,11 +378,15 @@ class PinBackend(ImageController):
         self._reporter.flush()
 
     def retry_now(self) -> None:
-        """Retry failed pin operations soon, without waiting for their backoff."""
+        """Retry failed pin operations soon, without waiting for their
+        backoff.
+        """
         self._queue.retry_now()
 
     def reconcile_soon(self) -> None:
-        """Schedule a background reconciliation of all pins with the metadata."""
+        """Schedule a background reconciliation of all pins with the
+        metadata.
+        """
         self._queue.put('', None)
 
 

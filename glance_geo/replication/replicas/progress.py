@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Summarizes a node's unfinished image downloads for status and pull commands."""
+"""Summarizes a node's unfinished image downloads for status and pull
+commands.
+"""
 
 import collections
 import heapq

@@ -66,7 +66,9 @@ class ReplicaPublisher(ImageController):
         self._queue.put(image, None)
 
     def retry_now(self) -> None:
-        """Retry failed publications soon, without waiting for their backoff."""
+        """Retry failed publications soon, without waiting for their
+        backoff.
+        """
         self._queue.retry_now()
 
     def reconcile_soon(self) -> None:

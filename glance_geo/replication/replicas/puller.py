@@ -48,7 +48,9 @@ def _task_name(image: str) -> str:
 
 
 def _is_finished(report: ReplicaReport) -> bool:
-    """Return True if a report shows a complete replica or a failed download."""
+    """Return True if a report shows a complete replica or a failed
+    download.
+    """
     state = (report.get('pull') or {}).get('state')
     return is_complete_replica(report) or state in (
         ReplicaState.FAILED,
@@ -267,8 +269,8 @@ class Puller:
                 self._check_sources(image_info, manifest)
                 if first := self.queue.blocked_by(image_info.image):
                     raise errors.FetchDeferred(
-                        f'the pull of image {image_info.image} is deferred: image '
-                        f'{first} has an earlier deadline',
+                        f'the pull of image {image_info.image} is deferred: '
+                        f'image {first} has an earlier deadline',
                         f'waiting for image {first}',
                     )
             except errors.FetchDeferred:

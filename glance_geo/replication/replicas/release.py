@@ -160,7 +160,9 @@ class Releaser:
             yield name
 
     def _patrol(self) -> list[str]:
-        """Recount the next few images of the rotating scan; return their IDs."""
+        """Recount the next few images of the rotating scan; return their
+        IDs.
+        """
         names: list[str] = []
         left = _PATROL_CHUNKS
         for name in self._store.images_after(self._patrolled, _PATROL_IMAGES):

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shows which nodes have an image and how complete it is, from local records."""
+"""Shows which nodes have an image and how complete it is, from local
+records.
+"""
 
 import dataclasses
 import itertools

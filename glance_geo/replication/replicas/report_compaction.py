@@ -344,7 +344,9 @@ class ReportCompactor:
         return [record for record in states if isinstance(record, Record)]
 
     def _merge(self, owner: str, prefix: str, upto: Context) -> None:
-        """Merge the 16 child pages of a prefix into one, if few images remain."""
+        """Merge the 16 child pages of a prefix into one, if few images
+        remain.
+        """
         prefixes = {prefix + digit for digit in report_compaction.DIGITS}
         if not prefixes <= self._prefixes_of(owner):
             return
@@ -398,7 +400,9 @@ class ReportCompactor:
 
 
 def _site_vector(owner: str, upto: Context) -> Context:
-    """Return the entries of a version vector that belong to the owner's site."""
+    """Return the entries of a version vector that belong to the owner's
+    site.
+    """
     site = replica_index.site_of(owner)
     return Vector(
         {

@@ -146,7 +146,9 @@ class ReplicaReporter:
         )
 
     def flush(self) -> None:
-        """Write the deferred replica reports that the rate limit now allows."""
+        """Write the deferred replica reports that the rate limit now
+        allows.
+        """
         for urgency, report, _ in list(self._deferred.values()):
             if self._limiter.has_token(_RESERVED_TOKENS[urgency]):
                 self.publish(report)
@@ -181,7 +183,9 @@ class ReplicaReporter:
 def _with_source(
     report: dict[str, Any], published: Mapping[str, Any] | None
 ) -> dict[str, Any]:
-    """Copy the source site from the published report, as a restart forgets it."""
+    """Copy the source site from the published report, as a restart forgets
+    it.
+    """
     if (
         published
         and 'source' in published

@@ -32,7 +32,9 @@ class BackgroundScrubber:
 
     @property
     def workers(self) -> Sequence[Worker]:
-        """The background scrub worker, or no worker if scrubbing is disabled."""
+        """The background scrub worker, or no worker if scrubbing is
+        disabled.
+        """
         return [self._worker] if self._rate else []
 
     def _run(self) -> float:
@@ -47,7 +49,9 @@ class BackgroundScrubber:
         return float((done.bytes - before.bytes) / self._rate)
 
     def status(self) -> dict[str, Any] | None:
-        """Return the progress of the scrub pass, or None if none has run yet."""
+        """Return the progress of the scrub pass, or None if none has run
+        yet.
+        """
         done = self._done
         return done and {
             'read_bytes': done.bytes,

@@ -49,7 +49,9 @@ Key = tuple[str, bytes]
 def read_shard_set(
     records: RecordReader, image_info: ImageInfo
 ) -> ReplicaSet | None:
-    """Return the sites across which an image is sharded, or None if it is not."""
+    """Return the sites across which an image is sharded, or None if it is
+    not.
+    """
     return decisions.Placement(
         records, image_info, include_prefetch=False
     ).spread
@@ -77,8 +79,9 @@ def check_replica_count(image_info: ImageInfo, shard_set: ReplicaSet) -> None:
     minimum = replicas_per_chunk(requested, len(named)) if named else requested
     if shard_set.chunk_replicas < minimum:
         raise errors.ImageDataUnavailable(
-            f'each chunk of image {image_info.image} needs replicas at {minimum} '
-            f'sites, but is assigned to only {shard_set.chunk_replicas}: {shard_set.reason}'
+            f'each chunk of image {image_info.image} needs replicas at '
+            f'{minimum} sites, but is assigned to only '
+            f'{shard_set.chunk_replicas}: {shard_set.reason}'
         )
 
 
@@ -179,7 +182,9 @@ class ShardManager:
 
     @contextlib.contextmanager
     def evicting(self, key: Key) -> Iterator[None]:
-        """Refuse leases on a replica while the block evicts all or part of it."""
+        """Refuse leases on a replica while the block evicts all or part of
+        it.
+        """
         with self._lock:
             self._evicting.add(key)
         try:

@@ -40,7 +40,9 @@ data may still exist.
 
 
 def no_stores(url: str, store: str | None) -> None:
-    """Always raise StoreUnusable; the deleter for agents with no other stores."""
+    """Always raise StoreUnusable; the deleter for agents with no other
+    stores.
+    """
     raise errors.StoreUnusable(
         f'store {store} is not configured for this agent'
     )

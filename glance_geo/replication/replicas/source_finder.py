@@ -128,7 +128,9 @@ class SourceFinder:
     def _recent_rank(
         self, image_info: ImageInfo, manifest: bytes
     ) -> dict[NodeName, int]:
-        """Return the node ranks, cached briefly while one image is downloaded."""
+        """Return the node ranks, cached briefly while one image is
+        downloaded.
+        """
         cached_key, until, rank = self._last
         if (
             cached_key != (image_info.image, manifest)
@@ -145,7 +147,9 @@ class SourceFinder:
     def order(
         self, image_info: ImageInfo, manifest: bytes
     ) -> list[PeerClient]:
-        """Return the peers that may have an image's data, best source first."""
+        """Return the peers that may have an image's data, best source
+        first.
+        """
         return [source.peer for source in self._ranked(image_info, manifest)]
 
     def candidates(
@@ -224,8 +228,8 @@ class SourceFinder:
         ):
             down_sites = sorted({node.peer.site for node in likely})
             raise errors.ImageDataUnavailable(
-                f'image {image_info.image} is stored only at unreachable sites: '
-                f'{", ".join(down_sites)}',
+                f'image {image_info.image} is stored only at unreachable '
+                f'sites: {", ".join(down_sites)}',
                 '; '.join(
                     f'site {site} is unreachable' for site in down_sites
                 ),
@@ -253,14 +257,16 @@ class SourceFinder:
         first = next(iter(taken.values()), None)
         if first and first not in image_info.names and all(taken.values()):
             raise errors.FetchDeferred(
-                f'the pull of image {image_info.image} is deferred: image {first} '
-                f'is using the link to site {next(iter(taken))}',
+                f'the pull of image {image_info.image} is deferred: image '
+                f'{first} is using the link to site {next(iter(taken))}',
                 f'waiting for image {first}',
             )
 
     # -- other nodes of this site -----------------------------------------
     def is_on_other_node(self, image_info: ImageInfo, manifest: bytes) -> bool:
-        """Return True if another node of this site reports a complete replica."""
+        """Return True if another node of this site reports a complete
+        replica.
+        """
         return any(
             map(
                 is_complete_replica,
@@ -322,7 +328,7 @@ class SourceFinder:
         )
         if (report.get('pull') or {}).get('state') not in _STUCK:
             raise errors.FetchedByOtherNode(
-                f'the pull of image {image_info.image} is deferred: node {first} '
-                'fetches it first for all nodes of this site',
+                f'the pull of image {image_info.image} is deferred: node '
+                f'{first} fetches it first for all nodes of this site',
                 f'node {first} fetches it first',
             )

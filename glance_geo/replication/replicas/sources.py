@@ -71,7 +71,9 @@ class SourceResolver:
         )
 
     def order(self, image: str, manifest: bytes) -> list[PeerClient]:
-        """Return the peers that may have an image's data, best source first."""
+        """Return the peers that may have an image's data, best source
+        first.
+        """
         return self._finder.order(self._find_image(image, manifest), manifest)
 
     def candidates(self, image: str, manifest: bytes) -> list[Candidate]:

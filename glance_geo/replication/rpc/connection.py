@@ -168,7 +168,9 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         self.close()
 
     def close(self) -> None:
-        """Close the socket and unregister the connection. Safe to call again."""
+        """Close the socket and unregister the connection. Safe to call
+        again.
+        """
         self.watch.end()
         self.server.remove_connection(self)
         self.stream.close()

@@ -47,7 +47,9 @@ class ConnectionLimiter:
         self._count = 0
 
     def state(self) -> dict[str, int]:
-        """Return the number of open connections, in total and unauthenticated."""
+        """Return the number of open connections, in total and
+        unauthenticated.
+        """
         return {
             'connections': self._count + len(self._unauthenticated),
             'without_certificate': len(self._unauthenticated),

@@ -57,7 +57,9 @@ class TimeAllowance:
 
     @property
     def left(self) -> float:
-        """Seconds until the RPC times out unless more bytes are transferred."""
+        """Seconds until the RPC times out unless more bytes are
+        transferred.
+        """
         return max(0.0, min(self._credit, self._total))
 
     def record_wait(self, seconds: float, nbytes: int = 0) -> None:

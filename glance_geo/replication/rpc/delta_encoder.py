@@ -67,7 +67,9 @@ class _Index:
     def fill(
         self, target: ManifestIndex, bases: Sequence[LocalDeltaBase]
     ) -> None:
-        """Index the chunks that are in the bases but not in the target image."""
+        """Index the chunks that are in the bases but not in the target
+        image.
+        """
         seen = bytearray(_MARKS)
         for _, table in _segments(target):
             for mark in _marks(table):
@@ -95,7 +97,9 @@ class _Index:
 def _unseen_chunks(
     base: LocalDeltaBase, seen: bytearray
 ) -> Iterator[tuple[bytes, tuple[int, int]]]:
-    """Yield (name, position) of each chunk not seen yet, and mark it as seen."""
+    """Yield (name, position) of each chunk not seen yet, and mark it as
+    seen.
+    """
     for number, table in _segments(base.tables):
         for index, mark in enumerate(_marks(table)):
             if not seen[mark]:
@@ -104,7 +108,9 @@ def _unseen_chunks(
 
 
 def _segments(tables: ManifestIndex) -> Iterator[tuple[int, ManifestTable]]:
-    """Yield (number, table) for each manifest segment that is stored locally."""
+    """Yield (number, table) for each manifest segment that is stored
+    locally.
+    """
     with contextlib.suppress(errors.ChunkMissing):
         for number in tables.root.numbers.values():
             with contextlib.suppress(errors.ChunkMissing):

@@ -76,7 +76,9 @@ class FairThreadPool:
             self._changed.notify_all()
 
     def state(self) -> dict[str, int]:
-        """Return the thread limit and the numbers of running and waiting jobs."""
+        """Return the thread limit and the numbers of running and waiting
+        jobs.
+        """
         with self._changed:
             return {
                 'threads': self._threads,

@@ -293,6 +293,6 @@ class FrameReader:
             raise errors.PeerMisbehaved('the response contains an empty frame')
         if self.max_frames is not None and count > self.max_frames:
             raise errors.PeerMisbehaved(
-                f'the response contains more frames than the {self.max_frames} '
-                'that were requested'
+                'the response contains more frames than the '
+                f'{self.max_frames} that were requested'
             )

@@ -259,9 +259,10 @@ class PeerHTTPClient:
             node_name(certificate.site, certificate.node),
         ):
             raise errors.PeerRefused(
-                f'{self.address} is node {certificate.site}/{certificate.node}, not '
-                f'{self.node}: check advertise_address there, and '
-                f'"glance-geo site init --node"'
+                f'{self.address} is node '
+                f'{certificate.site}/{certificate.node}, not {self.node}: '
+                'check advertise_address there, and "glance-geo site init '
+                '--node"'
             )
         self.certificate, self.certificate_expired = certificate, False
         self._check_peer(certificate)

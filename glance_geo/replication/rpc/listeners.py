@@ -167,7 +167,9 @@ def serve_peers(
 
 
 def _cap_connections(limits: Limits) -> Limits:
-    """Cap the connection limit at three quarters of the file descriptor limit."""
+    """Cap the connection limit at three quarters of the file descriptor
+    limit.
+    """
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     max_connections = files * 3 // 4
     if limits.connections <= max_connections:
@@ -287,7 +289,9 @@ def _serve_plain_http(
 
 
 def _remove_stale(path: str) -> None:
-    """Remove a stale agent socket; raise ConfigurationInvalid if it is in use."""
+    """Remove a stale agent socket; raise ConfigurationInvalid if it is in
+    use.
+    """
     if not os.path.exists(path):
         return
     probe = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)

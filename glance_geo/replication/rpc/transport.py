@@ -89,7 +89,9 @@ class RequestTimers(threading.local):
 
 
 class _TimedStream(httpcore.NetworkStream):
-    """A connection that charges its waits to the current request's allowance."""
+    """A connection that charges its waits to the current request's
+    allowance.
+    """
 
     def __init__(self, sock: socket.socket, timers: RequestTimers, tls: TLS):
         self._socket = sock

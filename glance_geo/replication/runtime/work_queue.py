@@ -146,7 +146,9 @@ class WorkQueue(Generic[Key, Value]):
 
     @property
     def stopping(self) -> bool:
-        """True once ``stop`` was called; long-running work should then return."""
+        """True once ``stop`` was called; long-running work should then
+        return.
+        """
         return self.workers[0].stopping
 
     def put(self, key: Key, value: Value) -> None:
@@ -250,14 +252,18 @@ class WorkQueue(Generic[Key, Value]):
         return None
 
     def has(self, key: Key) -> bool:
-        """Return True if an item with this key is pending or being processed."""
+        """Return True if an item with this key is pending or being
+        processed.
+        """
         return key in self._waiting or key in self._working
 
     def __len__(self) -> int:
         return len(self._waiting)
 
     def _process_next(self) -> float | None:
-        """Process the next due item; return the seconds until the next check."""
+        """Process the next due item; return the seconds until the next
+        check.
+        """
         entry = self._next()
         if entry is None:
             with self._lock:
@@ -287,7 +293,9 @@ class WorkQueue(Generic[Key, Value]):
         return 0.0
 
     def _can_run(self, key: Key) -> bool:
-        """Return True if the item may run concurrently with the running items."""
+        """Return True if the item may run concurrently with the running
+        items.
+        """
         return key not in self._working and not (
             self._working
             and self._is_long(key)

@@ -196,7 +196,9 @@ class PooledWorker(Worker):
             self._pool.schedule(self, 0.0)
 
     def run(self) -> None:
-        """Run the task once in the calling thread, and schedule the next run."""
+        """Run the task once in the calling thread, and schedule the next
+        run.
+        """
         if not self._running.acquire(blocking=False):
             return  # The thread that is running it will notice the wake-up.
         try:

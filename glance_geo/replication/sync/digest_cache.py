@@ -145,7 +145,9 @@ class DigestCache:
             self._touched.add(key)
 
     def changed(self) -> None:
-        """Wake the background worker to update the digests of changed records."""
+        """Wake the background worker to update the digests of changed
+        records.
+        """
         self.worker.wake()
 
     def prepare(self, since: float = 0.0) -> None:

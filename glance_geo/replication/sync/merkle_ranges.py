@@ -267,7 +267,9 @@ class RangeAudit:
         return True
 
     def _check_end(self) -> None:
-        """Abort if the peer reports more differing ranges than is plausible."""
+        """Abort if the peer reports more differing ranges than is
+        plausible.
+        """
         self._requests += 1
         records = len(self._own) + self.done.merged
         if self._requests > _BASE_REQUEST_LIMIT + records // _RECORDS_ASKED:

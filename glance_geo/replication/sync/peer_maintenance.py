@@ -82,7 +82,9 @@ class PeerMaintenance:
         return self._running is not None and not self._interrupted
 
     def audit_soon(self) -> None:
-        """Schedule an anti-entropy audit for the next exchange with the peer."""
+        """Schedule an anti-entropy audit for the next exchange with the
+        peer.
+        """
         self._audit_due = 0.0
 
     def audit(self, since: float | None = None) -> bool:

@@ -322,7 +322,9 @@ class Fetcher:
         positions: ChunkPositions,
         priority: Priority,
     ) -> Waiter:
-        """Schedule the download of some chunks, and return a waiter for them."""
+        """Schedule the download of some chunks, and return a waiter for
+        them.
+        """
         waiter = Waiter(positions, priority)
         with self._streams.lock:
             transfer.add_waiter(waiter)
@@ -367,7 +369,9 @@ class Fetcher:
         reading: ReadPosition,
         priority: Priority,
     ) -> None:
-        """Schedule the chunks that a reader will need after its current ones."""
+        """Schedule the chunks that a reader will need after its current
+        ones.
+        """
         with self._streams.lock:
             ahead = transfer.read_ahead_due(reading.reader, reading.start)
         if not ahead:
@@ -393,7 +397,9 @@ class Fetcher:
         )
 
     def _on_batch_stored(self, chunks: Sequence[ReceivedChunk]) -> None:
-        """Notify listeners and waiters that chunks of one project are durable."""
+        """Notify listeners and waiters that chunks of one project are
+        durable.
+        """
         names = [chunk.name for chunk in chunks]
         self.chunks_received += len(names)
         sizes_by_source: dict[tuple[TransferKey, str], list[int]] = {}

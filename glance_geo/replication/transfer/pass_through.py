@@ -111,7 +111,8 @@ class PassThroughReader:
         If the reader has already sent data to its client, an unavailable
         source is retried for ``stall_timeout`` seconds.
 
-        :param use_store: False to bypass the local store, because it cannot be read
+        :param use_store: False to bypass the local store, because it cannot be
+            read
         :returns: the data, by name, of the chunks that were not stored locally
         :raises PlacementForbidden: the image is not allowed at this site
         :raises ImageDataUnavailable: no provider delivered the chunks
@@ -210,8 +211,8 @@ class PassThroughReader:
         remaining = set(names).difference(chunks, optional)
         if remaining:
             raise errors.ImageDataUnavailable(
-                f'image {image}: {len(remaining)} chunks are not at this site and '
-                f'could not be fetched: '
+                f'image {image}: {len(remaining)} chunks are not at this '
+                'site and could not be fetched: '
                 + ('; '.join(causes) or 'no other site sent them')
                 + f' (they cannot be stored locally: {reason})'
             )
@@ -252,7 +253,9 @@ class PassThroughReader:
         chunks: dict[bytes, bytes],
         priority: Priority,
     ) -> list[str]:
-        """Try the providers in order; return the errors of those that failed."""
+        """Try the providers in order; return the errors of those that
+        failed.
+        """
         causes: list[str] = []
         remaining = dict.fromkeys(names)
         try:

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Keep a log of the chunks sent to peers, for each recently requested image."""
+"""Keep a log of the chunks sent to peers, for each recently requested
+image.
+"""
 
 import contextlib
 import threading

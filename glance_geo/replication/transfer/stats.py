@@ -92,8 +92,9 @@ class _Fetch:
 
     def __str__(self) -> str:
         return (
-            f'{self.wire_bytes} bytes received from {", ".join(self.sources)} in '
-            f'{self.last - self.started_at:.1f} s'
+            f'{self.wire_bytes} bytes received from '
+            f'{", ".join(self.sources)} in {self.last - self.started_at:.1f} '
+            's'
         )
 
     def should_log_start(self) -> bool:

@@ -85,7 +85,9 @@ class Streams:
                 self._start_requests(transfer, node)
 
     def discard_idle(self, seconds: float) -> None:
-        """Discard the transfers that have been idle for at least ``seconds``."""
+        """Discard the transfers that have been idle for at least
+        ``seconds``.
+        """
         now = time.monotonic()
         for key, transfer in list(self.transfers.items()):
             if transfer.is_idle and now - transfer.used >= seconds:

@@ -354,7 +354,9 @@ class Transfer:
 
     @property
     def is_idle(self) -> bool:
-        """True if the transfer has no waiters and no chunks left to download."""
+        """True if the transfer has no waiters and no chunks left to
+        download.
+        """
         return not self._waiters and not self.schedule.demand
 
     # -- requests ---------------------------------------------------------

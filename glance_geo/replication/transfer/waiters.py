@@ -56,7 +56,9 @@ class Waiter:
         return self.priority <= Priority.READ
 
     def mark_stored(self, names: Iterable[bytes]) -> None:
-        """Stop waiting for the named chunks, and set ``done`` if none remain."""
+        """Stop waiting for the named chunks, and set ``done`` if none
+        remain.
+        """
         for name in names:
             self.remaining.pop(name, None)
         if not self.remaining:

@@ -25,7 +25,7 @@ from glance_geo.store.chunks.packs import ChunkLocation, PackReader
 if TYPE_CHECKING:
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
-'-'
+"""-"""
 
 _ROWS = 5000
 _REBUILD = 'run "glance-geo store rebuild-index" to rebuild the index'
@@ -173,7 +173,9 @@ def _check_headers(file: str, path: Path, end: int) -> Iterator[StoreProblem]:
 
 
 def _was_compacted(store: ChunkStore, pack: int) -> bool:
-    """Return True if a concurrent compaction moved all chunks out of a pack."""
+    """Return True if a concurrent compaction moved all chunks out of a
+    pack.
+    """
     return not store.index.query(
         'SELECT 1 FROM chunks WHERE pack = ? LIMIT 1', (pack,)
     )
@@ -272,7 +274,9 @@ def _check_expected(
     expected: Iterable[ExpectedReplica],
     reported: Collection[tuple[str, bytes | None]],
 ) -> Iterator[StoreProblem]:
-    """Yield a problem for each expected image that is missing or incomplete."""
+    """Yield a problem for each expected image that is missing or
+    incomplete.
+    """
     for replica in expected:
         name = min(replica.names - {replica.image}, default=replica.image)
         if any(

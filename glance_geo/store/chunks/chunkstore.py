@@ -150,7 +150,9 @@ class ChunkStore(StoreState):
         self.refs.lease(replicas, node)
 
     def replicas(self) -> set[tuple[str, bytes]]:
-        """Return (image id, manifest hash) of every image stored on this node."""
+        """Return (image id, manifest hash) of every image stored on this
+        node.
+        """
         return {(ref.image, ref.manifest) for ref in self.refs.all()}
 
     def take_unchecked(self, limit: int) -> list[str]:
@@ -321,8 +323,8 @@ class ChunkStore(StoreState):
 
         :param project: project to deduplicate with; '' for the data that all
             projects share
-        :param is_replica: True if the session writes replicas from other sites,
-            which must not use the space reserved for uploads
+        :param is_replica: True if the session writes replicas from other
+            sites, which must not use the space reserved for uploads
         :raises StoreFull: there is not enough free space
         """
         self.check_space(is_replica)

@@ -190,8 +190,8 @@ class _Rewriter:
         placeholders = ','.join('?' * len(batch))
         return set(
             self._store.index.query(
-                f'SELECT name, offset FROM chunks WHERE name IN ({placeholders}) AND '
-                'pack = ?',
+                'SELECT name, offset FROM chunks WHERE name IN '
+                f'({placeholders}) AND pack = ?',
                 [*(entry.name for entry in batch), pack],
             )
         )

@@ -66,9 +66,9 @@ def check_packs_indexed(
     unindexed = _filter_unindexed(store, files, indexed)
     if unindexed:
         raise errors.StoreUnusable(
-            f'index {store.directory.index} does not list {len(unindexed)} of the '
-            f"store's packs (such as {unindexed[0].name}): the index was lost "
-            'or replaced by an older one. Run "glance-geo store '
+            f'index {store.directory.index} does not list {len(unindexed)} '
+            f"of the store's packs (such as {unindexed[0].name}): the index "
+            'was lost or replaced by an older one. Run "glance-geo store '
             'rebuild-index" to rebuild it from the packs'
         )
 
@@ -159,7 +159,9 @@ def restore_readable(store: StoreState) -> bool:
 def _parse_references(
     path: Path, entries: Iterable[PackEntry]
 ) -> dict[bytes, tuple[Key, str]]:
-    """Parse the reference entries of a pack into entry name -> (key, project)."""
+    """Parse the reference entries of a pack into entry name -> (key,
+    project).
+    """
     parsed: dict[bytes, tuple[Key, str]] = {}
     with open(path, 'rb') as file:
         for entry in entries:

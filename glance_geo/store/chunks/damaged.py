@@ -161,7 +161,8 @@ class DamagedChunks:
             arguments = (name, location.pack, location.offset)
             connection.execute(
                 'INSERT OR IGNORE INTO chunks SELECT name, scope, pack, '
-                f'offset, stored, raw, codec, 0 FROM damaged WHERE {condition}',
+                'offset, stored, raw, codec, 0 FROM damaged WHERE '
+                f'{condition}',
                 arguments,
             )
             connection.execute(

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Validates a chunk store's directory, and reports its paths and disk usage."""
+"""Validates a chunk store's directory, and reports its paths and disk
+usage.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +144,8 @@ class StoreDirectory:
         if stored_format != FORMAT:
             raise errors.StoreUnusable(
                 f'geo_store_datadir {self.path} has the unsupported format '
-                f'{stored_format.strip()!r}; this release reads {FORMAT.strip()!r}'
+                f'{stored_format.strip()!r}; this release reads '
+                f'{FORMAT.strip()!r}'
             )
 
     def _check_owner(self, owner: str) -> None:
@@ -152,9 +155,9 @@ class StoreDirectory:
         stored_owner = marker.read_text(errors='replace').strip()
         if stored_owner != owner:
             raise errors.StoreUnusable(
-                f'geo_store_datadir {self.path} belongs to store {stored_owner}, '
-                f'not to {owner}: give each store its own directory. If the '
-                f'node was renamed, remove {marker}'
+                f'geo_store_datadir {self.path} belongs to store '
+                f'{stored_owner}, not to {owner}: give each store its own '
+                f'directory. If the node was renamed, remove {marker}'
             )
 
     def check_no_packs(self) -> None:
@@ -187,7 +190,9 @@ class StoreDirectory:
         return sizes
 
     def pack_size(self, file: str) -> int:
-        """Return the size of a pack file in bytes, or 0 if it does not exist."""
+        """Return the size of a pack file in bytes, or 0 if it does not
+        exist.
+        """
         try:
             return (self.packs / f'{file}.pack').stat().st_size
         except FileNotFoundError:

@@ -58,7 +58,9 @@ def unlocked_packs(store: StoreState) -> list[Path]:
 
 
 def is_unused(path: Path) -> bool:
-    """Return True if a pack file exists and no running writer holds its lock."""
+    """Return True if a pack file exists and no running writer holds its
+    lock.
+    """
     try:
         with open(path, 'rb') as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The mark phase of garbage collection: finds the chunks that references need."""
+"""The mark phase of garbage collection: finds the chunks that references
+need.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +93,9 @@ def _combine_filters(
     images: Iterable[str],
     partial: Mapping[tuple[str, bytes], ChunkFilter],
 ) -> ChunkFilter:
-    """Return a predicate that selects the chunks that any of the images needs."""
+    """Return a predicate that selects the chunks that any of the images
+    needs.
+    """
     predicates = {
         partial.get((image, manifest), all_chunks) for image in images
     }

@@ -29,7 +29,9 @@ class OpenPacks:
         self._pool: PerProcess[list[PackWriter]] = PerProcess(list)
 
     def _drain(self) -> Iterator[PackWriter]:
-        """Remove and yield the pooled packs; each is given to only one thread."""
+        """Remove and yield the pooled packs; each is given to only one
+        thread.
+        """
         pool = self._pool.get()
         with suppress(IndexError):
             while True:

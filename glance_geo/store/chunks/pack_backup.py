@@ -319,8 +319,9 @@ def restore_packs(
             ):
                 target.unlink()
                 raise errors.BackupInvalid(
-                    f'backup file {source / backup_file.name} changed while it was '
-                    'being restored: verify the backup and restore it again'
+                    f'backup file {source / backup_file.name} changed while '
+                    'it was being restored: verify the backup and restore '
+                    'it again'
                 )
         done += backup_file.size
     progress('restore', total, total)
@@ -329,7 +330,9 @@ def restore_packs(
 
 
 def _is_restored(directory: Path, saved: BackupFile) -> bool:
-    """Return True if the store's pack is identical to the backup's, or longer."""
+    """Return True if the store's pack is identical to the backup's, or
+    longer.
+    """
     path = directory / f'{backups.original_pack_name(saved.name)}.pack'
     size = path.stat().st_size if path.exists() else 0
     return size > saved.size or (

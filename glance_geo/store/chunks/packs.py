@@ -32,12 +32,12 @@ _CRC = struct.Struct('<I')
 HEADER_BYTES = _FIELDS.size + _CRC.size
 
 DATA, PART, REFERENCE = 0, 1, 2
-'Entry kinds: image data, a part of a manifest, or an image reference.'
+"""Entry kinds: image data, a part of a manifest, or an image reference."""
 
 PACK_MAXIMUM = 256 * 1024 * 1024
 ENTRY_MAXIMUM = 8 * 1024 * 1024
 OFFSET_MAXIMUM = 2**40
-'An upper bound for any valid offset in a pack.'
+"""An upper bound for any valid offset in a pack."""
 
 _OPEN_PACKS = 64
 _BUFFER = 1024 * 1024
@@ -81,7 +81,7 @@ class PackEntry:
 
 
 TEMPORARY_SUFFIX = '.new'
-'Suffix of a new file until its writer has locked and renamed it.'
+"""Suffix of a new file until its writer has locked and renamed it."""
 
 
 def remove_stale_temporary_files(directory: Path) -> None:

@@ -57,7 +57,9 @@ def _remove(store: StoreState, name: str) -> None:
 
 
 def locked(store: StoreState) -> Iterator[tuple[bytes, int]]:
-    """Yield (manifest hash, deduplication domain) for each running download."""
+    """Yield (manifest hash, deduplication domain) for each running
+    download.
+    """
     for path in store.directory.sessions.iterdir():
         match = _NAME.fullmatch(path.name)
         if match and store.is_session_alive(path.name):

@@ -211,5 +211,8 @@ def verify(
             if store.damaged.quarantine(name, location, str(error)):
                 return f'{description}; the chunk was quarantined'
         except errors.GeoError as quarantine_error:
-            return f'{description}; the chunk could not be quarantined: {quarantine_error}'
+            return (
+                f'{description}; the chunk could not be quarantined: '
+                f'{quarantine_error}'
+            )
     return None

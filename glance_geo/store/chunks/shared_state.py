@@ -138,7 +138,9 @@ class StoreState:
         )
 
     def capacity(self) -> Capacity:
-        """Return the store's used bytes, maximum size and reserve for uploads."""
+        """Return the store's used bytes, maximum size and reserve for
+        uploads.
+        """
         used = self.used_bytes()
         max_bytes = used + max(0, self.directory.free_bytes())
         if self.limit:
@@ -202,14 +204,16 @@ class StoreState:
         if copies and capacity.free_for_replicas < 0:
             raise errors.StoreFull(
                 f'chunk store {self.path} has no space for replicas: the '
-                f'last {capacity.reserve >> 20} MiB of its {capacity.limit >> 20} MiB '
-                'are reserved for uploads'
+                f'last {capacity.reserve >> 20} MiB of its '
+                f'{capacity.limit >> 20} MiB are reserved for uploads'
             )
         return capacity
 
     # -- files ------------------------------------------------------------
     def dead_sessions(self) -> list[str]:
-        """Return the names of the session lock files whose process has exited."""
+        """Return the names of the session lock files whose process has
+        exited.
+        """
         return [
             path.name
             for path in self.directory.sessions.iterdir()

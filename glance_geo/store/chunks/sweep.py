@@ -23,7 +23,7 @@ from glance_geo.store.chunks.shared_state import StoreState
 from glance_geo.store.chunks.view import SnapshotView
 
 _NAMES_PER_PASS = 8_000_000
-'Chunk hashes marked per range, which takes about 100 MB of memory.'
+"""Chunk hashes marked per range, which takes about 100 MB of memory."""
 _ROWS = 20_000
 _DELETES = 2_000
 

@@ -170,7 +170,10 @@ class LocalChunkView:
                 ):
                     message = ''
             except errors.GeoError as quarantine_error:
-                message = f'{error}; the chunk could not be quarantined: {quarantine_error}'
+                message = (
+                    f'{error}; the chunk could not be quarantined: '
+                    f'{quarantine_error}'
+                )
             if message:  # Rate-limited: a failing disk has many errors.
                 INCIDENTS.failed(
                     f'Chunk store {self._store.path}, image '

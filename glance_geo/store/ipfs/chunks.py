@@ -179,7 +179,7 @@ class IPFSChunkPublisher:
 
 
 FETCHING: set[str] = set()
-'The CIDs of the batches that this process is currently downloading.'
+"""The CIDs of the batches that this process is currently downloading."""
 
 
 class IPFSChunkProvider:

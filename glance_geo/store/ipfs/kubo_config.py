@@ -37,7 +37,7 @@ RPC_PATHS = (
     'swarm/peering/ls',
     'swarm/peers',
 )
-'The RPC endpoints that this package calls; all others are denied.'
+"""The RPC endpoints that this package calls; all others are denied."""
 USER = 'glance-geo'
 API = '/ip4/127.0.0.1/tcp/5001'
 LISTEN = '/ip4/0.0.0.0/tcp/4001'
@@ -181,5 +181,7 @@ def generate_swarm_key() -> str:
 
 
 def generate_bearer_secret() -> str:
-    """Generate a random credential for Kubo's RPC API, as ``bearer:<token>``."""
+    """Generate a random credential for Kubo's RPC API, as
+    ``bearer:<token>``.
+    """
     return f'bearer:{secrets.token_urlsafe(32)}'

@@ -19,7 +19,7 @@ from glance_geo.core.ipfs.cids import CID
 from glance_geo.store.ipfs.rpc import NOT_FOUND, NodeRPC
 
 PIN = 'glance-geo'
-'The prefix of the names of all pins that glance_geo creates.'
+"""The prefix of the names of all pins that glance_geo creates."""
 _ADD = {
     'raw-leaves': 'true',
     'cid-version': '1',
@@ -268,8 +268,8 @@ class IPFSNode(NodeRPC):
                 )
         raise errors.ChunkMissing(
             f'IPFS node {self.address}: cannot find all blocks of {cid}; '
-            f'{max(present_bytes, 0)} bytes are present, and no data arrived for '
-            f'{self.timeout:g} s'
+            f'{max(present_bytes, 0)} bytes are present, and no data arrived '
+            f'for {self.timeout:g} s'
         )
 
     def _pin_once(

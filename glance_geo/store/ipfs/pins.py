@@ -47,12 +47,12 @@ class PinReferences:
     """
 
     orphan_seconds = 3600.0
-    ('Seconds that a pin may exist without a reference before it is removed.')
+    """Seconds that a pin may exist without a reference before it is removed.
+    """
     gc_seconds = 3600.0
-    (
-        'Minimum seconds between IPFS garbage collections that free space '
-        'for replicas.'
-    )
+    """Minimum seconds between IPFS garbage collections that free space for
+    replicas.
+    """
 
     def __init__(self, node: IPFSNode, store: str):
         self._node = node
@@ -118,9 +118,10 @@ class PinReferences:
             return
         raise errors.StoreFull(
             f'IPFS node {self._node.address} has no space for a replica of '
-            f'{units.size(size)}: only {units.size(max(0, capacity.free_for_replicas))} are '
-            f'available for replicas. The repository uses {units.size(used)} '
-            f'of the {units.size(max_bytes)} that Datastore.StorageMax allows, of '
+            f'{units.size(size)}: only '
+            f'{units.size(max(0, capacity.free_for_replicas))} are available '
+            f'for replicas. The repository uses {units.size(used)} of the '
+            f'{units.size(max_bytes)} that Datastore.StorageMax allows, of '
             f'which {units.size(capacity.reserve)} are reserved for uploads'
         )
 

@@ -37,7 +37,7 @@ _LEAF = 1024 * 1024
 # A leaf that takes longer than this is assumed to be remote.
 _SLOW_SECONDS = 0.04
 PARALLEL_LEAVES = 16
-'Number of leaves that are fetched in parallel while they arrive slowly.'
+"""Number of leaves that are fetched in parallel while they arrive slowly."""
 # Consecutive fast leaves after which the reader returns to streaming.
 _FAST_LEAVES = 16
 
@@ -189,7 +189,9 @@ class FileReader:
     def _read_leaves(
         self, start: int, stop: int
     ) -> Iterator[tuple[Leaf, bytes]]:
-        """Yield (leaf, its complete verified data) for each leaf of a range."""
+        """Yield (leaf, its complete verified data) for each leaf of a
+        range.
+        """
         leaves = self.leaves(start, stop)
         source: _LeafStream | None = None
         try:

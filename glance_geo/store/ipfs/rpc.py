@@ -23,7 +23,7 @@ from ipfshttpclient import exceptions, multipart
 from glance_geo.core import errors
 
 NOT_FOUND = 'the content was not found before the timeout'
-"Part of the error message when the IPFS node's own search timed out."
+"""Part of the error message when the IPFS node's own search timed out."""
 _PIECE = 1024 * 1024
 
 warnings.filterwarnings(
@@ -182,7 +182,9 @@ class NodeRPC:
         timeout: float | None = None,
         **options: Any,
     ) -> list[dict[str, Any]]:
-        """Call an RPC endpoint, and return the JSON objects of its response."""
+        """Call an RPC endpoint, and return the JSON objects of its
+        response.
+        """
         with self._translate_errors():
             responses: list[dict[str, Any]] = self._request(
                 path,

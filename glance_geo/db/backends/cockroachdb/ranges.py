@@ -50,7 +50,9 @@ def positions(ranges: Sequence[Range]) -> Any:
 
 
 def by_range(ranges: Sequence[Range], rows: Iterable[Any]) -> list[list[Any]]:
-    """Split the rows of a ``positions`` query into one sorted list per range."""
+    """Split the rows of a ``positions`` query into one sorted list per
+    range.
+    """
     groups: list[list[Any]] = [[] for _ in ranges]
     for row in rows:
         groups[row.place].append(row)

@@ -176,7 +176,9 @@ class RedisServers:
         return []
 
     def invalidate(self, error: Exception) -> None:
-        """Discard cached connection state after the master failed or changed."""
+        """Discard cached connection state after the master failed or
+        changed.
+        """
 
     def close(self) -> None:
         """Close all connections."""
@@ -315,7 +317,9 @@ def _flag(name: str, text: str) -> bool:
 
 
 def _allowed(text: str) -> frozenset[str]:
-    """Parse ``allow_nondurable`` into the names of the checks that may fail."""
+    """Parse ``allow_nondurable`` into the names of the checks that may
+    fail.
+    """
     if text.lower() in _BOOLEANS:
         return (
             durability.LAST_WRITES if _BOOLEANS[text.lower()] else frozenset()

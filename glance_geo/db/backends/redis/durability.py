@@ -153,7 +153,9 @@ class DurabilityMonitor:
         self._refusal: str | None = None
 
     def invalidate(self) -> None:
-        """Force a check before the next write, for example after a failover."""
+        """Force a check before the next write, for example after a
+        failover.
+        """
         self._next = 0.0
 
     def check(self) -> bool:

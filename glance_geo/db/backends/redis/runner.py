@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs Lua scripts on the current Redis master, with retries after a failover."""
+"""Runs Lua scripts on the current Redis master, with retries after a
+failover.
+"""
 
 import logging
 import time
@@ -182,8 +184,9 @@ class ScriptRunner:
                 if acknowledged < self._address.wait_replicas:
                     raise errors.BackendUnavailable(
                         f'Redis at {self._address}: the write was stored, '
-                        f'but only {acknowledged} of {self._address.wait_replicas} '
-                        'replicas acknowledged it; check the Redis replicas'
+                        f'but only {acknowledged} of '
+                        f'{self._address.wait_replicas} replicas '
+                        'acknowledged it; check the Redis replicas'
                     )
                 return result
 

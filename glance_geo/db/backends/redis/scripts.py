@@ -11,7 +11,9 @@ import hashlib
 
 @dataclasses.dataclass(frozen=True)
 class Script:
-    """The source of a Lua script, and the SHA-1 under which Redis caches it."""
+    """The source of a Lua script, and the SHA-1 under which Redis caches
+    it.
+    """
 
     text: str
 

@@ -230,7 +230,9 @@ class GroupCommitter:
 def _outcome(
     connection: sqlite3.Connection, pending: PendingWrite
 ) -> int | None:
-    """Return the recorded result of a put, or None if it has not been applied."""
+    """Return the recorded result of a put, or None if it has not been
+    applied.
+    """
     row = connection.execute(
         'SELECT outcome FROM done WHERE slot = ? AND id = ?',
         (pending.slot, pending.id),
