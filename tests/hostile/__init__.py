@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What others do wrong on purpose, spoken on the wire.
+"""Attacks by hostile peers and users, mostly over real connections.
 
-The rule of this suite: while it goes on, and not only once somebody was cut
-off, the site that it is done to syncs with honest sites, gives them bits, and
-serves its own users; afterwards its status names who did it. What is asserted
-is what happened, and in which order; never how long it took.
+During an attack, and not only after the attacker is disconnected, the victim
+must keep syncing with honest sites, serving them image data, and serving its
+own users. Afterwards its status must name the attacker. The tests assert
+events and their order, never durations.
 """

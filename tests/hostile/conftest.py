@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Three sites: one that is held up, an honest one, and one that is not."""
+"""Fixtures for a victim site, an honest site and a hostile site."""
 
 import contextlib
 
@@ -21,23 +21,25 @@ def authority(tmp_path):
 
 @pytest.fixture
 def make(tmp_path, authority):
-    """Make a site; its agent runs once it is told its peers."""
-    made = []
+    """Return a factory of sites that are stopped after the test."""
+    created = []
 
     def one(name, limits=None):
         site = Site(name, tmp_path, authority)
         site.limits = limits or Limits()
-        made.append(site)
+        created.append(site)
         return site
 
     yield one
-    for site in made:
+    for site in created:
         site.stop()
 
 
 @pytest.fixture
 def sites(make):
-    """The victim, an honest site, and a hostile one, which has keys only."""
+    """The victim, an honest site, and a hostile site that has keys but no
+    agent.
+    """
     victim, honest, hostile = (
         make(name) for name in ('paris', 'rennes', 'nantes')
     )
@@ -52,6 +54,6 @@ def sites(make):
 
 @pytest.fixture
 def opened():
-    """Keep connections, and close them at the end."""
+    """Return a function that keeps a connection open until the test ends."""
     with contextlib.ExitStack() as stack:
         yield lambda connected: stack.enter_context(connected)

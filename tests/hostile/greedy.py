@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A project that takes what it can, and one that shares its sites."""
+"""Helpers for a greedy project that shares its sites with a modest one."""
 
 import contextlib
 import uuid
@@ -28,18 +28,18 @@ def running(seed=0, names=SITES):
     return World(names, seed).running()
 
 
-def bound(site, given):
-    """Give a site other limits than the defaults."""
-    site.records._limiter = WriteLimiter(site.records.backend, given)
+def bound(site, write_limits):
+    """Replace the write limits of a site."""
+    site.records._limiter = WriteLimiter(site.records.backend, write_limits)
 
 
 @contextlib.contextmanager
 def unbounded(site):
-    """Write as a site could that had no limits."""
-    kept = site.records._limiter
+    """Disable the write limits of a site temporarily."""
+    original = site.records._limiter
     bound(site, UNBOUNDED)
     yield
-    site.records._limiter = kept
+    site.records._limiter = original
 
 
 def create(site, project=GREEDY, **values):
@@ -69,12 +69,12 @@ def size(site, kind, id):
 
 
 def equal(world):
-    """Say whether all sites have the same records."""
+    """Return whether all sites have the same records."""
     return len({site.records.digests() for site in world.sites.values()}) == 1
 
 
 def settle(world, rounds=4):
-    """Let the agents do what they do by themselves."""
+    """Run several rounds of sync and tombstone garbage collection."""
     for _ in range(rounds):
         world.meet()
         for name in world.names:

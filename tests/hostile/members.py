@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A member that lies: its certificate is valid, and each of its answers can be
-another than an honest site's."""
+"""A Byzantine member site: it has a valid certificate and can forge any
+response.
+"""
 
 import msgpack
 import pytest
@@ -21,20 +22,20 @@ _FRAMES = {
 
 
 def is_stream(body):
-    """Say whether an answer is a compressed stream of frames."""
+    """Return whether a response is a compressed stream of frames."""
     return body[:4] == b'\x28\xb5\x2f\xfd'
 
 
 def frames_in(body):
-    """Return the frames of an answer, and its last one."""
+    """Return the data frames and the final frame of a response."""
     reader = framing.FrameReader([body], framing.RECORD_MAXIMUM)
     return list(reader), reader.last
 
 
 class _Lying:
-    """A peers' API that answers as its site wants.
+    """A wrapper of the peer API that records requests and forges responses.
 
-    :param honest: the real one
+    :param honest: the real peer API
     """
 
     def __init__(self, honest, site):
@@ -48,9 +49,9 @@ class _Lying:
         body, path = request.body, request.path_info
         response = request.get_response(self._honest)
         if response.status_code < 300:
-            asked = msgpack.unpackb(body, strict_map_key=False)
-            self._site.heard[path, *sorted(asked, key=str)] = (
-                asked,
+            document = msgpack.unpackb(body, strict_map_key=False)
+            self._site.heard[path, *sorted(document, key=str)] = (
+                document,
                 response.body,
             )
             if path in self._site.lies:
@@ -59,10 +60,11 @@ class _Lying:
 
 
 class Site(sites.Site):
-    """A site with a database in a file, and the data API of its users.
+    """A site with a SQLite database and a data API.
 
-    :ivar heard: path -> the last honest request to this site, and the answer
-    :ivar lies: path -> what makes another answer of an honest one
+    :ivar heard: the last request and honest response, by path and request keys
+    :ivar lies: by path, a function that turns an honest response into a forged
+        one
     """
 
     def __init__(self, name, folder, authority):
@@ -86,7 +88,9 @@ class Site(sites.Site):
 
 
 def exchange(sync):
-    """Do with a peer all that is ever due; return whether it went well."""
+    """Run a pull, notification, gossip and audit with a peer; return whether
+    they succeeded.
+    """
     sync.pull_soon()
     sync.notify_soon()
     sync.maintenance._gossip_due = 0
@@ -94,8 +98,8 @@ def exchange(sync):
     return sync.attempt()
 
 
-def is_well(victim, honest, number):
-    """Check that a site is as good as it was; raises what is wrong."""
+def assert_healthy(victim, honest, number):
+    """Assert that the victim still syncs, runs maintenance and serves users."""
     for source, other in ((honest, victim), (victim, honest)):
         id = f'{number:08x}-{source.name.ljust(4, "x")[:4]}'
         source.records.create('image', id, lambda present: {'name': 'new'})
@@ -103,68 +107,72 @@ def is_well(victim, honest, number):
             source.name
         ].error
         assert other.records.get('image', id), f'{id} does not come'
-    ordinary.upkeep(victim.agent)
-    ordinary.look(victim.data_api)
-    anew = api.load(f'sqlite:///{victim.folder}/metadata.db', site='paris')
-    ordinary.look(anew)
-    assert anew.records.incarnation == victim.records.incarnation
-    assert anew.image_get(ordinary.USER, OWN)['name'] == 'own'
-    anew.close()
+    ordinary.run_maintenance(victim.agent)
+    ordinary.read_all(victim.data_api)
+    reopened = api.load(f'sqlite:///{victim.folder}/metadata.db', site='paris')
+    ordinary.read_all(reopened)
+    assert reopened.records.incarnation == victim.records.incarnation
+    assert reopened.image_get(ordinary.USER, OWN)['name'] == 'own'
+    reopened.close()
 
 
 @pytest.fixture
 def met(tmp_path, authority):
-    """The victim, an honest site, and one that lies; all have met."""
-    made = [
+    """The victim, an honest site and a Byzantine site, after a full sync."""
+    created = [
         Site(name, tmp_path, authority)
         for name in ('paris', 'rennes', 'nantes')
     ]
-    for site in made:
+    for site in created:
         site.serve()
-    for site in made:
-        site.connect([peer for peer in made if peer is not site])
+    for site in created:
+        site.connect([peer for peer in created if peer is not site])
         site.agent.contacts.publisher.announce()
-    ordinary.day(made[2].data_api, 'nantes')
-    made[0].data_api.image_create(
+    ordinary.write_all_kinds(created[2].data_api, 'nantes')
+    created[0].data_api.image_create(
         ordinary.ADMIN,
         {'id': OWN, 'name': 'own', 'status': 'queued', 'owner': 'two'},
     )
-    for site in made:
+    for site in created:
         for sync in site.agent.syncs.values():
             exchange(sync)
             assert sync.error is None
-    yield made
-    for site in made:
+    yield created
+    for site in created:
         site.close()
 
 
-def frames(found, last=b''):
-    """Return an answer of frames, also of such as nobody could pack."""
-    return b''.join(framing.frames(found, last))
+def frames(data_frames, last=b''):
+    """Encode arbitrary frames as a response body."""
+    return b''.join(framing.frames(data_frames, last))
 
 
 def answers(body):
-    """Yield (what was done, what returns the body) for an honest answer."""
+    """Yield (description, body factory) for each mutation of an honest
+    response.
+    """
     if is_stream(body):
-        found, last = frames_in(body)
-        for what, make in mutations.mutations(
+        data_frames, last = frames_in(body)
+        for description, make in mutations.mutations(
             msgpack.unpackb(last, strict_map_key=False) if last else None
         ):
             yield (
-                f'the last frame {what}',
-                lambda make=make: frames(found, mutations.packed(make())),
+                f'the last frame {description}',
+                lambda make=make: frames(
+                    data_frames, mutations.packed(make())
+                ),
             )
-        for what, data in _FRAMES.items():
+        for description, data in _FRAMES.items():
             yield (
-                f'a frame of {what}',
-                lambda data=data: frames([*found, data], last),
+                f'a frame of {description}',
+                lambda data=data: frames([*data_frames, data], last),
             )
-        yield 'no last frame', lambda: frames(found, last)[:-9]
+        yield 'no last frame', lambda: frames(data_frames, last)[:-9]
     elif body[:1] == bytes([codec.VERSION]):
-        for what, make in mutations.of_record(body):
-            yield what, lambda make=make: mutations.sealed(make())
+        for description, make in mutations.of_record(body):
+            yield description, lambda make=make: mutations.sealed(make())
     elif body:
-        for what, make in mutations.mutations(
+        for description, make in mutations.mutations(
             msgpack.unpackb(body, strict_map_key=False)
         ):
-            yield what, lambda make=make: mutations.packed(make())
+            yield description, lambda make=make: mutations.packed(make())

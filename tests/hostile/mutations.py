@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a message may be turned into that an honest site sends: each of its
-parts in turn is dropped, or replaced by what it is not."""
+"""Mutations of a valid message: each part in turn is dropped or replaced by an
+invalid value.
+"""
 
 import functools
 import hashlib
@@ -39,13 +40,14 @@ WRONG = {
     'nested': [_DEEP],
     'half nested': [_DEEP + '2'],
 }
-"""Name -> value. What is nested too deep to be packed is named, and put in
-place by ``packed``."""
+"""Invalid values by name. Values nested too deeply for msgpack are
+placeholders that ``packed`` expands.
+"""
 _DROPPED = object()
 
 
 def packed(document):
-    """Return a MessagePack document with what nobody could pack."""
+    """Encode a document as MessagePack and expand the nesting placeholders."""
     data = msgpack.packb(document, use_bin_type=True)
     for name, depth in ((_DEEP + '2', 600), (_DEEP, 10_000)):
         data = data.replace(msgpack.packb(name), b'\x91' * depth + b'\x90')
@@ -53,7 +55,7 @@ def packed(document):
 
 
 def paths(document, prefix=()):
-    """Yield the path of each part of a document, its own first."""
+    """Yield the path of each part of a document, starting with the root."""
     yield prefix
     items = (
         document.items()
@@ -67,23 +69,22 @@ def paths(document, prefix=()):
 
 
 def changed(document, path, value):
-    """Return a copy of a document with another part at a path."""
+    """Return a copy of a document with the part at ``path`` replaced."""
     if not path:
         return value
     first, *rest = path
-    made = document.copy()
+    result = document.copy()
     if rest:
-        made[first] = changed(document[first], rest, value)
+        result[first] = changed(document[first], rest, value)
     elif value is _DROPPED:
-        del made[first]
+        del result[first]
     else:
-        made[first] = value
-    return made
+        result[first] = value
+    return result
 
 
 def mutations(document, skipped=lambda path: False):
-    """Yield (what was done, what returns the document) for each part and each
-    way."""
+    """Yield (description, document factory) for each part and invalid value."""
     for path in paths(document):
         if skipped(path):
             continue
@@ -97,11 +98,14 @@ def mutations(document, skipped=lambda path: False):
 
 
 def of_record(frame):
-    """Yield what a record's document may be turned into; the writes of its
-    fields, which are all alike, only at its first field."""
+    """Yield the mutations of an encoded record.
+
+    All fields share one structure, so it is mutated only in the first field.
+    Values are mutated in every field.
+    """
     document = opened(frame)
     first = next(iter(document['f']))
-    for what, make in mutations(
+    for description, make in mutations(
         document,
         lambda path: (
             path[:1] == ('f',)
@@ -110,7 +114,7 @@ def of_record(frame):
             and path[2:4] != (0, 3)
         ),
     ):
-        yield f'{document["k"]} {what}', make
+        yield f'{document["k"]} {description}', make
 
 
 def opened(frame):
@@ -119,7 +123,7 @@ def opened(frame):
 
 
 def sealed(document, version=codec.VERSION):
-    """Return a record of a document, as if it were meant: with a checksum."""
+    """Encode a document as a record with a valid checksum."""
     if isinstance(document, dict):
         document = {
             **{name: part for name, part in document.items() if name != 'h'},

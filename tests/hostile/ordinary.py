@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an ordinary day writes at a site, and what its users and its agent
-look at afterwards."""
+"""A typical workload: writes of every record kind, user reads and agent
+maintenance.
+"""
 
 import datetime
 import json
@@ -18,9 +19,9 @@ IMAGE = '33333333-2222-3333-4444-555555555555'
 MANIFEST = bytes(range(32))
 
 
-def day(data_api, site):
-    """Write one record at least of each kind, with all that it may hold."""
-    made = data_api.image_create(
+def write_all_kinds(data_api, site):
+    """Write at least one fully populated record of each kind."""
+    created = data_api.image_create(
         ADMIN,
         {
             'id': IMAGE,
@@ -62,7 +63,7 @@ def day(data_api, site):
     data_api.image_member_update(ADMIN, member['id'], {'status': 'accepted'})
     data_api.image_tag_set_all(ADMIN, IMAGE, ['red', 'green'])
     data_api.image_location_delete(
-        ADMIN, IMAGE, made['locations'][0]['id'], 'deleted'
+        ADMIN, IMAGE, created['locations'][0]['id'], 'deleted'
     )
     data_api.image_create(
         ADMIN,
@@ -170,19 +171,21 @@ def day(data_api, site):
     )
 
 
-def as_json(found):
-    """Return what Glance would answer; raises if it could not."""
+def as_json(result):
+    """Serialize a result as Glance would; raise TypeError if that is
+    impossible.
+    """
 
     def plain(value):
         if isinstance(value, datetime.datetime):
             return value.isoformat()
         raise TypeError(f'{value!r} can not be shown')
 
-    return json.dumps(found, default=plain, sort_keys=True)
+    return json.dumps(result, default=plain, sort_keys=True)
 
 
-def look(data_api):
-    """List and show all that there is, as users and administrators do."""
+def read_all(data_api):
+    """List and show everything, as a user and as an administrator."""
     for context in (USER, ADMIN):
         images = data_api.image_get_all(
             context, filters={'deleted': False}, return_tag=True
@@ -199,33 +202,35 @@ def look(data_api):
         as_json(data_api.image_get(ADMIN, image['id']))
         as_json(data_api.image_member_find(ADMIN, image['id']))
     for space in spaces:
-        for each in (
+        for get_all in (
             data_api.metadef_object_get_all,
             data_api.metadef_property_get_all,
             data_api.metadef_tag_get_all,
             data_api.metadef_resource_type_association_get_all_by_namespace,
         ):
-            as_json(each(ADMIN, space['namespace']))
+            as_json(get_all(ADMIN, space['namespace']))
 
 
-def upkeep(agent):
-    """Do what an agent does by itself with the records, and tell its state."""
-    log = agent._records
+def run_maintenance(agent):
+    """Run the agent's background tasks once and return its status as JSON."""
+    records = agent._records
     agent.storage.watcher.run_once()
     tombstone_gc.collect(
-        log, agent.syncs.members(), 0, agent.sync_service.tombstones
+        records, agent.syncs.members(), 0, agent.sync_service.tombstones
     )
     record_compaction.collect_field_tombstones(
-        log, agent.site, agent.syncs.members()
+        records, agent.site, agent.syncs.members()
     )
-    record_compaction.prune_siblings(log, agent.site, agent.syncs.members())
-    retirement.find_sole_replicas(log, 'nantes')
+    record_compaction.prune_siblings(
+        records, agent.site, agent.syncs.members()
+    )
+    retirement.find_sole_replicas(records, 'nantes')
     agent.storage.site_local_stores.check_trash()
     agent.contacts.publisher.announce()
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.is_trusted('nobody')
     agent.storage.prefetch.run_once()
     calls = SimpleNamespace(call=agent.local_server._dispatch)
-    found, _ = prefetch_status.get_status(log, calls)
-    as_json([commands._make_detail_row(each) for each in found])
+    result, _ = prefetch_status.get_status(records, calls)
+    as_json([commands._make_detail_row(each) for each in result])
     return as_json(agent.status())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites whose server has given limits."""
+"""Sites whose peer server has configurable limits."""
 
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.listeners import serve_peers
@@ -7,13 +7,13 @@ from tests.support import agents
 
 
 class Site(agents.Site):
-    """A site whose agent serves within given limits."""
+    """A site whose peer server enforces ``limits``."""
 
     limits = Limits()
 
     def connect(self, peers):
         super().connect(peers)
-        # Whoever is hostile here is let in, and has no agent.
+        # The hostile site is a trusted member without an agent.
         self.agent.contacts.admission.named.add('nantes')
 
     def serve(self, port=0, timeout=5.0):
@@ -28,10 +28,10 @@ class Site(agents.Site):
         )
         self.port = self.serving.address[1]
 
-    def refused(self, who):
-        """Return why somebody was refused or cut off."""
+    def refused(self, client):
+        """Return the reasons for which a client was rejected or disconnected."""
         return {
-            found['reason']
-            for found in self.serving.state()['rejected']
-            if found['client'] == who
+            rejection['reason']
+            for rejection in self.serving.state()['rejected']
+            if rejection['client'] == client
         }

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P7: who takes part is decided by those who do: not by whoever holds a
-certificate, nor by what he writes of himself."""
+"""Existing members decide membership (P7).
+
+Neither a certificate nor a site's own record is sufficient to join.
+"""
 
 import ssl
 import time
@@ -25,7 +27,7 @@ from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.peer_server import BODY_MAXIMA, CHUNKS
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
-from tests.hostile import speakers
+from tests.hostile import malicious_clients
 from tests.support import manual_sync
 from tests.support.agents import IMAGE, wait
 from tests.support.manual_sync import (
@@ -40,8 +42,7 @@ sites = manual_sync.sites  # a fixture
 
 STANDING = '/v1/standing'
 MANIFEST = bytes(32)
-# Something that each call would answer, asked as a member and as a site that
-# begins anew would.
+# Valid request bodies, sent both as a member and as a bootstrapping site.
 DOCUMENTS = {
     '/v1/records': {'vector': {}},
     '/v1/round': {'round': None},
@@ -52,10 +53,12 @@ DOCUMENTS = {
 }
 
 
-def answers(at, key):
-    """Ask a site everything with some key; return what was not refused."""
+def accepted_paths(at, key):
+    """Call every endpoint with the keys of ``key``; return the paths not
+    rejected.
+    """
     peer = key.client(at.name, at.port)
-    found = set()
+    paths = set()
     for path in BODY_MAXIMA:
         for begins in ({}, {'bootstrap': True}, {'bootstrap': framing.FETCH}):
             answer = peer._http.post(
@@ -63,24 +66,24 @@ def answers(at, key):
                 content=framing.pack({**DOCUMENTS.get(path, {}), **begins}),
             )
             if answer.status_code not in (403, 410):
-                found.add(path)
+                paths.add(path)
     peer.close()
-    return found
+    return paths
 
 
 @pytest.fixture
 def thief(sites, tmp_path):
-    """Somebody with a copy of the keys that nantes had at first."""
+    """An attacker with a copy of the original keys of nantes."""
     from tests.support.agents import Site
 
-    made = Site('nantes', tmp_path / 'stolen', tmp_path / 'ca')
+    forgery = Site('nantes', tmp_path / 'stolen', tmp_path / 'ca')
     for file in ('site.crt', 'site.key'):
-        (made.keys / file).write_bytes(
+        (forgery.keys / file).write_bytes(
             (sites['nantes'].keys / file).read_bytes()
         )
-    assert made.credentials.reload(immediately=True)
-    yield made
-    made.store.close()
+    assert forgery.credentials.reload(immediately=True)
+    yield forgery
+    forgery.store.close()
 
 
 def test_p7_a_retired_sites_key_reads_its_own_record_and_nothing_else(
@@ -95,39 +98,39 @@ def test_p7_a_retired_sites_key_reads_its_own_record_and_nothing_else(
     )
     sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
-    assert len(answers(paris, thief)) > 5
+    assert len(accepted_paths(paris, thief)) > 5
     retirement.retire(paris.records, 'nantes', 'paris', True)
     sync_sites(sites, 'paris', 'rennes')
     for at in (paris, rennes):
-        assert answers(at, thief) == {STANDING}
-    # Nor once the site is admitted, and begins anew with keys of its own.
+        assert accepted_paths(at, thief) == {STANDING}
+    # The stolen key stays rejected after readmission with new keys.
     membership.admit(rennes.records, 'nantes', 'rennes')
     sync_sites(sites, 'paris', 'rennes')
-    assert answers(paris, thief) == {STANDING}
+    assert accepted_paths(paris, thief) == {STANDING}
     assert membership.retired(paris.records.get('site', 'nantes'))
     sites['nantes'].renew_keys()
     bootstrap.run(sites['nantes'].records, client(sites, 'nantes', 'paris'))
     sync_sites(sites)
     assert not membership.retired(rennes.records.get('site', 'nantes'))
     for at in (paris, rennes):
-        assert answers(at, thief) == {STANDING}
-        assert len(answers(at, sites['nantes'])) > 5
+        assert accepted_paths(at, thief) == {STANDING}
+        assert len(accepted_paths(at, sites['nantes'])) > 5
 
 
 def test_p7_a_stolen_key_is_revoked_and_its_site_goes_on(sites, thief):
     sync_sites(sites)
     paris, nantes = sites['paris'], sites['nantes']
     nantes.renew_keys()
-    assert len(answers(paris, thief)) > 5  # nobody said a word yet
+    assert len(accepted_paths(paris, thief)) > 5  # not revoked yet
     membership.revoke(paris.records, nantes.credentials.certificate)
     sync_sites(sites)
     for at in (paris, sites['rennes']):
-        assert answers(at, thief) == {STANDING}
-        assert len(answers(at, nantes)) > 5
+        assert accepted_paths(at, thief) == {STANDING}
+        assert len(accepted_paths(at, nantes)) > 5
 
 
-def test_p7_nobody_begins_anew_who_was_not_admitted(sites):
-    """Not with new keys either: the authority does not decide that."""
+def test_p7_bootstrap_requires_admission(sites):
+    """New keys are not enough: the CA does not decide membership."""
     sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
     sites['nantes'].renew_keys()
@@ -141,8 +144,8 @@ def test_p7_nobody_begins_anew_who_was_not_admitted(sites):
         membership.admit(sites['paris'].records, 'rennes', 'paris')
 
 
-def test_p7_who_shows_a_revoked_certificate_is_not_heard(sites, thief):
-    """As a server, at the address of the site whose key it has."""
+def test_p7_server_with_revoked_certificate_is_rejected(sites, thief):
+    """The attacker acts as a server at the address of the key's owner."""
     sync_sites(sites)
     thief.connect([])
     thief.serve()
@@ -163,15 +166,17 @@ def test_p7_who_shows_a_revoked_certificate_is_not_heard(sites, thief):
     thief.serving.stop()
 
 
-def test_p6_a_stolen_key_uses_up_nothing_that_its_site_may_have(
+def test_p6_stolen_key_does_not_use_the_sites_connection_quota(
     make, opened, tmp_path
 ):
     victim = make('paris', Limits(connections_per_site=4))
     nantes = make('nantes')
     victim.connect([])
     victim.serve()
-    # The thief's key is the site's, until that has another.
-    before = [opened(speakers.idle(nantes, victim.port)) for _ in range(2)]
+    # The stolen key is valid until the site replaces it.
+    before = [
+        opened(malicious_clients.idle(nantes, victim.port)) for _ in range(2)
+    ]
     old = nantes.context(ssl.Purpose.SERVER_AUTH)
     nantes.renew_keys()
     victim.records.update('site', 'nantes', lambda present: {'site': {}})
@@ -180,20 +185,26 @@ def test_p6_a_stolen_key_uses_up_nothing_that_its_site_may_have(
     class Thief:
         context = staticmethod(lambda purpose: old)
 
-    # What it asks for is refused, and from then on it is known.
-    before[0].sendall(speakers.request('/v1/hint', {}))
+    # The first rejected request identifies the key as revoked.
+    before[0].sendall(malicious_clients.request('/v1/hint', {}))
     assert b' 403 ' in before[0].recv(4096)
     for connected in before:
-        connected.sendall(speakers.request('/v1/hint', {}))
-        wait(lambda connected=connected: not speakers.still_there(connected))
-    held = [opened(speakers.body(Thief, victim.port)) for _ in range(6)]
+        connected.sendall(malicious_clients.request('/v1/hint', {}))
+        wait(
+            lambda connected=connected: (
+                not malicious_clients.is_connected(connected)
+            )
+        )
+    held = [
+        opened(malicious_clients.body(Thief, victim.port)) for _ in range(6)
+    ]
     wait(
         lambda: (
             connection_limiter.TOO_MANY_FROM_SITE
             in victim.refused(admission.REVOKED_KEYS)
         )
     )
-    assert any(map(speakers.still_there, held))
+    assert any(map(malicious_clients.is_connected, held))
     peer = nantes.client('paris', victim.port)
     peer.notify()
     peer.close()
@@ -201,7 +212,7 @@ def test_p6_a_stolen_key_uses_up_nothing_that_its_site_may_have(
 
 # -- what a hostile site may write --------------------------------------------
 def taken_back(record):
-    """As if somebody had seen the retirement, and ended it."""
+    """Forge a write that supersedes the retirement."""
     return write(record, 'lyon.1', 1 << 60, {'retired': None}, 7)
 
 
@@ -212,15 +223,15 @@ def without_fields(record):
 
 
 def never_revoked(record):
-    made = taken_back(record)
-    del made.extra[REVOKED]
-    return made
+    forgery = taken_back(record)
+    del forgery.extra[REVOKED]
+    return forgery
 
 
 def revoked_earlier(record):
-    made = taken_back(record)
-    made.extra[REVOKED] = 10**15
-    return made
+    forgery = taken_back(record)
+    forgery.extra[REVOKED] = 10**15
+    return forgery
 
 
 def marker(record):
@@ -234,7 +245,7 @@ FORGED = (taken_back, without_fields, never_revoked, revoked_earlier, marker)
 def test_p7_no_record_makes_a_revoked_certificate_count_again(
     sites, thief, forge
 ):
-    """Sent by one that has not heard of it, and passed on by all."""
+    """A site that has not seen the retirement sends the forged record."""
     sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     retirement.retire(paris.records, 'nantes', 'paris', True)
@@ -251,14 +262,14 @@ def test_p7_no_record_makes_a_revoked_certificate_count_again(
     rennes.records.newer_page = lies
     sync(sites, 'paris', 'rennes')
     rennes.records.newer_page = honest
-    assert paris.records.get('image', IMAGE)  # it held nothing up
+    assert paris.records.get('image', IMAGE)  # the sync was not blocked
     sync_sites(sites, 'paris', 'rennes')
     for at in (paris, rennes):
-        assert answers(at, thief) == {STANDING}
+        assert accepted_paths(at, thief) == {STANDING}
 
 
-def test_p7_a_retirement_is_not_forgotten_like_a_deleted_record(sites, thief):
-    """Whatever is written into it."""
+def test_p7_retirement_is_not_garbage_collected(sites, thief):
+    """Even if the site record carries deletion fields."""
     sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     retirement.retire(paris.records, 'nantes', 'paris', True)
@@ -278,11 +289,11 @@ def test_p7_a_retirement_is_not_forgotten_like_a_deleted_record(sites, thief):
         sync_sites(sites, 'paris', 'rennes')
         collect_tombstones(sites, 'paris', 'rennes')
     for at in (paris, rennes):
-        assert answers(at, thief) == {STANDING}
+        assert accepted_paths(at, thief) == {STANDING}
 
 
-def test_p7_nobody_revokes_what_is_yet_to_be_issued(sites):
-    """It could not be undone: a site could never come back."""
+def test_p7_revocation_in_the_future_is_quarantined(sites):
+    """Such a revocation could not be undone, so the site could never rejoin."""
     sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     now_us = time.time_ns() // 1000
@@ -294,21 +305,21 @@ def test_p7_nobody_revokes_what_is_yet_to_be_issued(sites):
     )
     create(rennes, IMAGE, name='x')
     sync(sites, 'paris', 'rennes')
-    (aside,) = paris.records.list_quarantine()
-    assert aside.key == 'site/nantes' and 'clock' in aside.reason
+    (entry,) = paris.records.list_quarantine()
+    assert entry.key == 'site/nantes' and 'clock' in entry.reason
     assert paris.records.get('image', IMAGE)
-    assert len(answers(paris, sites['nantes'])) > 5
+    assert len(accepted_paths(paris, sites['nantes'])) > 5
 
 
 # -- peers --------------------------------------------------------------------
 def announces(site, *peers):
-    """Let a site's agent begin with other ``peers``."""
+    """Simulate a restart of the agent with a new ``peers`` option."""
     site.agent.contacts.admission.named = {site.name, *peers}
     site.agent.contacts.publisher.peers = peers
     site.agent.contacts.publisher.announce()
 
 
-def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):
+def test_p7_site_removed_from_all_peer_lists_is_rejected(sites):
     paris, rennes, nantes = sites.values()
     now = [0.0]
     for site in sites.values():
@@ -317,10 +328,10 @@ def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):
 
     def gets_in(site):
         now[0] += 60
-        return len(answers(site, nantes)) > 5
+        return len(accepted_paths(site, nantes)) > 5
 
     announces(paris, 'rennes')
-    # Rennes names it still, and paris names rennes.
+    # Rennes still lists nantes, and paris lists rennes.
     assert gets_in(paris) and gets_in(rennes)
     assert paris.agent.status()['trusted_sites'] == {
         'paris': 'paris',
@@ -337,7 +348,7 @@ def test_p7_who_is_taken_out_of_peers_everywhere_is_shut_out(sites):
         r'add nantes@host:port to \[glance_geo\] peers',
     ):
         pull(nantes.records, nantes.client('paris', paris.port))
-    # What it says itself does not matter, nor a site that it made up.
+    # Neither its own record nor that of an invented site counts.
     for name in ('nantes', 'lyon'):
         paris.records.update(
             'site', name, lambda present: {'site': {'peers': ['nantes']}}
@@ -370,27 +381,27 @@ def site_record(name, peers, retired=False):
     st.sets(NAMES),
     st.sets(NAMES),
 )
-def test_p7_only_what_those_say_counts_who_are_let_in(says, named, lies):
-    """Whoever is not let in may say what he likes."""
+def test_p7_only_trusted_sites_extend_trust(says, named, lies):
+    """The records of untrusted sites have no effect."""
     found = [
         site_record(name, peers, retired)
         for name, (peers, retired) in says.items()
     ]
     before = admission.trusted_sites('a', named, found)
     assert {'a', *named} <= before.keys()
-    for name, teller in before.items():
-        assert teller in before
+    for name, introducer in before.items():
+        assert introducer in before
         assert (
             name in named | {'a'}
             or name
             in resolved_values(
-                next(each for each in found if each.id == teller)
+                next(record for record in found if record.id == introducer)
             )['site']['peers']
         )
     others = [
-        each
-        for each in found
-        if each.id in before and not membership.retired(each)
+        record
+        for record in found
+        if record.id in before and not membership.retired(record)
     ]
     liars = [
         site_record(name, lies) for name in 'abcdefg' if name not in before

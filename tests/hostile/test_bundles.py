@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bundles that strangers made, or members that mean harm, or that were damaged
-on their way."""
+"""Bundles from untrusted sites or malicious members, and bundles damaged in
+transit.
+"""
 
 import dataclasses
 import errno
@@ -33,7 +34,7 @@ authority, sites = bundles.authority, bundles.sites  # fixtures
 met = members.met
 
 
-# -- who made it -------------------------------------------------------------
+# -- authentication ----------------------------------------------------------
 def test_p7_a_strangers_bundle_is_refused(sites, tmp_path):
     paris, rennes = sites
     create(paris, IMAGE, b'x', geo_policy='everywhere')
@@ -71,27 +72,27 @@ def test_a_bundle_for_another_site_is_refused(sites, tmp_path, authority):
         builder_for(paris, 'rennes').plan('paris')
 
 
-def test_a_folder_without_a_whole_bundle_is_named(sites, tmp_path):
+def test_directory_without_a_complete_bundle_is_reported(sites, tmp_path):
     with pytest.raises(errors.BundleInvalid, match='no completed bundle'):
         opened(sites[1], tmp_path)
 
 
-def test_who_may_not_read_a_bundle_is_not_told_that_there_is_none(
+def test_unreadable_bundle_reports_the_permission_error(
     sites, tmp_path, monkeypatch
 ):
-    """Root made it, and the service's user takes it in."""
+    """For example, root created the bundle and the service user imports it."""
     make(sites[0], sites[1], tmp_path / 'usb')
 
     def refuse(path, flags):
         raise PermissionError(errno.EACCES, 'Permission denied', path)
 
     monkeypatch.setattr(bundle_files, '_open_nofollow', refuse)
-    with pytest.raises(errors.BundleInvalid) as found:
+    with pytest.raises(errors.BundleInvalid) as caught:
         opened(sites[1], tmp_path / 'usb', 'paris')
-    assert str(found.value).endswith('bundle.geo: Permission denied')
+    assert str(caught.value).endswith('bundle.geo: Permission denied')
 
 
-def test_p7_a_manifest_without_end_is_refused(sites, tmp_path):
+def test_p7_oversized_or_malformed_manifest_is_rejected(sites, tmp_path):
     rennes = sites[1]
     for data in (
         bytes(20_000_000),
@@ -108,7 +109,7 @@ def test_p7_a_manifest_without_end_is_refused(sites, tmp_path):
 
 # -- damage ------------------------------------------------------------------
 def damage(rng, path):
-    """Change a file as media do, and those that mean harm; say how."""
+    """Damage a file at random and return a description of the damage."""
     data = bytearray(path.read_bytes())
     how = rng.choice(('flip', 'cut', 'swap', 'zeros', 'gone', 'more'))
     place = rng.randrange(len(data))
@@ -128,10 +129,8 @@ def damage(rng, path):
     return f'{how} at {place} of {path.name}'
 
 
-def test_p2_whatever_became_of_a_bundle_nothing_wrong_is_read(
-    sites, tmp_path, rng
-):
-    """And the next copy of it brings what is missing."""
+def test_p2_damaged_bundle_never_yields_wrong_data(sites, tmp_path, rng):
+    """An intact copy then supplies the missing data."""
     paris, rennes = sites
     contents = {IMAGE: data_of(400_000), OTHER: rng.randbytes(300_000)}
     manifests = {
@@ -144,40 +143,40 @@ def test_p2_whatever_became_of_a_bundle_nothing_wrong_is_read(
     }
     assert len(good) == 4
     for _ in range(40):
-        said = damage(rng, rng.choice(sorted(good)))
+        description = damage(rng, rng.choice(sorted(good)))
         try:
-            done = import_at(rennes, tmp_path / 'usb', 'paris', tell=False)
+            result = import_at(rennes, tmp_path / 'usb', 'paris', tell=False)
         except errors.GeoError as error:
             assert isinstance(
                 error, errors.BundleInvalid | errors.PeerRefused
-            ), said
+            ), description
         else:
-            for image in done.images:
-                assert read(rennes, image) == contents[image], said
+            for image in result.images:
+                assert read(rennes, image) == contents[image], description
         for path, data in good.items():
             path.write_bytes(data)
-        # All has to come again.
+        # Force the next import to read all chunks.
         for copy in manifests.items():
             rennes.store.drop_replica(*copy)
         rennes.store.collect()
-    done = import_at(rennes, tmp_path / 'usb', 'paris')
-    assert set(done.images) == set(contents) and not done.damaged
+    result = import_at(rennes, tmp_path / 'usb', 'paris')
+    assert set(result.images) == set(contents) and not result.damaged
     for image, data in contents.items():
         assert read(rennes, image) == data
 
 
-def signed(paris, folder, **changes):
-    """Have a site sign what no site would."""
-    bundle, _ = bundle_files.read(folder, paris.credentials.signer)
+def signed(paris, directory, **changes):
+    """Sign the bundle again with forged fields."""
+    bundle, _ = bundle_files.read(directory, paris.credentials.signer)
     bundle_files.sign(
-        folder,
+        directory,
         dataclasses.replace(bundle, **changes),
         paris.credentials.signer,
     )
 
 
-def test_p4_a_bundle_hides_nothing_that_a_site_writes_next(met, tmp_path):
-    """By saying that its next writes were seen already."""
+def test_p4_forged_bundle_vector_hides_no_future_write(met, tmp_path):
+    """The forged vector claims future writes of another site."""
     paris, rennes, nantes = met
     make(nantes, paris, tmp_path / 'usb')
     bundle, _ = bundle_files.read(tmp_path / 'usb', nantes.credentials.signer)
@@ -188,8 +187,8 @@ def test_p4_a_bundle_hides_nothing_that_a_site_writes_next(met, tmp_path):
         vector={**bundle.vector, name: bundle.vector.get(name, 0) + 1000},
     )
     import_at(paris, tmp_path / 'usb', 'nantes')
-    members.is_well(paris, rennes, 1)
-    # Its own site did not have to begin anew for it.
+    members.assert_healthy(paris, rennes, 1)
+    # The other site did not need a new incarnation.
     assert rennes.records.incarnation == name
 
 
@@ -204,7 +203,7 @@ def test_p7_names_in_a_bundle_are_no_paths(sites, tmp_path):
         make(paris, rennes, tmp_path / 'usb')
 
 
-def test_a_bundle_of_no_time_is_refused_before_it_is_taken(sites, tmp_path):
+def test_bundle_with_invalid_timestamp_is_rejected(sites, tmp_path):
     paris, rennes = sites
     make(paris, rennes, tmp_path / 'usb')
     signed(paris, tmp_path / 'usb', made=1 << 62)
@@ -219,7 +218,7 @@ def test_p7_links_and_pipes_on_the_medium_are_not_followed(sites, tmp_path):
     usb = tmp_path / 'usb'
     create(paris, IMAGE, data_of(100_000), geo_policy='everywhere')
     make(paris, rennes, usb)
-    # For who writes there as root.
+    # Creation, which may run as root.
     for name in ('bundle.geo.part', 'records.geo.part', 'records.geo'):
         (usb / name).unlink(missing_ok=True)
         (usb / name).symlink_to(secret)
@@ -229,21 +228,21 @@ def test_p7_links_and_pipes_on_the_medium_are_not_followed(sites, tmp_path):
     (usb / 'lock').symlink_to(secret)
     with pytest.raises(errors.StoreUnusable):
         make(paris, rennes, usb)
-    # For who reads.
+    # Import.
     (usb / 'lock').unlink()
     (usb / 'lock').touch()
     make(paris, rennes, usb)
     (path,) = chunk_files(usb)
     path.unlink()
     os.mkfifo(path)
-    done = import_at(rennes, usb, 'paris')
+    result = import_at(rennes, usb, 'paris')
     assert (
-        done.incomplete == [IMAGE]
-        and 'is not a regular file' in done.damaged[0]
+        result.incomplete == [IMAGE]
+        and 'is not a regular file' in result.damaged[0]
     )
 
 
-def test_p7_a_file_that_inflates_is_refused_before_it_does(sites, tmp_path):
+def test_p7_decompression_bomb_is_rejected_early(sites, tmp_path):
     path = tmp_path / 'chunks-x.geo'
     head = (32).to_bytes(4, 'little') + bytes(32)
     for length in (1 << 30, 0xFFFFFFFF):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connections that are silent, half open, dripping, or that take nothing."""
+"""Connections that are silent, half open, trickling, or never read."""
 
 import threading
 import time
@@ -11,12 +11,12 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.rpc import connection, connection_limiter
 from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 from glance_geo.replication.rpc.limits import Limits
-from tests.hostile import speakers
+from tests.hostile import malicious_clients
 from tests.support.agents import IMAGE, data_of, read, wait
 
 pytestmark = pytest.mark.system
 
-# So short that whoever holds a connection up is cut off while one looks.
+# Short limits, so that stalled connections are closed quickly.
 SHORT = Limits(
     handshake_timeout=0.3,
     request_timeout=0.3,
@@ -35,16 +35,18 @@ def names_of(site, manifest):
 
 
 def attack_of(name, victim):
-    """Return what opens one hostile connection."""
+    """Return a function that opens one hostile connection."""
     if name != 'bits':
-        return getattr(speakers, name)
+        return getattr(malicious_clients, name)
     manifest = shown_manifest(victim)
     names = names_of(victim, manifest) * 4
-    return lambda site, port: speakers.bits(site, port, manifest, names)
+    return lambda site, port: malicious_clients.bits(
+        site, port, manifest, names
+    )
 
 
 def much_metadata(site, rng):
-    """Make more of it than any buffer on the way holds."""
+    """Create more metadata than the network buffers can hold."""
     for number in range(100):
         site.records.create(
             'image',
@@ -59,12 +61,12 @@ def much_metadata(site, rng):
 
 
 def shown_manifest(site):
-    (bits,) = site.store.refs.all()
-    return bits.manifest
+    (ref,) = site.store.refs.all()
+    return ref.manifest
 
 
-def go_on(victim, honest, data, manifest, number):
-    """What an honest site and the victim's own users do."""
+def assert_progress(victim, honest, data, manifest, number):
+    """Assert that sync and reads work at the victim and the honest site."""
     victim.records.update(
         'image', IMAGE, lambda present: {'name': f'by paris {number}'}
     )
@@ -105,7 +107,9 @@ def go_on(victim, honest, data, manifest, number):
         ('records', 50),
     ],
 )
-def test_p6_others_go_on_beside(sites, opened, name, count, rng):
+def test_p6_honest_sites_progress_during_an_attack(
+    sites, opened, name, count, rng
+):
     victim, honest, hostile = sites
     data = data_of(6_000_000)
     manifest = victim.create(data)
@@ -113,14 +117,14 @@ def test_p6_others_go_on_beside(sites, opened, name, count, rng):
         much_metadata(victim, rng)
     wait(lambda: honest.records.get('image', IMAGE))
     attack = attack_of(name, victim)
-    hostile_ones = []
+    attackers = []
     for number in range(count):
-        hostile_ones.append(opened(attack(hostile, victim.port)))
+        attackers.append(opened(attack(hostile, victim.port)))
         if number == count // 2:
-            go_on(victim, honest, data, manifest, 1)
-    go_on(victim, honest, data, manifest, 2)
-    # It went on beside them, not after them.
-    assert any(map(speakers.still_there, hostile_ones))
+            assert_progress(victim, honest, data, manifest, 1)
+    assert_progress(victim, honest, data, manifest, 2)
+    # The sites made progress while the attack was still running.
+    assert any(map(malicious_clients.is_connected, attackers))
     assert victim.serving.state()['connections'] < 100
 
 
@@ -137,33 +141,31 @@ def test_p6_others_go_on_beside(sites, opened, name, count, rng):
         ('bits', True, 'nantes', connection.SLOW_READER),
     ],
 )
-def test_who_holds_a_connection_up_is_cut_off(
-    make, opened, name, drips, who, why
-):
+def test_stalled_connection_is_closed(make, opened, name, drips, who, why):
     victim, hostile = make('paris', SHORT), make('nantes')
     victim.serve()
     victim.connect([])
     victim.create(data_of(6_000_000))
     connected = opened(attack_of(name, victim)(hostile, victim.port))
-    dripper = drips and speakers.Dripper(connected, name == 'bits')
+    dripper = drips and malicious_clients.Dripper(connected, name == 'bits')
     wait(lambda: why in victim.refused(who))
-    wait(lambda: not speakers.still_there(connected))
+    wait(lambda: not malicious_clients.is_connected(connected))
     if dripper:
         dripper.stop()
     wait(lambda: victim.serving.state()['connections'] == 0)
-    # The thread that answered may have yet to notice.
+    # The handler thread may not have noticed yet.
     wait(
         lambda: (
             not any(
-                lane['running'] + lane['waiting']
-                for lane in victim.serving.state()['thread_pools'].values()
+                pool['running'] + pool['waiting']
+                for pool in victim.serving.state()['thread_pools'].values()
             )
         )
     )
 
 
 @pytest.mark.parametrize('name', ['idle', 'header'])
-def test_an_unfinished_header_is_cut_off_when_a_connection_is_not_kept(
+def test_unfinished_header_is_closed_after_the_idle_timeout(
     make, opened, name, monkeypatch
 ):
     monkeypatch.setattr(
@@ -173,14 +175,14 @@ def test_an_unfinished_header_is_cut_off_when_a_connection_is_not_kept(
     victim.serve(timeout=0.3)
     victim.connect([])
     connected = opened(attack_of(name, victim)(hostile, victim.port))
-    dripper = name == 'header' and speakers.Dripper(connected)
-    wait(lambda: not speakers.still_there(connected))
+    dripper = name == 'header' and malicious_clients.Dripper(connected)
+    wait(lambda: not malicious_clients.is_connected(connected))
     if dripper:
         dripper.stop()
 
 
 def test_p6_a_link_that_becomes_slow_is_no_slow_reader(make, opened):
-    """What the kernel took while it was fast takes a while then."""
+    """Data that the kernel buffered while the link was fast drains slowly."""
     pace = MinimumRatePolicy(grace=0.5, min_rate=100_000)
     victim, honest = make('paris', Limits(pace=pace)), make('nantes')
     victim.serve()
@@ -198,7 +200,7 @@ def test_p6_a_link_that_becomes_slow_is_no_slow_reader(make, opened):
     assert not victim.refused('nantes')
 
 
-def test_p9_who_goes_away_in_the_middle_is_not_blamed(make):
+def test_p9_client_that_disconnects_is_not_reported(make):
     victim, other = make('paris', SHORT), make('nantes')
     victim.serve()
     victim.connect([])
@@ -218,40 +220,42 @@ def test_p9_who_goes_away_in_the_middle_is_not_blamed(make):
     wait(lambda: victim.serving.state()['connections'] == 0)
     left.set()
     wait(lambda: not victim.serving.state()['thread_pools']['data']['running'])
-    # Whoever comes after it is the next to be blamed, and the first.
+    # A slow reader that follows is the first recorded rejection.
     slow = attack(other, victim.port)
-    wait(lambda: not speakers.still_there(slow))
-    (told,) = victim.serving.state()['rejected']
-    assert told['count'] == 1
+    wait(lambda: not malicious_clients.is_connected(slow))
+    (rejection,) = victim.serving.state()['rejected']
+    assert rejection['count'] == 1
     slow.close()
 
 
-def test_one_site_has_no_more_than_its_connections(make, opened):
+def test_connections_per_site_are_limited(make, opened):
     victim, hostile = (
         make('paris', Limits(connections_per_site=4)),
         make('nantes'),
     )
     victim.serve()
     victim.connect([])
-    first = [opened(speakers.body(hostile, victim.port)) for _ in range(4)]
-    # On all of them something goes on: the fifth is refused.
+    first = [
+        opened(malicious_clients.body(hostile, victim.port)) for _ in range(4)
+    ]
+    # All four connections are busy, so the fifth is rejected.
     wait(
         lambda: (
             victim.serving.state()['thread_pools'] is not None
             and victim.serving.state()['connections'] == 4
         )
     )
-    opened(speakers.body(hostile, victim.port))
+    opened(malicious_clients.body(hostile, victim.port))
     wait(
         lambda: (
             connection_limiter.TOO_MANY_FROM_SITE in victim.refused('nantes')
         )
     )
-    assert all(map(speakers.still_there, first))
+    assert all(map(malicious_clients.is_connected, first))
 
 
-def test_one_site_has_no_more_than_its_exchanges(make, opened):
-    """And only the lane that it fills is closed to it."""
+def test_requests_per_site_are_limited(make, opened):
+    """Only the thread pool that the site saturates rejects its requests."""
     victim, hostile = (
         make('paris', Limits(rpc_requests_per_site=3)),
         make('nantes'),
@@ -272,7 +276,7 @@ def test_one_site_has_no_more_than_its_exchanges(make, opened):
 
 
 def test_a_call_that_takes_long_leaves_threads_to_other_sites(sites, opened):
-    """One site asks for what takes long, as often as it may."""
+    """One site sends as many slow requests as it may."""
     victim, honest, hostile = sites
     gate, running = threading.Event(), threading.Semaphore(0)
     honest_indexes = victim.records.kind_indexes
@@ -284,7 +288,7 @@ def test_a_call_that_takes_long_leaves_threads_to_other_sites(sites, opened):
 
     victim.records.kind_indexes = slow
     for _ in range(12):
-        opened(speakers.digests(hostile, victim.port))
+        opened(malicious_clients.digests(hostile, victim.port))
     for _ in range(victim.limits.metadata_threads // 2):
         assert running.acquire(timeout=60)
     victim.records.create('image', IMAGE, lambda present: {'name': 'x'})

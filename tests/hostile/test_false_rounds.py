@@ -1,19 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A member that lies about the rounds by which sites find out what all have:
-the exchange goes on, and once it is honest again rounds end (P4)."""
+"""A member that forges stability rounds (P4).
+
+Sync continues, and rounds complete once the member is honest again.
+"""
 
 import pytest
 
 from glance_geo.replication.rpc import framing
 from tests.hostile import ordinary
-from tests.hostile.members import exchange, is_well
+from tests.hostile.members import assert_healthy, exchange
 
 pytestmark = pytest.mark.system
 
 _LAST = (1 << 40) - 1
 ALL = ['nantes', 'paris', 'rennes']
 
-# Of number, starter, floor, done, entered, told, least, wrote, beyond.
+# The arguments are the encoded fields of a round: number, starter, floor,
+# done, entered, told, least, wrote, beyond.
 LIES = {
     'all know that it is over': lambda n, s, f, d, e, *rest: [
         *(n, s, f, d, ALL, b'\7'),
@@ -50,8 +53,8 @@ LIES = {
 }
 
 
-def talk(sites, times=3):
-    """Let all exchange with all, as in some minutes."""
+def sync_all(sites, times=3):
+    """Sync every pair of sites several times."""
     for _ in range(times):
         for site in sites:
             for sync in site.agent.syncs.values():
@@ -65,9 +68,9 @@ def write(site, number):
 
 
 @pytest.mark.parametrize('lie', LIES.values(), ids=LIES)
-def test_p4_lies_about_rounds_hold_nothing_up(met, lie):
+def test_p4_forged_rounds_do_not_block_sync(met, lie):
     paris, rennes, nantes = met
-    talk(met)
+    sync_all(met)
 
     def lies(body):
         honest = framing.unpack(body)['round']
@@ -77,7 +80,7 @@ def test_p4_lies_about_rounds_hold_nothing_up(met, lie):
     peer = nantes.agent.syncs['paris'].peer
     for number in range(2):
         write(paris, number)
-        talk(met, 1)
+        sync_all(met, 1)
         honest = peer.ask('/v1/round', {'base': None, 'round': None})
         peer._http.post(
             '/v1/round',
@@ -85,12 +88,12 @@ def test_p4_lies_about_rounds_hold_nothing_up(met, lie):
                 {'base': None, 'round': lie(*honest['round'])}
             ),
         )
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
     nantes.lies.clear()
-    made = write(paris, 7)
+    record = write(paris, 7)
     for _ in range(4):
-        talk(met)
-    assert paris.records.is_stable(made) and rennes.records.is_stable(made)
+        sync_all(met)
+    assert paris.records.is_stable(record) and rennes.records.is_stable(record)
     assert not [
         sync.error for sync in paris.agent.syncs.values() if sync.error
     ]

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What any member can do at the API, while another project's requests and the
-sync go on within the bounds that doc/source/security.rst states."""
+"""Abuse of the API by a project member.
+
+Other projects and the sync keep working within the limits stated in
+doc/source/security.rst.
+"""
 
 import copy
 import random
@@ -39,7 +42,7 @@ from tests.support.tiers import variants
 MIB = limits.MIB
 
 
-# -- what is written ----------------------------------------------------------
+# -- write limits -------------------------------------------------------------
 BULK = {
     'one value': lambda it: patch(it.site, it.id, {'p': 'x' * 17 * MIB}),
     'many values': lambda it: patch(
@@ -98,23 +101,23 @@ BULK = {
 def test_p4_too_much_is_refused_with_413_and_the_sync_goes_on(bulk):
     with greedy.running() as world:
         paris = world.sites['paris']
-        it = Greedy(paris)
+        tenant = Greedy(paris)
         with pytest.raises(webob.exc.HTTPRequestEntityTooLarge) as refused:
-            bulk(it)
+            bulk(tenant)
         assert 'at most' in refused.value.explanation
         assert len(refused.value.explanation) < 400
         assert all(
             len(codec.encode(record)) <= limits.MetadataLimits().record
             for record in paris.records.everything()
         )
-        theirs = create(paris, MODEST)
+        modest = create(paris, MODEST)
         world.meet()
-        assert world.sites['nantes'].records.get('image', theirs)
+        assert world.sites['nantes'].records.get('image', modest)
         assert equal(world)
 
 
 @pytest.mark.parametrize('room', [1, 100, 100_000])
-def test_a_value_is_bounded_with_its_name_whatever_the_record_has(room):
+def test_value_limit_includes_the_property_name(room):
     with greedy.running() as world:
         site = world.sites['paris']
         bound(site, limits.MetadataLimits(200, 100_000, 0))
@@ -126,8 +129,8 @@ def test_a_value_is_bounded_with_its_name_whatever_the_record_has(room):
             patch(site, id, {'p': 'x' * 100, 'q' * room: 'x' * 200})
 
 
-def test_a_project_is_bounded_and_no_other_notices():
-    """Deleted images count: or creating and deleting would fill the disk."""
+def test_project_limit_does_not_affect_other_projects():
+    """Deleted images count, or create-delete cycles would fill the disk."""
     with greedy.running() as world:
         site = world.sites['paris']
         bound(site, limits.MetadataLimits(10_000, 20_000, 100_000))
@@ -161,15 +164,15 @@ def test_a_project_is_bounded_and_no_other_notices():
                     'input': {'x': 'x' * 5000},
                 },
             )
-        theirs = create(site, MODEST, properties={'p': 'x' * 5000})
-        patch(site, theirs, {'p': 'y' * 5000}, MODEST)
-        # Once they are forgotten, there is room again.
+        modest = create(site, MODEST, properties={'p': 'x' * 5000})
+        patch(site, modest, {'p': 'y' * 5000}, MODEST)
+        # Collecting the tombstones frees the quota.
         settle(world)
         bound(site, limits.MetadataLimits(10_000, 20_000, 100_000))
         create(site, properties={'p': 'x' * 5000})
 
 
-def test_what_other_sites_took_counts_too():
+def test_writes_at_other_sites_count_towards_the_limit():
     with greedy.running() as world:
         for site in world.sites.values():
             bound(site, limits.MetadataLimits(10_000, 20_000, 30_000))
@@ -182,7 +185,7 @@ def test_what_other_sites_took_counts_too():
                 create(site, properties={'p': 'x' * 9000})
 
 
-def test_at_every_bound_what_is_there_can_be_used_and_given_up():
+def test_updates_and_deletions_work_at_every_limit():
     with greedy.running() as world:
         site, me = world.sites['paris'], user(GREEDY)
         id = create(site, properties={f'p{n}': 'x' * 100 for n in range(50)})
@@ -208,7 +211,7 @@ def test_at_every_bound_what_is_there_can_be_used_and_given_up():
 # -- many sites at once -------------------------------------------------------
 @pytest.fixture
 def scaled(monkeypatch):
-    """Bounds of a sixteenth, so that the tests are quick."""
+    """Divide the record size limits by 16 to keep the tests fast."""
     monkeypatch.setattr(
         framing, 'RECORD_MAXIMUM', framing.RECORD_MAXIMUM // 16
     )
@@ -217,7 +220,7 @@ def scaled(monkeypatch):
     )
 
 
-def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
+def test_p4_oversized_merge_is_pruned_into_quarantine(scaled):
     names = ('paris', 'rennes', 'nantes', 'lyon', 'lille')
     with greedy.running(names=names) as world:
         id = create(world.sites['paris'])
@@ -230,13 +233,13 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
                 {field: name + value for field, value in values.items()},
             )
         world.meet(2)
-        theirs = create(world.sites['lille'], MODEST)
+        modest = create(world.sites['lille'], MODEST)
         big = world.sites['paris'].records.get('image', id)
         assert len(codec.encode(big)) > codec.MAX_RECORD_BYTES
         assert len(conflicts(big)) == 16
         assert world.sites['nantes'].records.large == {f'image/{id}'}
         before = resolved_values(big)
-        # Shown with the image in every list: not whole.
+        # Every listing includes this text, so it is truncated.
         assert len(rows.conflicts_text(big)) < 40_000
         settle(world)
         for site in world.sites.values():
@@ -251,19 +254,19 @@ def test_p4_what_many_sites_wrote_at_once_is_made_smaller_and_kept(scaled):
                 for name, value in before.items()
                 if name.startswith('prop:')
             }
-            assert site.records.get('image', theirs)
+            assert site.records.get('image', modest)
         assert equal(world)
-        # Its home made it smaller, and has the others.
-        kept = list(world.sites['paris'].records.list_quarantine())
-        assert [one.kind for one in kept] == [TAKEN_OUT]
-        assert 'were pruned' in kept[0].reason
-        settled = quarantine.record_of(kept[0])
+        # The home site pruned the siblings and keeps them in quarantine.
+        pruned = list(world.sites['paris'].records.list_quarantine())
+        assert [entry.kind for entry in pruned] == [TAKEN_OUT]
+        assert 'were pruned' in pruned[0].reason
+        settled = quarantine.record_of(pruned[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
         assert settled.fields
         assert not list(world.sites['lille'].records.list_quarantine())
 
 
-def test_what_made_way_does_not_fill_the_disk(monkeypatch):
+def test_quarantine_of_pruned_siblings_is_bounded(monkeypatch):
     from glance_geo.db.records import quarantine
 
     monkeypatch.setattr(quarantine, '_MAX_PRUNED_ENTRIES', 3)
@@ -273,7 +276,9 @@ def test_what_made_way_does_not_fill_the_disk(monkeypatch):
             world.tick()
             records.quarantine_pruned(f'image/{n}', 'why', b'x')
         assert len(list(records.list_quarantine())) == 3
-        assert any(one.key == 'image/9' for one in records.list_quarantine())
+        assert any(
+            entry.key == 'image/9' for entry in records.list_quarantine()
+        )
 
 
 PART = MIB // 16
@@ -290,9 +295,7 @@ OVERSIZED = {
 
 @pytest.mark.parametrize('given', OVERSIZED.values(), ids=OVERSIZED)
 @pytest.mark.parametrize('deleted', [False, True], ids=['kept', 'deleted'])
-def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
-    given, deleted, scaled
-):
+def test_p4_oversized_record_does_not_block_sync(given, deleted, scaled):
     """Merging concurrent writes can produce such a record."""
     with greedy.running() as world:
         id = create(world.sites['paris'])
@@ -300,10 +303,10 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
         for site, properties in zip(world.sites.values(), given, strict=False):
             with unbounded(site):
                 patch(site, id, properties)
-        theirs = [create(site, MODEST) for site in world.sites.values()]
+        modest = [create(site, MODEST) for site in world.sites.values()]
         world.meet(2)
         for site in world.sites.values():
-            assert all(site.records.get('image', each) for each in theirs)
+            assert all(site.records.get('image', each) for each in modest)
         if deleted:
             world.sites['paris'].api.image_update(
                 user(GREEDY), id, {'status': 'deleted'}, purge_props=True
@@ -313,7 +316,7 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
         assert equal(world)
         vectors = [site.records.vector() for site in world.sites.values()]
         for record in world.sites['paris'].records.everything():
-            # What nobody disputes stays, if it can be sent.
+            # Values without conflicts stay if the record can be sent.
             assert len(codec.encode(record)) <= framing.RECORD_MAXIMUM
             for vector in vectors:  # nothing is sent again and again
                 assert all(
@@ -321,19 +324,19 @@ def test_p4_an_oversized_record_that_is_there_holds_up_nothing(
                     for name, number in record.seen.items()
                 )
         if not deleted:
-            kept = [
-                one
+            pruned = [
+                entry
                 for site in world.sites.values()
-                for one in site.records.list_quarantine()
-                if one.kind == TAKEN_OUT
+                for entry in site.records.list_quarantine()
+                if entry.kind == TAKEN_OUT
             ]
-            assert kept and all(quarantine.record_of(one) for one in kept)
+            assert pruned and all(
+                quarantine.record_of(entry) for entry in pruned
+            )
 
 
-def test_p4_sites_that_all_have_what_they_cannot_send_come_to_an_end(
-    rng, scaled
-):
-    """With the home cut off, somebody else does it."""
+def test_p4_sites_with_unsendable_records_converge(rng, scaled):
+    """Another site prunes the record when the home is partitioned away."""
     with greedy.running() as world:
         id = create(world.sites['paris'])
         world.meet(2)
@@ -347,7 +350,7 @@ def test_p4_sites_that_all_have_what_they_cannot_send_come_to_an_end(
         for _ in range(200):
             world.meet(2)
             for site in sites:
-                # What an agent meets as it looks after its records.
+                # Computing digests makes the agent notice oversized records.
                 assert site.records.digests()
                 record_compaction.prune_siblings(
                     site.records, site.site, SITES, rng
@@ -362,8 +365,8 @@ def test_p4_sites_that_all_have_what_they_cannot_send_come_to_an_end(
             raise AssertionError(f'still {held} bytes')
 
 
-def test_p4_what_makes_a_deleted_image_smaller_is_no_change_it_met(scaled):
-    """Or its bits would stay in the trash."""
+def test_p4_pruning_a_deleted_image_is_not_a_conflict(scaled):
+    """Otherwise the image data would stay in the trash."""
     with greedy.running() as world:
         site = world.sites['paris']
         id = create(site)
@@ -401,36 +404,39 @@ def test_an_oversized_record_is_read_by_commands_too(tmp_path):
 
 
 # -- generated ----------------------------------------------------------------
-def _anything(it, rng, n):
-    """Return something that a greedy member does."""
+def _random_operation(tenant, rng, n):
+    """Return a random abusive operation."""
     length = rng.choice((1, 100, 5000, 70_000, MIB, 5 * MIB))
     many = rng.choice((1, 10, 100, 1000))
     value = rng.choice('xyz') * length
-    id = rng.choice(it.images)
+    id = rng.choice(tenant.images)
     return rng.choice(
         (
-            lambda: it.images.append(create(it.site)),
-            lambda: patch(it.site, id, {f'p{n}': value}),
-            lambda: patch(it.site, id, {f'p{m}': value for m in range(many)}),
-            lambda: patch(it.site, id, {}),
-            lambda: patch(it.site, id, {'geo_policy': value[:100]}),
-            lambda: it.api.image_tag_create(it.user, id, value),
-            lambda: it.api.image_tag_set_all(
-                it.user, id, [f'{m}{value[:200]}' for m in range(many)]
+            lambda: tenant.images.append(create(tenant.site)),
+            lambda: patch(tenant.site, id, {f'p{n}': value}),
+            lambda: patch(
+                tenant.site, id, {f'p{m}': value for m in range(many)}
             ),
-            lambda: it.api.image_tag_set_all(it.user, id, []),
+            lambda: patch(tenant.site, id, {}),
+            lambda: patch(tenant.site, id, {'geo_policy': value[:100]}),
+            lambda: tenant.api.image_tag_create(tenant.user, id, value),
+            lambda: tenant.api.image_tag_set_all(
+                tenant.user, id, [f'{m}{value[:200]}' for m in range(many)]
+            ),
+            lambda: tenant.api.image_tag_set_all(tenant.user, id, []),
             lambda: [
-                it.api.image_member_create(
-                    it.user, {'image_id': id, 'member': f'{m}{value[:200]}'}
+                tenant.api.image_member_create(
+                    tenant.user,
+                    {'image_id': id, 'member': f'{m}{value[:200]}'},
                 )
                 for m in range(min(many, 100))
             ],
             lambda: [
-                it.api.image_member_delete(it.user, each['id'])
-                for each in it.api.image_member_find(it.user, id)
+                tenant.api.image_member_delete(tenant.user, each['id'])
+                for each in tenant.api.image_member_find(tenant.user, id)
             ],
-            lambda: it.api.image_location_add(
-                it.user,
+            lambda: tenant.api.image_location_add(
+                tenant.user,
                 id,
                 {
                     'url': f'http://{n}/{value}',
@@ -438,9 +444,9 @@ def _anything(it, rng, n):
                     'status': 'active',
                 },
             ),
-            lambda: it.api.image_destroy(it.user, id),
-            lambda: it.api.metadef_namespace_create(
-                it.user,
+            lambda: tenant.api.image_destroy(tenant.user, id),
+            lambda: tenant.api.metadef_namespace_create(
+                tenant.user,
                 {
                     'namespace': f'n{n}',
                     'visibility': 'private',
@@ -448,19 +454,19 @@ def _anything(it, rng, n):
                     'description': value,
                 },
             ),
-            lambda: it.api.metadef_tag_create_tags(
-                it.user,
+            lambda: tenant.api.metadef_tag_create_tags(
+                tenant.user,
                 NAMESPACE,
                 [{'name': f'{n}-{m}'} for m in range(many)],
                 can_append=True,
             ),
-            lambda: it.api.metadef_object_create(
-                it.user,
+            lambda: tenant.api.metadef_object_create(
+                tenant.user,
                 NAMESPACE,
                 {'name': f'o{n}', 'json_schema': {'x': value}},
             ),
-            lambda: it.api.task_create(
-                it.user,
+            lambda: tenant.api.task_create(
+                tenant.user,
                 {
                     'type': 'import',
                     'status': 'pending',
@@ -468,34 +474,34 @@ def _anything(it, rng, n):
                     'input': {'x': value},
                 },
             ),
-            lambda: member(it, n),
-            lambda: import_lock(it, n),
+            lambda: member(tenant, n),
+            lambda: import_lock(tenant, n),
         )
     )
 
 
-def _one_greedy_day(seed, steps):
+def _run_greedy_workload(seed, steps):
     rng = random.Random(seed)
     given = limits.MetadataLimits(project=3 * MIB)
     with greedy.running(seed) as world:
         first = Greedy(world.sites['paris'])
         first.images = [first.id]
         world.meet(2)
-        its = {}
+        tenants = {}
         for name, site in world.sites.items():
             bound(site, given)
-            its[name] = it = copy.copy(first)
-            it.site, it.api = site, site.api
-        theirs = []
+            tenants[name] = tenant = copy.copy(first)
+            tenant.site, tenant.api = site, site.api
+        modest = []
         for n in range(steps):
-            it = its[rng.choice(SITES)]
+            tenant = tenants[rng.choice(SITES)]
             try:
-                _anything(it, rng, n)()
+                _random_operation(tenant, rng, n)()
             except greedy.REFUSED:
-                pass  # that, and nothing else
+                pass  # no other error is allowed
             if not rng.randrange(4):
-                theirs.append(create(it.site, MODEST, name=f'theirs {n}'))
-                patch(it.site, theirs[-1], {'os': 'linux'}, MODEST)
+                modest.append(create(tenant.site, MODEST, name=f'theirs {n}'))
+                patch(tenant.site, modest[-1], {'os': 'linux'}, MODEST)
             if not rng.randrange(8):
                 world.pull(*rng.sample(SITES, 2))
             if not rng.randrange(16):
@@ -504,7 +510,7 @@ def _one_greedy_day(seed, steps):
         settle(world)
         assert equal(world)
         for site in world.sites.values():
-            for id in theirs:
+            for id in modest:
                 image = site.api.image_get(user(MODEST), id)
                 assert [p['value'] for p in image['properties']] == ['linux']
             sizes = [
@@ -512,19 +518,20 @@ def _one_greedy_day(seed, steps):
                 for record in site.records.everything()
             ]
             assert max(sizes) <= codec.MAX_RECORD_BYTES
-            # Each site may have come to the limit before it heard of others.
+            # Each site may reach the limit before it sees the others' writes.
             assert sum(sizes) <= len(SITES) * given.project + MIB
             assert not list(site.records.list_quarantine(1)) or all(
-                one.kind == TAKEN_OUT for one in site.records.list_quarantine()
+                entry.kind == TAKEN_OUT
+                for entry in site.records.list_quarantine()
             )
 
 
 @pytest.mark.parametrize('seed', variants(range(3), [1]))
-def test_p4_a_greedy_day(seed):
-    _one_greedy_day(seed, 40)
+def test_p4_random_greedy_workload(seed):
+    _run_greedy_workload(seed, 40)
 
 
 @pytest.mark.long
-def test_p4_many_greedy_days(rng):
+def test_p4_many_random_greedy_workloads(rng):
     for _ in range(5):  # minutes each
-        _one_greedy_day(rng.getrandbits(32), 300)
+        _run_greedy_workload(rng.getrandbits(32), 300)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who comes again and again with a token that is no good (P6, P7, P9)."""
+"""A flood of join requests with an invalid token (P6, P7, P9)."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -16,7 +16,7 @@ from tests.support.agents import IMAGE, wait
 
 @pytest.fixture
 def stranger(sites, authority, tmp_path):
-    """A client with a token that some site gave, and the victim did not."""
+    """A client with a token that the victim did not issue."""
     keys, _ = identity.invite(authority, 'lyon', ['127.0.0.1'], 1, 1)
     files = [str(tmp_path / name) for name in NodeKeys._fields]
     identity.write_keys(keys, *files)
@@ -31,7 +31,7 @@ def stranger(sites, authority, tmp_path):
     client.close()
 
 
-def test_p6_a_flood_of_joins_is_named_and_nobody_waits_for_it(sites, stranger):
+def test_p6_join_flood_is_reported_and_does_not_block_sync(sites, stranger):
     paris, rennes, _ = sites
     ends = False
 
@@ -44,7 +44,7 @@ def test_p6_a_flood_of_joins_is_named_and_nobody_waits_for_it(sites, stranger):
         return count
 
     with ThreadPoolExecutor(16) as pool:
-        coming = [pool.submit(come) for _ in range(16)]
+        futures = [pool.submit(come) for _ in range(16)]
         try:
             for number in range(3):
                 id = f'{number}{IMAGE[1:]}'
@@ -53,10 +53,10 @@ def test_p6_a_flood_of_joins_is_named_and_nobody_waits_for_it(sites, stranger):
                 wait(lambda id=id: paris.records.get('image', id))
         finally:
             ends = True
-        assert sum(each.result() for each in coming) > 16
-    told = {
-        (each['client'], each['reason'].partition(':')[0])
-        for each in paris.agent.status()['rejected_requests']
+        assert sum(item.result() for item in futures) > 16
+    rejections = {
+        (item['client'], item['reason'].partition(':')[0])
+        for item in paris.agent.status()['rejected_requests']
     }
-    assert told == {('lyon', invitations.CALL)}
+    assert rejections == {('lyon', invitations.CALL)}
     assert not paris.records.get('site', 'lyon')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may say where an image's bits are kept, and what can be meant by it."""
+"""Authorization and validation of placement properties."""
 
 import pytest
 import webob.exc
@@ -27,20 +27,20 @@ def data_api():
 
 @pytest.fixture
 def ruled(tmp_path):
-    """Return a maker of contexts, as Glance's middleware makes them."""
+    """Return a factory of request contexts like those of Glance's middleware."""
     conf = policy.CONF
-    made = []
+    contexts = []
 
     def context(
         rule=None, project='one', roles=('member', 'reader'), loaded=False
     ):
-        path = tmp_path / f'policy-{len(made)}.yaml'
+        path = tmp_path / f'policy-{len(contexts)}.yaml'
         path.write_text('' if rule is None else f'"{SET}": "{rule}"\n')
         enforcer = policy.Enforcer()
         enforcer.policy_path = str(path)
         if loaded:
             enforcer.load_rules()
-        made.append(
+        contexts.append(
             RequestContext(
                 project_id=project,
                 user_id='u',
@@ -49,7 +49,7 @@ def ruled(tmp_path):
                 overwrite=False,
             )
         )
-        return made[-1]
+        return contexts[-1]
 
     conf([], project='glance', default_config_files=[])
     return context
@@ -84,7 +84,7 @@ def test_members_of_the_project_may_by_default(data_api, ruled, loaded):
 
 @pytest.mark.parametrize('loaded', [False, True])
 @pytest.mark.parametrize('name', PROPERTIES)
-def test_whom_the_rule_refuses_is_told_403_and_nothing_is_written(
+def test_denied_user_gets_403_and_nothing_is_written(
     data_api, ruled, loaded, name
 ):
     refused = ruled('role:curator', loaded=loaded)
@@ -108,7 +108,7 @@ def test_whom_the_rule_refuses_is_told_403_and_nothing_is_written(
         os='linux',
         **{name: value},
     )
-    # What is not changed is not set; taking it away is.
+    # An unchanged value needs no permission, but its removal does.
     update(data_api, refused, os='bsd', **{name: value})
     with pytest.raises(webob.exc.HTTPForbidden):
         update(data_api, refused, os='bsd')
@@ -117,7 +117,7 @@ def test_whom_the_rule_refuses_is_told_403_and_nothing_is_written(
     data_api.image_destroy(refused, ID)
 
 
-def test_whom_the_rule_refuses_has_images_placed_by_default(ruled):
+def test_denied_user_gets_the_default_placement(ruled):
     lines = [defaults.parse('image_type=snapshot geo_policy=local')]
     data_api = api.load(
         'memory://', site='paris', placement_settings=PlacementSettings(lines)
@@ -128,8 +128,8 @@ def test_whom_the_rule_refuses_has_images_placed_by_default(ruled):
     for wanted in ('everywhere', 'local'):
         with pytest.raises(webob.exc.HTTPForbidden):
             update(data_api, refused, image_type='snapshot', geo_policy=wanted)
-    found = read_image_info(data_api.records.get('image', ID))
-    assert found.properties['geo_policy'] == 'local'
+    result = read_image_info(data_api.records.get('image', ID))
+    assert result.properties['geo_policy'] == 'local'
 
 
 def test_an_administrator_always_may(data_api):
@@ -141,12 +141,12 @@ def test_the_rule_is_there_for_the_generators_of_samples():
     """``oslopolicy-sample-generator --namespace glance_geo``."""
     import stevedore
 
-    (found,) = [
+    (result,) = [
         entry
         for entry in stevedore.ExtensionManager('oslo.policy.policies')
         if entry.name == 'glance_geo'
     ]
-    rule = {its.name: its for its in found.plugin()}[policies.SET_PLACEMENT]
+    rule = {its.name: its for its in result.plugin()}[policies.SET_PLACEMENT]
     assert isinstance(rule, oslo_policy.DocumentedRuleDefault)
     assert rule.name == SET
 
@@ -168,7 +168,7 @@ MISSPELT = {
 
 @pytest.mark.parametrize('wrong', MISSPELT.values(), ids=MISSPELT)
 @pytest.mark.parametrize('who', ['member', 'administrator'])
-def test_what_is_misspelt_is_400_and_says_what_there_is(
+def test_misspelt_value_returns_400_with_valid_choices(
     data_api, ruled, wrong, who
 ):
     announce(data_api, data_api, api.load('memory://', site='rennes'))
@@ -197,7 +197,7 @@ def _announced(data_api, site, **values):
     )
 
 
-def test_a_site_that_left_is_none_and_old_values_stay(data_api, ruled):
+def test_retired_site_is_rejected_but_old_values_stay(data_api, ruled):
     _announced(data_api, 'paris')
     _announced(data_api, 'rennes')
     create(data_api, ruled(), geo_policy='sites', geo_sites='rennes')
@@ -213,7 +213,7 @@ def test_a_site_that_left_is_none_and_old_values_stay(data_api, ruled):
         update(data_api, ruled(), geo_policy='sites', geo_sites='rennes,lyon')
 
 
-def test_zones_are_those_that_sites_say_they_are_in(data_api, ruled):
+def test_zones_are_validated_against_announced_zones(data_api, ruled):
     _announced(data_api, 'paris')
     data_api.records.update(
         'site',
@@ -235,25 +235,23 @@ def test_zones_are_those_that_sites_say_they_are_in(data_api, ruled):
     ],
     ids=['none', 'too many'],
 )
-def test_p7_zones_that_nobody_can_mean_let_no_site_have_the_bits(
-    data_api, ruled, zones, why
-):
-    """Each site is compared with each pattern whenever somebody looks."""
+def test_p7_invalid_zones_allow_no_site(data_api, ruled, zones, why):
+    """Every placement decision matches each site against each pattern."""
     create(data_api, ruled())
     with pytest.raises(webob.exc.HTTPBadRequest, match=why):
         update(data_api, ruled(), geo_zones=zones)
-    # Peers, and users of Glance's own SQL API, can write them all the same.
-    found = decide({'geo_zones': zones}, 'paris', 'x1')
-    assert not found.allowed and len(found.reason) < 255
+    # Peers and Glance's SQL API can still write such values.
+    result = decide({'geo_zones': zones}, 'paris', 'x1')
+    assert not result.allowed and len(result.reason) < 255
     assert not parse_rule({'geo_zones': zones}).allows('x1', 'x1')
 
 
 def test_a_site_that_knows_no_other_takes_any_name(data_api, ruled):
-    """Which it may hear of later."""
+    """The named site may become known later."""
     create(data_api, ruled(), geo_policy='sites', geo_sites='rennes')
 
 
-def test_what_was_stored_before_is_shown_and_can_be_removed(data_api, ruled):
+def test_stored_unknown_property_can_be_kept_or_removed(data_api, ruled):
     create(data_api, ruled())
     data_api.records.update(
         'image',

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P2, P5: whatever one of those does who are asked for chunks, an image comes
-whole from the others."""
+"""An image is fetched completely from honest sources when one source
+misbehaves (P2, P5).
+"""
 
 import contextlib
 import itertools
@@ -27,7 +28,7 @@ sites = agents.sites
 
 
 class Provider:
-    """One that does harm, in a way of its own."""
+    """Base class of malicious chunk providers."""
 
     label = 'site mallory'
 
@@ -60,7 +61,7 @@ class Nothing(Provider):
 
 
 class NoAnswer(Provider):
-    """As if its link never had room."""
+    """Sends no frames, as if its link were always saturated."""
 
     def frames(self, names):
         return iter(())
@@ -73,7 +74,7 @@ class Stalls(Provider):
 
 
 class Blames(Provider):
-    """It says that all others have everything."""
+    """Claims that the other nodes have all chunks."""
 
     def frames(self, names):
         yield from (b'' for _ in names)
@@ -95,14 +96,14 @@ class Blames(Provider):
     [WrongBytes, NoEnd, Nothing, NoAnswer, Stalls, Blames],
     ids=lambda k: k.__name__,
 )
-def test_p2_who_gives_no_chunks_or_false_ones_is_done_without(
+def test_p2_provider_of_missing_or_wrong_chunks_is_bypassed(
     sites, monkeypatch, kind
 ):
     paris, rennes, _ = sites
     data = data_of(6_000_000)
     manifest = paris.create(data)
     wait(lambda: rennes.records.get('image', IMAGE))
-    # So much it may have given before it changed its ways.
+    # Fetch the manifest before the malicious provider appears.
     rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, [manifest])
     bad = kind()
     find = rennes.agent.transfers.fetcher._find
@@ -119,7 +120,7 @@ def test_p2_who_gives_no_chunks_or_false_ones_is_done_without(
     try:
         assert read(rennes, manifest) == data
         assert has_complete_replica(rennes, manifest)
-        # Nor is it asked again and again: there are 190 chunks.
+        # Retries are bounded: the image has 190 chunks.
         assert 0 < bad.asked < 200
     finally:
         bad.over.set()

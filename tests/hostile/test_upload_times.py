@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a project can learn of others from how long things take."""
+"""Timing side channels between projects."""
 
 import time
 
@@ -8,14 +8,12 @@ from tests.support.chunks import IMAGE, OTHER
 from tests.support.packs import upload_as
 
 
-def test_p7_how_long_an_upload_takes_tells_nothing_of_other_projects(
-    tmp_path, rng
-):
-    """The work is the same, and so are the distributions of the times.
+def test_p7_upload_time_reveals_nothing_about_other_projects(tmp_path, rng):
+    """Uploads of known and unknown data have the same distribution of times.
 
-    Times of the processor, which what else the machine does is not in; the
-    waits for the disk follow from the bytes written. Ranks (Mann and
-    Whitney): what happens by chance stays below z = 4.
+    The test measures CPU time, which excludes other load; disk waits follow
+    from the bytes written. In the Mann-Whitney U test, chance differences stay
+    below z = 4.
     """
     store = ChunkStore(tmp_path / 'c')
     words = [rng.randbytes(6).hex() for _ in range(2000)]
@@ -50,6 +48,6 @@ def test_p7_how_long_an_upload_takes_tells_nothing_of_other_projects(
 
     assert z(times['known'], times['unknown']) < 4
     assert z(written['known'], written['unknown']) < 4
-    # The test can fail: what one shares is seen at once.
+    # Control: deduplication within a project is clearly detected.
     assert z(times['own'], times['unknown']) > 4
     assert max(written['own']) * 100 < min(written['unknown'])

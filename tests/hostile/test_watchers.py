@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Those who watch the status page can neither hold up the agent, nor get more
-than the page."""
+"""Status page clients can neither block the agent nor access anything else."""
 
 import contextlib
 import http.client
@@ -20,14 +19,14 @@ site = status_sites.site  # a fixture
 
 
 def watch(site, stack):
-    """Ask for events, read none, and return the answer's status."""
+    """Open the event stream without reading it, and return the HTTP status."""
     connection = http.client.HTTPConnection('127.0.0.1', site.port, timeout=60)
     stack.callback(connection.close)
     connection.request('GET', '/events')
     return stack.enter_context(connection.getresponse()).status
 
 
-def test_watchers_who_read_nothing_are_bounded_and_hold_up_nobody(site):
+def test_stalled_watchers_are_limited_and_block_nothing(site):
     with contextlib.ExitStack() as stack:
         for _ in range(WATCHERS_MAXIMUM):
             assert watch(site, stack) == 200
@@ -39,7 +38,7 @@ def test_watchers_who_read_nothing_are_bounded_and_hold_up_nobody(site):
             wait(lambda: watch(site, stack) == 200, 60)
 
 
-def test_requests_for_headers_alone_keep_no_place(site):
+def test_head_requests_use_no_watcher_slot(site):
     with httpx.Client(trust_env=False, timeout=60) as client:
         for _ in range(2 * WATCHERS_MAXIMUM):
             assert client.head(f'{site.url}events').status_code == 200
@@ -82,7 +81,7 @@ def test_only_the_page_is_served(site, path, host, status):
     assert site.get(path, host=host).status_code == status
 
 
-def test_what_others_say_is_cut_and_forges_no_event(site):
+def test_untrusted_text_is_truncated_and_forges_no_event(site):
     site.conflict(site.image('a\n\nevent: list\ndata: {}\n\n\u202egnp'))
     sync = site.agent.syncs['rennes']
     sync.error, sync.estimate = '\x1b' + 'x' * 1_000_000, float('inf')

@@ -258,7 +258,7 @@ TABLE = {
         _ZONES,
         Covered(
             'hostile/test_placement_rights.py',
-            'test_whom_the_rule_refuses_is_told_403_and_nothing_is_written',
+            'test_denied_user_gets_403_and_nothing_is_written',
         ),
     ),
     conflict_resolution: (

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A Riak cluster in the test process: the model, and its nodes at the wire."""
+"""An in-process Riak cluster: a model of the ring and servers for its
+protocol.
+"""
 
 from tests.riak.cluster import RiakCluster
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``python -m tests.riak``: five nodes until the process ends; it prints the
-address for ``metadata_backend``."""
+"""``python -m tests.riak`` runs five nodes and prints the URL for
+``metadata_backend``.
+"""
 
 import threading
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The nodes of a Riak cluster at the wire, on ports of this machine.
+"""Fake Riak nodes on local TCP ports.
 
-They speak as much of the protocol-buffers interface as the engine uses, so
-that the real client runs against them.
+They implement the part of the Protocol Buffers API that the backend uses, so
+the real client can run against them.
 """
 
 import base64
@@ -36,9 +36,9 @@ _NAMED = {
 
 @dataclasses.dataclass(frozen=True)
 class Content:
-    """One sibling, taken apart once."""
+    """One sibling, parsed once."""
 
-    text: bytes  # as it is sent
+    text: bytes  # serialized form
     deleted: bool
     last_mod: int
     indexes: frozenset  # (field, value)
@@ -54,7 +54,7 @@ class Content:
 
 
 def _count(request, name, default):
-    """Return how many replicas a request wants."""
+    """Return a quorum parameter of a request as a number of replicas."""
     if not request.HasField(name):
         return default
     asked = getattr(request, name)
@@ -62,7 +62,7 @@ def _count(request, name, default):
 
 
 def _field(number, text):
-    """Return a field of a message in protocol buffers."""
+    """Encode a length-delimited Protocol Buffers field."""
     return b''.join(
         (bytes((number << 3 | 2,)), encoder._VarintBytes(len(text)), text)
     )
@@ -175,29 +175,29 @@ class Connection(socketserver.BaseRequestHandler):
 
     def _get(self, ring, request):
         ring.properties_of(*self._at(request)[:2])
-        found = ring.get(
+        result = ring.get(
             self.server.node,
             self._at(request),
             _count(request, 'r', 2),
             _count(request, 'pr', 0),
         )
-        if not found.seen or found.is_gone():
+        if not result.seen or result.is_gone():
             return None
-        return self._filled(found, request.deletedvclock)
+        return self._filled(result, request.deletedvclock)
 
     @staticmethod
-    def _filled(found, deleted=True):
-        """Return the answer to a get or a put, of what was taken apart."""
+    def _filled(result, deleted=True):
+        """Encode the response to a get or put from its siblings."""
         parts = [
             _field(1, content.text)
-            for content in found.values.values()
+            for content in result.values.values()
             if deleted or not content.deleted
         ]
-        return b''.join((*parts, _field(2, msgpack.packb(found.seen))))
+        return b''.join((*parts, _field(2, msgpack.packb(result.seen))))
 
     def _put(self, ring, request):
-        found = self._store(ring, request, request.content)
-        return self._filled(found) if request.return_body else None
+        result = self._store(ring, request, request.content)
+        return self._filled(result) if request.return_body else None
 
     def _store(self, ring, request, content):
         return ring.put(
@@ -223,7 +223,7 @@ class Connection(socketserver.BaseRequestHandler):
         last = request.continuation and tuple(
             msgpack.unpackb(base64.b64decode(request.continuation))
         )
-        found = ring.coverage(
+        result = ring.coverage(
             self.server.node,
             request.type or b'default',
             request.bucket,
@@ -232,10 +232,10 @@ class Connection(socketserver.BaseRequestHandler):
             high,
         )
         if last:
-            found = (pair for pair in found if pair > last)
-        page = list(itertools.islice(found, request.max_results or None))
+            result = (pair for pair in result if pair > last)
+        page = list(itertools.islice(result, request.max_results or None))
         answer = kv.RpbIndexResp()
-        if request.max_results and next(found, None):
+        if request.max_results and next(result, None):
             answer.continuation = base64.b64encode(msgpack.packb(page[-1]))
         for value, key in page:
             if request.return_terms:
@@ -245,9 +245,9 @@ class Connection(socketserver.BaseRequestHandler):
         return answer
 
     def _properties(self, ring, request):
-        found = ring.properties_of(request.type or b'default', request.bucket)
+        result = ring.properties_of(request.type or b'default', request.bucket)
         answer = pb.RpbGetBucketResp()
-        answer.props.allow_mult = found['allow_mult']
+        answer.props.allow_mult = result['allow_mult']
         answer.props.n_val = COPIES
         return answer
 
@@ -271,14 +271,15 @@ class RiakCluster:
     def __init__(self, nodes=1, version='3.2.1', timeout=0.05):
         self.ring = Ring(nodes)
         self.version = version
-        self.timeout = timeout  # seconds, before a node says so
+        self.timeout = timeout  # seconds before a timeout is reported
         self.lock = threading.RLock()
         self.calls = []
-        self.silent = set()  # they do what they are asked, and hang up
+        # nodes that execute requests and close without responding
+        self.silent = set()
         self._nodes = [_Node(self, number) for number in range(nodes)]
 
     def url(self, *nodes, bucket='glance_geo', options=''):
-        """Return the address by some nodes, or all."""
+        """Return the backend URL for the given nodes, or for all nodes."""
         hosts = ','.join(
             f'127.0.0.1:{self._nodes[n].server_address[1]}'
             for n in nodes or range(self.ring.nodes)
@@ -286,7 +287,7 @@ class RiakCluster:
         return f'riak://{hosts}/{bucket}{options and "?"}{options}'
 
     def kill(self, *nodes):
-        """End nodes: their connections, and new ones, are closed."""
+        """Kill nodes, closing their existing and future connections."""
         self.ring.killed |= set(nodes)
         for number in nodes:
             open_now, self._nodes[number].connections = (

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Histories on one Riak cluster: sites create, change, delete, show and list
-images while nodes are killed, hang, lose messages and are cut off; a judge
-that knows only what users were told says which answers are right.
+"""Random histories on one Riak cluster, with a consistency checker.
 
-Right is what was acknowledged last. A write that ended in 503 may have
-happened, or happen later, until the next one that is acknowledged. 503 is
-never wrong. A list may lack images, but shows none otherwise than they are;
-once all is well and what was written was spread, it lacks none.
+Sites create, update, delete, show and list images while nodes are killed,
+hang, lose messages and are partitioned. The checker uses only the responses
+that clients received.
+
+A read must return the last acknowledged write. A write that returned 503 may
+take effect at any time until the next acknowledged write. A 503 is always
+allowed. A listing may omit images but must not show wrong values, and must be
+complete after recovery and propagation.
 """
 
 import concurrent.futures
@@ -29,7 +31,7 @@ from tests.support.callers import ADMIN
 from tests.support.servers import until
 
 NODES = 5
-#: By which nodes each site calls.
+#: The nodes that each site connects to.
 SITES = ((0, 1), (2, 3, 4), (4,))
 CALLS = {
     'create': 3,
@@ -54,19 +56,20 @@ NEMESES = {
 
 
 class Wrong(AssertionError):
-    """An answer that is neither right nor 503."""
+    """A response that is neither correct nor 503."""
 
 
 @dataclasses.dataclass
 class Image:
-    """What users were told of one image: the names that it may have, and
-    whether it is there (None: it may be)."""
+    """The allowed states of an image: its possible names, and whether it
+    exists (None if unknown).
+    """
 
     names: set
     exists: bool | None = True
 
     def check(self, name):
-        """Hold an answer against it; None: there is no such image."""
+        """Raise ``Wrong`` if ``name`` is not allowed; None means not found."""
         there = name is not None
         if self.exists not in (None, there) or (
             there and name not in self.names
@@ -77,24 +80,25 @@ class Image:
 
 
 def _opened(url, site):
-    """Open a site's data API; None if the machine is too busy for the short
-    time that calls get here."""
+    """Open a site's data API; return None if a busy machine exceeds the short
+    timeout.
+    """
     with contextlib.suppress(errors.BackendUnavailable):
         return api.load(url, site)
 
 
 class Histories:
-    """Sites on one Riak, and one history after the other.
+    """Runs histories on several sites that share one Riak cluster.
 
-    :param url: of a Riak to run them on, as it is; None: on a cluster here,
-        whose nodes get into trouble
-    :param options: of the engine there
-    :ivar steps: what was done in the present one, and what was answered
+    :param url: URL of a real Riak to use without faults; None for the fake
+        cluster with faults
+    :param options: additional URL options for the fake cluster
+    :ivar steps: the operations and responses of the current history
     """
 
     def __init__(self, url=None, options=''):
         self._cluster = None if url else RiakCluster(NODES, timeout=0.02)
-        # Which of two writes was later is known, as long as clocks agree.
+        # A shared clock makes the order of writes known.
         clock = HybridClock(lambda: time.time_ns() // 1_000_000)
         self._sites = []
         for number, nodes in enumerate(SITES):
@@ -110,9 +114,9 @@ class Histories:
             self._sites[-1].records.clock = clock
 
     def run(self, seed, count):
-        """Do so many steps, then see that all is there once all is well.
+        """Run ``count`` random steps, recover, and check the final state.
 
-        :raises Wrong: an answer was; with all that was done
+        :raises Wrong: if a response was incorrect; the message lists all steps
         """
         self._rng = random.Random(seed)
         self._images, self._numbers = {}, itertools.count()
@@ -130,15 +134,19 @@ class Histories:
     def _run(self, count):
         weights = CALLS | (NEMESES if self._cluster else {})
         for _ in range(count):
-            (what,) = self._rng.choices(list(weights), list(weights.values()))
-            if what in NEMESES:
-                self.steps.append([what, getattr(self, f'_{what}')()])
+            (operation,) = self._rng.choices(
+                list(weights), list(weights.values())
+            )
+            if operation in NEMESES:
+                self.steps.append(
+                    [operation, getattr(self, f'_{operation}')()]
+                )
             else:
-                self._call(what, self._rng.randrange(len(self._sites)))
+                self._call(operation, self._rng.randrange(len(self._sites)))
         self._recover()
-        engine = self._sites[0].records.backend
+        backend = self._sites[0].records.backend
         keys = [f'image/{id}' for id in self._images]
-        until(lambda: not engine.propagate(keys), what='all copies')
+        until(lambda: not backend.propagate(keys), what='all copies')
         for site in range(len(self._sites)):
             until(
                 functools.partial(self._call, 'list all', site, ''),
@@ -165,16 +173,19 @@ class Histories:
         if self._cluster:
             self._cluster.stop()
 
-    # -- what users do ------------------------------------------------------
-    def _call(self, what, site, id=None):
-        """Make a call; say whether it was answered, and not by 503."""
+    # -- client operations --------------------------------------------------
+    def _call(self, operation, site, id=None):
+        """Make a call; return False if the response was 503."""
         if id is None and self._images:
             id = self._rng.choice(list(self._images))
-        if id is None or what == 'create':
-            what, id = 'create', str(uuid.UUID(int=self._rng.getrandbits(128)))
-        self.steps.append([what, site, id])
+        if id is None or operation == 'create':
+            operation, id = (
+                'create',
+                str(uuid.UUID(int=self._rng.getrandbits(128))),
+            )
+        self.steps.append([operation, site, id])
         try:
-            answer = getattr(self, f'_{what.replace(" ", "_")}')(
+            answer = getattr(self, f'_{operation.replace(" ", "_")}')(
                 self._sites[site], id
             )
         except webob.exc.HTTPServiceUnavailable as error:
@@ -207,8 +218,9 @@ class Histories:
         return name
 
     def _race(self, site, id):
-        """Rename at two sites at once: either name is right, but from then on
-        the same one everywhere."""
+        """Rename at two sites concurrently. Either name may win, but all sites
+        must agree.
+        """
         image, there = self._images[id], self._images[id].exists
         others = [other for other in self._sites if other is not site]
         names = {
@@ -258,31 +270,31 @@ class Histories:
         return name
 
     def _list_all(self, site, _):
-        found = dict(self._list(site, _, None))
+        listed = dict(self._list(site, _, None))
         lacking = [
             id
             for id, image in self._images.items()
-            if image.exists and id not in found
+            if image.exists and id not in listed
         ]
         if lacking:
             raise Wrong(f'not listed: {lacking}')
-        return found
+        return listed
 
     def _list(self, site, _, limit=3):
-        found = [
+        listed = [
             (row['id'], row['name'])
             for row in site.image_get_all(
                 ADMIN, {'deleted': False}, limit=limit
             )
         ]
-        if len(dict(found)) < len(found):
-            raise Wrong(f'twice in one list: {found}')
-        for id, name in found:
+        if len(dict(listed)) < len(listed):
+            raise Wrong(f'twice in one list: {listed}')
+        for id, name in listed:
             if id in self._images:  # not of an earlier history
                 self._images[id].check(name)
-        return found
+        return listed
 
-    # -- what befalls the cluster -------------------------------------------
+    # -- faults -------------------------------------------------------------
     def _any(self, among=range(NODES)):
         return self._rng.choice(list(among)) if among else None
 
@@ -325,7 +337,7 @@ class Histories:
         return self._cluster.silent
 
     def _wait(self):
-        """Let the time pass for which engines avoid what failed."""
+        """Expire the backoff of all backends."""
         for site in self._sites:
             cluster = site.records.backend._clusters.get()
             cluster.no_lists_until = 0
@@ -333,7 +345,7 @@ class Histories:
                 node.bad_until = 0
 
     def _recover(self):
-        """Put all nodes in order; nothing is handed off yet."""
+        """Heal all faults, without running handoff."""
         if self._cluster is None:
             return
         self._cluster.start(*range(NODES))

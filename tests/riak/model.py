@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a Riak cluster answers: replicas on a ring, quorums, hand-off, indexes.
+"""A model of a Riak cluster: replicas on a ring, quorums, handoff and indexes.
 
-After Riak KV's documentation and what a real cluster of five nodes did
-(3.2.1): sloppy quorums, ``pr`` and ``pw`` counted before anything is sent,
-secondary indexes read from one replica. Where the order of answers matters,
-the worst one is taken: stand-ins answer first, and of the owners another one
-each time.
+It follows the Riak KV documentation and the behaviour of a real five-node
+cluster (3.2.1): quorums are sloppy, ``pr`` and ``pw`` are checked before
+anything is sent, and secondary indexes are read from one replica. Where the
+order of responses matters, the model picks the worst: fallback nodes respond
+first, and the primaries rotate.
 """
 
 import collections
@@ -29,12 +29,14 @@ TYPES = {
 
 
 class Refused(Exception):
-    """What a node answers in place of a value."""
+    """An error response of a node."""
 
 
 @dataclass
 class Siblings:
-    """What a replica has at a key: values by dot, and what they have seen."""
+    """The state of a key on one replica: values by dot, and their version
+    vector.
+    """
 
     values: dict = field(default_factory=dict)  # (replica, count) -> content
     seen: dict = field(default_factory=dict)  # replica -> count
@@ -79,12 +81,12 @@ class Siblings:
 
 @functools.lru_cache(100_000)
 def _place(at):
-    """Return where on the ring a key is, as a number below 256."""
+    """Return the ring position of a key, as a number below 256."""
     return hashlib.sha1(repr(at).encode()).digest()[0]  # noqa: S324
 
 
 class Replica:
-    """What a node has of one partition, and its index entries in order."""
+    """One node's copy of a partition, with its sorted index entries."""
 
     def __init__(self, first):
         self.held = {}  # at -> Siblings
@@ -129,12 +131,12 @@ class Replica:
 
 
 class Ring:
-    """Nodes by number; each has replicas of partitions, its own or another's.
+    """Numbered nodes that hold partitions as primaries or fallbacks.
 
-    ``killed`` nodes are known to be away; ``hung`` ones are not, and answer
-    nothing; ``apart`` holds those that are cut off from the others. While it
-    ``loses``, what a put does not wait for never arrives: Riak sends it to all
-    replicas, but nobody asks whether the message came.
+    ``killed`` nodes are known to be down. ``hung`` nodes appear to be up but
+    never respond. ``apart`` nodes are partitioned from the rest. While
+    ``loses`` is true, a put reaches only the replicas that it waits for: Riak
+    sends it to all replicas but does not confirm delivery.
     """
 
     def __init__(self, nodes):
@@ -144,7 +146,7 @@ class Ring:
         self.hung = set()
         self.apart = set()
         self.loses = False
-        self.properties = {}  # (type, bucket) -> what was set there
+        self.properties = {}  # (type, bucket) -> overrides
         self._held = [
             collections.defaultdict(functools.partial(Replica, self._first))
             for _ in range(nodes)
@@ -174,7 +176,7 @@ class Ring:
         ]
 
     def _replicas(self, node, at):
-        """Return (partition, node, whether it is its owner) for a key."""
+        """Return (partition, node, is primary) for each replica of a key."""
         owners = self._owners(at)
         spare = [
             other
@@ -202,15 +204,15 @@ class Ring:
         turn = next(self._turn) % COPIES
         answering = sorted(
             (
-                each
-                for each in replicas[turn:] + replicas[:turn]
-                if each[1] not in self.hung
+                candidate
+                for candidate in replicas[turn:] + replicas[:turn]
+                if candidate[1] not in self.hung
             ),
-            key=lambda each: each[2],
-        )  # stand-ins first
+            key=lambda candidate: candidate[2],
+        )  # fallbacks first
         answered = [
-            each
-            for number, each in enumerate(answering)
+            candidate
+            for number, candidate in enumerate(answering)
             if number < needed
             or sum(owner for *_, owner in answering[:number]) < owners_needed
         ]
@@ -224,54 +226,55 @@ class Ring:
         answering, answered, enough = self._asked(node, at, pr, r, 'r')
         if not enough:
             raise Refused('timeout')
-        found = Siblings()
+        siblings = Siblings()
         for partition, holder, _ in answered:
-            found = found.merged(self._at(holder, partition, at))
-        if found.seen and not found.is_gone():
-            self._spread(answering, at, found)  # read repair
-        return found
+            siblings = siblings.merged(self._at(holder, partition, at))
+        if siblings.seen and not siblings.is_gone():
+            self._spread(answering, at, siblings)  # read repair
+        return siblings
 
     def put(self, node, at, context, content, w, pw):
         properties = self.properties_of(*at[:2])
         answering, answered, enough = self._asked(node, at, pw, w, 'w')
         if answered:
-            # The node that was asked coordinates if it has a replica, be it
-            # as a stand-in.
+            # The receiving node coordinates if it has a replica, even as a
+            # fallback.
             partition, holder, _ = next(
-                (each for each in answered if each[1] == node), answered[0]
+                (candidate for candidate in answered if candidate[1] == node),
+                answered[0],
             )
-            found = self._at(holder, partition, at)
-            if found.values and found.is_gone():
-                found = Siblings(seen=dict(found.seen))
-            # One that has nothing at a key counts under a new name: it may
-            # have forgotten what it counted ("per key actor epochs").
+            siblings = self._at(holder, partition, at)
+            if siblings.values and siblings.is_gone():
+                siblings = Siblings(seen=dict(siblings.seen))
+            # A replica without the key uses a new actor ID, because it may
+            # have lost its counter ("per key actor epochs").
             name = next(
                 (
                     name
-                    for name in found.seen
+                    for name in siblings.seen
                     if name.startswith(f'{holder}/{partition}/')
                 ),
                 f'{holder}/{partition}/{next(self._turn)}',
             )
-            found = found.merged(Siblings())
-            found.put(name, context, content, properties)
-            self._spread(answering, at, found)
+            siblings = siblings.merged(Siblings())
+            siblings.put(name, context, content, properties)
+            self._spread(answering, at, siblings)
         if not enough:
-            # What was stored by then stays.
+            # Partial writes are not rolled back.
             raise Refused('timeout')
-        return found
+        return siblings
 
     def _at(self, node, partition, at):
         return self._held[node][partition].held.get(at) or Siblings()
 
-    def _spread(self, replicas, at, found):
+    def _spread(self, replicas, at, siblings):
         for partition, holder, _ in replicas:
             replica = self._held[holder][partition]
             here = replica.held.get(at)
-            replica.put(at, found.merged(here) if here else found)
+            replica.put(at, siblings.merged(here) if here else siblings)
 
     def hand_off(self):
-        """Have stand-ins give what they hold to its owners, now in reach."""
+        """Move the data of fallback nodes to the primaries that are reachable."""
         for node in range(self.nodes):
             for partition in list(self._held[node]):
                 owner = partition % self.nodes
@@ -281,13 +284,16 @@ class Ring:
                         self._spread([(partition, owner, True)], at, found)
 
     def coverage(self, node, kind, bucket, name, low, high):
-        """Return (value, key) in order, as an index query does: of each
-        partition from one replica."""
+        """Return sorted (value, key) pairs from one replica per partition,
+        like an index query.
+        """
         turn = next(self._turn)
         parts = []
         for first in range(self.partitions):
             seen = [
-                each for each in self._from(first) if self._sees(node, each[1])
+                candidate
+                for candidate in self._from(first)
+                if self._sees(node, candidate[1])
             ]
             if not seen:
                 raise Refused('insufficient_vnodes_available')

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connections that hold a server up: opened, and kept open by the caller."""
+"""Malicious clients that tie up a server. The caller keeps each connection
+open.
+"""
 
 import contextlib
 import socket
@@ -13,12 +15,12 @@ _SMALL_BUFFER = 4096
 
 
 def silent(site, port):
-    """It connects and says nothing."""
+    """Connect and send nothing."""
     return socket.create_connection(('127.0.0.1', port))
 
 
 def half_handshake(site, port):
-    """It begins a handshake and stops in the middle of its first message."""
+    """Stop in the middle of the TLS ClientHello."""
     hello = ssl.MemoryBIO()
     shaking = site.context(ssl.Purpose.SERVER_AUTH).wrap_bio(
         ssl.MemoryBIO(), hello, server_hostname='127.0.0.1'
@@ -31,14 +33,14 @@ def half_handshake(site, port):
 
 
 def plain(site, port):
-    """It speaks without TLS, and goes on where it should stop."""
+    """Send plain HTTP instead of TLS."""
     connected = silent(site, port)
     connected.sendall(b'POST /v1/hint HTTP/1.1\r\n')
     return connected
 
 
 def idle(site, port):
-    """It shows a valid certificate and asks for nothing."""
+    """Complete the handshake with a valid certificate and send no request."""
     raw = socket.socket()
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _SMALL_BUFFER)
     raw.connect(('127.0.0.1', port))
@@ -56,21 +58,21 @@ def request(path, document, length=None):
 
 
 def header(site, port):
-    """It stops in the middle of a request's headers."""
+    """Stop in the middle of the request headers."""
     connected = idle(site, port)
     connected.sendall(b'POST /v1/records HTTP/1.1\r\nhost: x\r\nx-drip: ')
     return connected
 
 
 def body(site, port):
-    """It stops in the middle of a request's body."""
+    """Stop in the middle of the request body."""
     connected = idle(site, port)
     connected.sendall(request('/v1/records', {'vector': {}}, 1_000_000))
     return connected
 
 
 def bits(site, port, manifest, names):
-    """It asks for an image's chunks and takes none of them."""
+    """Request chunks and never read the response."""
     connected = idle(site, port)
     connected.sendall(
         request(
@@ -82,27 +84,27 @@ def bits(site, port, manifest, names):
 
 
 def records(site, port):
-    """It asks for all records and takes none of them."""
+    """Request all records and never read the response."""
     connected = idle(site, port)
     connected.sendall(request('/v1/records', {'vector': {}}))
     return connected
 
 
 def digests(site, port):
-    """It asks for what takes long."""
+    """Request digests, which are slow to compute."""
     connected = idle(site, port)
     connected.sendall(request('/v1/digest', {}))
     return connected
 
 
-def still_there(connected):
-    """Say whether a connection was cut off; takes nothing from it."""
+def is_connected(connected):
+    """Return whether a connection is still open, without reading from it."""
     state = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0]
     return state == 1  # TCP_ESTABLISHED
 
 
 class Dripper:
-    """Sends or takes a byte now and then until it is cut off."""
+    """Sends or reads one byte at intervals until it is disconnected."""
 
     def __init__(self, connected, takes=False, every=0.05):
         self._step = (

@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Pages of holdings that overlap, contradict each other, or never end: what
-others tell is shown, and the node that reads them goes on (P4, P7, P9)."""
+"""Replica index pages that overlap, contradict each other, or never end.
+
+The receiving node keeps working and still shows the reports of other sites
+(P4, P7, P9).
+"""
 
 import itertools
 
@@ -9,23 +12,23 @@ from glance_geo.core.records import replica_index, report_compaction
 from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.replication.replicas import replica_status
 from tests.hostile import ordinary
-from tests.hostile.members import OWN, exchange, is_well
+from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.false_claims import inject_records, written
 
 IMAGES = [f'{number:08x}{OWN[8:]}' for number in range(2000)]
 
 
-def page(liar, part, told, taken, owner='nantes/nantes'):
-    """A page of the liar's that any site takes."""
+def page(liar, part, images, compacted, owner='nantes/nantes'):
+    """Return a valid page forged by ``liar``."""
     value = report_compaction.encode_page(
         {
             replica_index.fingerprint(image, '7' * 64): CompleteReplica(
                 1, 1 << 30, 'paris'
             )
-            for image in told
+            for image in images
         },
         {liar.records.incarnation: 1 << 50},
-        compacted=taken,
+        compacted=compacted,
     )
     assert replica_index.is_valid_page(value)
     return written(
@@ -46,7 +49,7 @@ def test_p9_pages_that_overlap_are_read(met):
             page(nantes, part, IMAGES[at : at + 900], IMAGES[:at])
             for at, part in enumerate(parts)
         ),
-        # Of its own, and of many nodes that nobody has heard of.
+        # Pages of many unknown nodes of the same site.
         *(
             page(nantes, '', IMAGES[:50], [OWN, 'x' * 900], f'nantes/n{node}')
             for node in range(100)
@@ -69,21 +72,24 @@ def test_p9_pages_that_overlap_are_read(met):
         ),
     )
     assert exchange(paris.agent.syncs['nantes'])
-    is_well(paris, rennes, 1)
-    # All images are followed, whatever was told beside them.
+    assert_healthy(paris, rennes, 1)
+    # The watcher still processes all images.
     paris.agent.storage.watcher.run_once()
     assert paris.agent.storage.watcher.run_once() == 0
-    bits = read_image_info(paris.records.get('image', OWN))
+    image_info = read_image_info(paris.records.get('image', OWN))
     nodes = replica_status.members(
         paris.records, {'paris', 'rennes', 'nantes'}
     )
-    told = list(replica_status.list_replicas(paris.records, bits, nodes, ()))
-    assert {each.site for each in told} <= {'paris', 'rennes', 'nantes'}
+    told = list(
+        replica_status.list_replicas(paris.records, image_info, nodes, ())
+    )
+    assert {replica.site for replica in told} <= {'paris', 'rennes', 'nantes'}
 
 
-def test_p6_pages_without_end_hold_up_no_image(met, monkeypatch):
-    """Each time that it is asked there are others, and all say that what they
-    tell of thousands of images takes the place of what was told before."""
+def test_p6_endless_pages_do_not_block_images(met, monkeypatch):
+    """Every pull brings new pages, each claiming to replace thousands of
+    reports.
+    """
     paris, rennes, nantes = met
     drop, looked_for = paris.records.drop_compacted_reports, []
     monkeypatch.setattr(
@@ -101,7 +107,7 @@ def test_p6_pages_without_end_hold_up_no_image(met, monkeypatch):
             ),
         )
         assert exchange(paris.agent.syncs['nantes'])
-        is_well(paris, rennes, number)
+        assert_healthy(paris, rennes, number)
         paris.agent.storage.watcher.run_once()
     assert 0 < len(looked_for) < 1000
-    ordinary.look(paris.data_api)
+    ordinary.read_all(paris.data_api)

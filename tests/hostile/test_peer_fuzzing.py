@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A member that lies, by every call and in every field (P4, P7).
+"""Fuzzing of every field of every peer call by a member site (P4, P7).
 
-What honest sites say to each other is recorded, and each part of it in turn
-is replaced by what it is not. Afterwards the victim exchanges with the honest
-site, opens its database anew, lists for its users, and its status names the
-liar.
+Honest messages are recorded, and each part in turn is replaced by an invalid
+value. Afterwards the victim must sync with the honest site, reopen its
+database, serve listings, and name the attacker in its status.
 """
 
 import contextlib
@@ -25,7 +24,7 @@ from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
 from tests.hostile import members, mutations, ordinary
-from tests.hostile.members import OWN, exchange, is_well
+from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.agents import IMAGE, data_of, read
 
 pytestmark = pytest.mark.system
@@ -37,13 +36,13 @@ _AT_ONCE = 1000
 
 
 def sample(rng, cases, share):
-    """Return some of the cases, in any order."""
+    """Return a random fraction of the cases."""
     cases = list(cases)
     return rng.sample(cases, min(len(cases), int(len(cases) * share)))
 
 
 def culprit(cases, hurts):
-    """Return the first of some cases that hurts alone, as far as one does."""
+    """Bisect the cases to find the first one that causes the failure."""
     while len(cases) > 1:
         half = cases[: len(cases) // 2]
         cases = half if hurts(half) else cases[len(half) :]
@@ -51,9 +50,12 @@ def culprit(cases, hurts):
 
 
 # -- as a client --------------------------------------------------------------
-def questions(heard):
-    """Yield (path, what was done, what returns the document), for each call
-    that there is; one that no site made meanwhile gets what others got."""
+def mutated_requests(heard):
+    """Yield (path, description, document factory) for every endpoint.
+
+    An endpoint without a recorded request gets the fields of all other
+    requests.
+    """
     every = {
         name: part
         for asked, _ in heard.values()
@@ -66,33 +68,35 @@ def questions(heard):
             if its == path
         ] or [every]
         for document in asked:
-            for what, make in mutations.mutations(document):
-                yield path, what, make
+            for description, make in mutations.mutations(document):
+                yield path, description, make
 
 
 @pytest.mark.parametrize('share', [SOME, ALL])
-def test_p7_no_question_of_a_member_does_harm(met, share, rng):
+def test_p7_malformed_requests_do_no_harm(met, share, rng):
     paris, rennes, nantes = met
     manifest = paris.create(data_of(100_000))
     paris.agent.sync_service.digests.prepare()
     exchange(nantes.agent.syncs['paris'])
     read(nantes, manifest)
     peer = nantes.agent.syncs['paris'].peer
-    for number, (path, what, make) in enumerate(
-        sample(rng, questions(paris.heard), share * 4)
+    for number, (path, description, make) in enumerate(
+        sample(rng, mutated_requests(paris.heard), share * 4)
     ):
         answer = peer._http.post(path, content=mutations.packed(make()))
-        # Refused, or answered: it never trips.
-        assert answer.status_code < 500, (path, what, answer.text)
+        # The server may reject the request but must not crash.
+        assert answer.status_code < 500, (path, description, answer.text)
         if number % 100 == 0:
-            is_well(paris, rennes, number)
-    is_well(paris, rennes, 1 << 30)
-    told = json.loads(ordinary.upkeep(paris.agent))
-    assert {each['client'] for each in told['rejected_requests']} == {'nantes'}
+            assert_healthy(paris, rennes, number)
+    assert_healthy(paris, rennes, 1 << 30)
+    status = json.loads(ordinary.run_maintenance(paris.agent))
+    assert {entry['client'] for entry in status['rejected_requests']} == {
+        'nantes'
+    }
 
 
 def watch(site, peer):
-    """Show how far an image is, by what a peer says of it now."""
+    """Poll a peer for the progress of an image and render it."""
     watching = site.agent.storage.cluster_progress
     watching._poll_one((IMAGE, peer.site), peer)
     for place in images.list_replicas(
@@ -106,7 +110,7 @@ def watch(site, peer):
 
 # -- as a server --------------------------------------------------------------
 @pytest.mark.parametrize('share', [SOME, ALL])
-def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
+def test_p7_malformed_responses_do_no_harm(met, share, rng):
     paris, rennes, nantes = met
     sync = paris.agent.syncs['nantes']
     manifest = nantes.create(data_of(100_000))
@@ -120,7 +124,7 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
             list(frames)
 
     def ask():
-        """Ask what no exchange asks; return what was wrong."""
+        """Make the calls that a sync does not make, ignoring expected errors."""
         for call in (
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),
@@ -145,7 +149,8 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
                 call()
 
     assert exchange(sync)
-    # Record by record, since nantes has not read its own; then by ranges.
+    # Audit by record first, because nantes has no cached digests, and then by
+    # range.
     for name in 'yz':
         nantes.records.update(
             'image', IMAGE, lambda present, name=name: {'name': name}
@@ -154,15 +159,15 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
         nantes.agent.sync_service.digests.prepare()
     ask()
     cases = [
-        (path, what, make)
+        (path, description, make)
         for (path, *_), (_, honest) in nantes.heard.items()
-        for what, make in members.answers(honest)
+        for description, make in members.answers(honest)
     ]
     assert {path for path, *_ in cases} == BODY_MAXIMA.keys() - {
-        '/v1/hint',  # to which nobody listens
+        '/v1/hint',  # the response is ignored
         '/v1/join',
         '/v1/leave',
-    }  # to which no site that takes part listens
+    }  # members do not read the responses to join and leave
     for number, (path, _, make) in enumerate(sample(rng, cases, share * 2)):
         body = make()
         nantes.lies = {
@@ -171,23 +176,23 @@ def test_p7_no_answer_of_a_member_does_harm(met, share, rng):
         }
         ask()
         if not exchange(sync):
-            told = json.loads(ordinary.upkeep(paris.agent))
+            status = json.loads(ordinary.run_maintenance(paris.agent))
             assert [
                 peer['error']
-                for peer in told['peers']
+                for peer in status['peers']
                 if peer['site'] == 'nantes'
             ] == [sync.error]
             assert 'Traceback' not in sync.error
         if number % 100 == 0:
-            is_well(paris, rennes, number)
-    is_well(paris, rennes, 1 << 30)
+            assert_healthy(paris, rennes, number)
+    assert_healthy(paris, rennes, 1 << 30)
     nantes.lies = {}
     assert exchange(sync), sync.error
 
 
 # -- records ------------------------------------------------------------------
 def renamed(part, pairs):
-    """Return a document with other names in it."""
+    """Return a document with the (old, new) string replacements applied."""
     if isinstance(part, str):
         for old, new in pairs:
             part = part.replace(old, new)
@@ -204,9 +209,10 @@ def renamed(part, pairs):
     )
 
 
-def beside(honest, made, number):
-    """Return an honest record of its own, and what was made of it as if it
-    were written at the same time."""
+def concurrent_pair(honest, made, number):
+    """Return a valid record under a new ID and its mutation as a concurrent
+    write.
+    """
     old = honest['i']
     new = (
         f'{number:08x}{old[8:]}'
@@ -224,7 +230,7 @@ def beside(honest, made, number):
 
 
 @pytest.mark.parametrize('share', [SOME, ALL])
-def test_p4_no_record_of_a_member_does_harm(met, share, rng):
+def test_p4_malformed_records_do_no_harm(met, share, rng):
     paris, rennes, nantes = met
     honest = [
         codec.encode(record)
@@ -234,9 +240,9 @@ def test_p4_no_record_of_a_member_does_harm(met, share, rng):
     cases = sample(
         rng,
         (
-            (what, mutations.opened(frame), make)
+            (description, mutations.opened(frame), make)
             for frame in honest
-            for what, make in mutations.of_record(frame)
+            for description, make in mutations.of_record(frame)
         ),
         share,
     )
@@ -248,7 +254,7 @@ def test_p4_no_record_of_a_member_does_harm(met, share, rng):
         sent = []
         for _, good, make in some:
             count += 1
-            sent += beside(good, make(), count)
+            sent += concurrent_pair(good, make(), count)
         nantes.lies = {
             '/v1/records': lambda body: members.frames(
                 sent, members.frames_in(body)[1]
@@ -256,18 +262,21 @@ def test_p4_no_record_of_a_member_does_harm(met, share, rng):
         }
         try:
             assert exchange(sync), sync.error
-            is_well(paris, rennes, count + (1 << 30))
+            assert_healthy(paris, rennes, count + (1 << 30))
         except Exception as error:
             LOG.exception('Hurt')
             return repr(error)
         return None
 
-    # Each look reads all that came before.
+    # Use batches, because each health check reads all earlier records.
     for start in range(0, len(cases), _AT_ONCE):
         some = cases[start : start + _AT_ONCE]
-        why = hurts(some)
-        assert why is None, (why, [what for what, *_ in culprit(some, hurts)])
-    found = list(paris.records.list_quarantine())
-    assert found and {each.peer for each in found} == {'nantes'}
-    assert all(each.key and each.reason for each in found)
+        failure = hurts(some)
+        assert failure is None, (
+            failure,
+            [description for description, *_ in culprit(some, hurts)],
+        )
+    quarantined = list(paris.records.list_quarantine())
+    assert quarantined and {entry.peer for entry in quarantined} == {'nantes'}
+    assert all(entry.key and entry.reason for entry in quarantined)
     assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'

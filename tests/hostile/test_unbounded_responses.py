@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a member sends without end, or in any amount, ends anyway (P7)."""
+"""Endless or huge responses from a member use bounded resources (P7)."""
 
 import itertools
 import tracemalloc
@@ -12,15 +12,15 @@ from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import anti_entropy, ingest
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, mutations, ordinary
-from tests.hostile.members import exchange, is_well
+from tests.hostile.members import assert_healthy, exchange
 from tests.support.false_claims import inject_records, written
 
-# Of what comes, which is 75 MB.
+# The response expands to 75 MB.
 _MEMORY = 24 << 20
 
 
-def goes_on(nantes, *sent):
-    """Let a site send pages that are followed by others for ever."""
+def send_endless_pages(nantes, *sent):
+    """Make a site respond with an endless sequence of pages."""
     numbers = itertools.count(1)
     nantes.lies['/v1/records'] = lambda body: members.frames(
         sent,
@@ -34,14 +34,14 @@ def goes_on(nantes, *sent):
 def test_p7_pages_end(met, count):
     paris, rennes, nantes = met
     frame = codec.encode(nantes.records.get('image', ordinary.IMAGE))
-    goes_on(nantes, *[frame] * count)
+    send_endless_pages(nantes, *[frame] * count)
     sync = paris.agent.syncs['nantes']
     assert not exchange(sync) and 'almost empty pages' in sync.error
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
 def test_p7_an_audit_ends(met, monkeypatch):
-    """Of digests that never agree, over records that never come."""
+    """The digests never match, and the listed records never arrive."""
     monkeypatch.setattr(anti_entropy, '_MAX_EMPTY_BATCHES', 20)
     paris, rennes, nantes = met
     number = 0
@@ -51,7 +51,7 @@ def test_p7_an_audit_ends(met, monkeypatch):
         document = framing.unpack(body)
         if 'indexes' in document:
             return framing.pack({**document, 'indexes': ['kind/zone']})
-        number += 'digest' in document  # what it names next, it goes on from
+        number += 'digest' in document  # advance the cursor
         return framing.pack(
             {
                 'digest': bytes(16),
@@ -64,12 +64,11 @@ def test_p7_an_audit_ends(met, monkeypatch):
     nantes.lies['/v1/digest'] = lie
     with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
         anti_entropy.audit(paris.records, paris.agent.syncs['nantes'].peer)
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p7_what_must_wait_does_not_fill_the_memory(met, monkeypatch):
-    """Records that would show that this site is an older copy wait until
-    that is known."""
+def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
+    """Records that suggest a local rollback are buffered until it is verified."""
     paris, rennes, nantes = met
     monkeypatch.setattr(ingest, '_WAITING_BYTES', 1 << 20)
     own = paris.records.incarnation
@@ -95,10 +94,10 @@ def test_p7_what_must_wait_does_not_fill_the_memory(met, monkeypatch):
     finally:
         tracemalloc.stop()
     assert most < _MEMORY
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p7_what_is_refused_does_not_fill_the_disk(met):
+def test_p7_quarantined_records_use_bounded_disk_space(met):
     paris, rennes, nantes = met
     before = paris.folder.joinpath('metadata.db').stat().st_size
     inject_records(
@@ -109,15 +108,17 @@ def test_p7_what_is_refused_does_not_fill_the_disk(met):
         ),
     )
     assert exchange(paris.agent.syncs['nantes'])
-    found = list(paris.records.list_quarantine())
-    assert len(found) == 8 and {each.value for each in found} == {None}
+    quarantined = list(paris.records.list_quarantine())
+    assert len(quarantined) == 8 and {
+        entry.value for entry in quarantined
+    } == {None}
     assert sum(
         file.stat().st_size for file in paris.folder.glob('metadata.db*')
     ) < before + (8 << 20)
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p7_nothing_that_a_member_says_writes_lines_of_its_own(met, caplog):
+def test_p7_peer_cannot_inject_log_lines(met, caplog):
     paris, rennes, nantes = met
     inject_records(
         nantes,

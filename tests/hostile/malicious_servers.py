@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nodes that answer wrongly on purpose: each a thread with a raw socket."""
+"""Malicious servers, each implemented as a thread with a raw socket."""
 
 import contextlib
 import functools
@@ -25,7 +25,7 @@ def drip(data):
 
 
 def silent(connected):
-    """It takes the request and answers nothing."""
+    """Read the request and never respond."""
     while connected.recv(65536):
         pass
 
@@ -35,7 +35,7 @@ def dripping_header(connected):
 
 
 def interim_answers(connected):
-    """Each of them is whole; the answer never comes."""
+    """Send interim responses for ever, and no final one."""
     while True:
         yield b'HTTP/1.1 102 Processing\r\n\r\n' * 100
 
@@ -87,7 +87,7 @@ def bomb():
 
 
 def gzip_bomb(connected):
-    """Half a megabyte, or so it seems."""
+    """Send a small gzip body that expands to 160 MiB."""
     data = bomb()
     yield (
         OK
@@ -102,13 +102,13 @@ def _nothing():
 
 
 def empty_frames(connected):
-    """Compressed, a million frames of nothing are some kilobytes."""
+    """Send a million empty frames, which compress to a few kilobytes."""
     frames = _nothing()
     yield OK + b'content-length: %d\r\n\r\n' % len(frames) + frames
 
 
 def takes_no_request(connected):
-    """It never reads; a request that is long never ends."""
+    """Never read, so that sending a large request blocks."""
     until_closed = select.poll()
     until_closed.register(connected, select.POLLRDHUP)
     until_closed.poll()
@@ -129,7 +129,7 @@ ALL = (
 
 
 class Node:
-    """A node that answers all who connect in one way."""
+    """A server that handles every connection with the same function."""
 
     def __init__(self, site, answer):
         self.name = site.name
@@ -137,7 +137,7 @@ class Node:
         self._answer = answer
         self._connections = []
         self._listener = socket.socket()
-        # What it does not read stays where it is.
+        # A small buffer makes the client block on unread data.
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         self._listener.bind(('127.0.0.1', 0))
         self._listener.listen(64)

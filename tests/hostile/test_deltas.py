@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P2, P5: who tells chunks by differences that are none is done without."""
+"""A peer that sends invalid deltas is bypassed (P2, P5)."""
 
 import pytest
 
@@ -25,7 +25,7 @@ FRAMES = {
 
 
 @pytest.mark.parametrize('what', variants(FRAMES, ['another chunk']))
-def test_p2_false_differences_are_refused(sites, monkeypatch, what):
+def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
     monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', float('inf'))
     paris, rennes, nantes = sites
     update = Update(paris, rennes, nantes)
@@ -38,9 +38,9 @@ def test_p2_false_differences_are_refused(sites, monkeypatch, what):
         asked.append(manifest)
         return (FRAMES[what] for _ in chunks)
 
-    giving = paris.agent.peer_server._chunk_handlers._delta_encoder
-    monkeypatch.setattr(giving, 'frames', lie)
-    # The other one could give all before anybody asks paris.
+    encoder = paris.agent.peer_server._chunk_handlers._delta_encoder
+    monkeypatch.setattr(encoder, 'frames', lie)
+    # Delay nantes, or it could send everything before paris is asked.
     honest = nantes.agent.peer_server._chunk_handlers._delta_encoder
 
     def later(*given, tell=honest.frames):

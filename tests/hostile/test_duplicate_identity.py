@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two sites that run under one name, each with keys and metadata of its own,
-as after a slip of an operator (P4, P9)."""
+"""Two sites that run under the same name by mistake, with separate keys and
+metadata (P4, P9).
+"""
 
 import types
 
@@ -23,7 +24,7 @@ authority = agents.authority  # a fixture
 
 @pytest.fixture
 def begin(tmp_path, authority, monkeypatch):
-    """Return a function that makes a site that runs."""
+    """Return a factory of running sites."""
     monkeypatch.setattr(leader, '_CHECK_SECONDS', 0.5)
     made = []
 
@@ -34,7 +35,7 @@ def begin(tmp_path, authority, monkeypatch):
         site.connect(peers, finds=True)
         site.agent.contacts.admission._clock = lambda: float(
             'inf'
-        )  # looks each time
+        )  # disables caching
         if keeps:
             keep_record(site)
         made.append(site)
@@ -47,7 +48,7 @@ def begin(tmp_path, authority, monkeypatch):
 
 
 def keep_record(site):
-    """Let a site see its own record as it is now, whatever comes."""
+    """Freeze a site's view of its own site record."""
     site.agent.contacts.publisher.announce()
     get = site.records.get
     kept = get('site', site.name)
@@ -57,7 +58,7 @@ def keep_record(site):
 
 
 def others(begin):
-    """Return two sites that let lyon in."""
+    """Return two sites that trust lyon."""
     paris = begin('paris', 'a')
     rennes = begin('rennes', 'b', paris)
     paris.agent.contacts.admission.named |= {'rennes', 'lyon'}
@@ -66,8 +67,8 @@ def others(begin):
     return paris, rennes
 
 
-def is_told(site):
-    """Say whether a site's operator is told of a twin."""
+def reports_duplicate(site):
+    """Return whether the health summary reports a duplicate site."""
     level, text = health.summary(site.agent.status())
     return (
         level is health.Level.CRITICAL
@@ -76,14 +77,15 @@ def is_told(site):
 
 
 @pytest.mark.parametrize('keeps_its_record', [False, True])
-def test_p9_two_sites_of_one_name_are_named_and_hold_nobody_up(
+def test_p9_duplicate_sites_are_reported_and_do_not_block_sync(
     begin, keeps_its_record
 ):
-    """Each may end with a record that names itself, as they take each other's
-    writes for lost ones of their own."""
+    """Each may end up with a record that names itself, because it mistakes the
+    other's writes for its own lost writes.
+    """
     paris, rennes = others(begin)
     twins = [begin('lyon', at, paris, keeps=keeps_its_record) for at in 'cd']
-    wait(lambda: any(map(is_told, twins)), 60)
+    wait(lambda: any(map(reports_duplicate, twins)), 60)
     for number, (here, there) in enumerate(
         [(paris, rennes), (rennes, paris)] * 2
     ):
@@ -93,8 +95,8 @@ def test_p9_two_sites_of_one_name_are_named_and_hold_nobody_up(
         wait(lambda there=there, id=id: there.records.get('image', id))
 
 
-def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
-    """It tells another address that leads to the site, as a proxy's does."""
+def test_p7_peer_cannot_make_a_site_its_own_duplicate(begin):
+    """The peer reports another address of the same site, such as a proxy."""
     paris, _ = others(begin)
     lyon = begin('lyon', 'c', paris)
     lyon.records.renew_incarnation()
@@ -115,7 +117,7 @@ def test_p7_a_peer_makes_no_site_take_itself_for_its_twin(begin):
     assert asked == [Address('127.0.0.1', 1)]
 
 
-def test_p9_a_twin_is_one_whatever_its_record_is_like():
+def test_p9_duplicate_with_unreadable_record_is_detected():
     log = RecordStore(MemoryBackend(), 'lyon')
     log.create('site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}})
     twin = types.SimpleNamespace(

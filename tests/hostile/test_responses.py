@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers that drip, never end, or grow when they are unpacked."""
+"""Responses that trickle, never end, or are decompression bombs."""
 
 import functools
 import ssl
@@ -12,20 +12,20 @@ from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 from glance_geo.replication.rpc.peer_client import PeerClient
-from tests.hostile import answerers
+from tests.hostile import malicious_servers
 from tests.support.agents import IMAGE, wait
 
 pytestmark = pytest.mark.system
 
 NAME = bytes(32)
-# Such that what is slow or endless is given up while one looks.
+# Short limits, so that slow and endless responses time out quickly.
 SHORT = MinimumRatePolicy(grace=0.3, min_rate=5000, limit=1.5)
 _TIMEOUT = 0.5
-# More than an answer may have, and less than what bombs grow to.
+# Above the response size limit, and below the expanded size of a bomb.
 _MEMORY = 48 << 20
 
 
-def each(context):
+def consume(context):
     with context as frames:
         for _ in frames:
             pass
@@ -33,11 +33,11 @@ def each(context):
 
 CALLS = {
     'hint': lambda peer: peer.notify(),
-    'records': lambda peer: each(peer.records({'x': 1})),
-    'states': lambda peer: each(peer.states([f'image/{IMAGE}'])),
+    'records': lambda peer: consume(peer.records({'x': 1})),
+    'states': lambda peer: consume(peer.states([f'image/{IMAGE}'])),
     'digest': lambda peer: peer.digest({}),
     'round': lambda peer: peer.round(Round(1, 'rennes')),
-    'chunks': lambda peer: each(peer.chunks(IMAGE, NAME, [NAME])),
+    'chunks': lambda peer: consume(peer.chunks(IMAGE, NAME, [NAME])),
     'keep': lambda peer: peer.keep(IMAGE, NAME),
     'standing': lambda peer: peer.get_site_status(),
     'claim_home': lambda peer: peer.claim_home(IMAGE),
@@ -46,12 +46,12 @@ CALLS = {
 
 @pytest.fixture
 def ask(make):
-    """Return a client of a node that answers in some way."""
+    """Return a factory of clients, each connected to a malicious server."""
     here, there = make('rennes'), make('nantes')
     nodes, peers = [], []
 
     def one(answer, timeout=_TIMEOUT):
-        nodes.append(answerers.Node(there, answer))
+        nodes.append(malicious_servers.Node(there, answer))
         peers.append(
             PeerClient(
                 'nantes',
@@ -65,19 +65,21 @@ def ask(make):
         return peers[-1]
 
     yield one
-    for each_of_them in (*nodes, *peers):
-        getattr(each_of_them, 'stop', getattr(each_of_them, 'close', None))()
+    for resource in (*nodes, *peers):
+        getattr(resource, 'stop', getattr(resource, 'close', None))()
 
 
 def failures(calls):
-    """Say how calls failed, all at once; none may go on for ever."""
-    found = {}
+    """Run the calls concurrently, assert that they end, and return their
+    errors by name.
+    """
+    errors_by_name = {}
 
     def run(name, call):
         try:
             call()
         except Exception as error:
-            found[name] = error
+            errors_by_name[name] = error
 
     threads = [
         threading.Thread(target=run, args=item, daemon=True)
@@ -88,26 +90,26 @@ def failures(calls):
     for thread in threads:
         thread.join(60)
         assert not thread.is_alive(), 'it goes on'
-    return found
+    return errors_by_name
 
 
-@pytest.mark.parametrize('answer', answerers.ALL)
-def test_p7_no_answer_goes_on_for_ever(ask, answer):
+@pytest.mark.parametrize('answer', malicious_servers.ALL)
+def test_p7_endless_response_is_aborted(ask, answer):
     peer = ask(answer)
-    found = failures(
+    errors_by_name = failures(
         {name: functools.partial(call, peer) for name, call in CALLS.items()}
     )
-    assert found.keys() == CALLS.keys()
-    for error in found.values():
+    assert errors_by_name.keys() == CALLS.keys()
+    for error in errors_by_name.values():
         assert isinstance(
             error,
             (errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved),
         ), error
 
 
-def test_p7_nothing_is_unpacked_that_was_not_asked_for(ask):
-    peer = ask(answerers.gzip_bomb, timeout=30)
-    answerers.bomb()  # made once, and not measured
+def test_p7_unrequested_encoding_is_not_decompressed(ask):
+    peer = ask(malicious_servers.gzip_bomb, timeout=30)
+    malicious_servers.bomb()  # cache the bomb before measuring
     tracemalloc.start()
     try:
         for call in CALLS.values():
@@ -119,25 +121,25 @@ def test_p7_nothing_is_unpacked_that_was_not_asked_for(ask):
 
 
 @pytest.mark.parametrize('call', ['records', 'states', 'chunks'])
-def test_p7_frames_of_nothing_are_no_answer(ask, call):
-    peer = ask(answerers.empty_frames, timeout=30)
+def test_p7_flood_of_empty_frames_is_rejected(ask, call):
+    peer = ask(malicious_servers.empty_frames, timeout=30)
     (error,) = failures({'': lambda: CALLS[call](peer)}).values()
     assert isinstance(error, errors.PeerMisbehaved), error
 
 
-def test_p7_a_request_that_nobody_takes_is_given_up(ask):
-    peer = ask(answerers.takes_no_request)
+def test_p7_unread_request_times_out(ask):
+    peer = ask(malicious_servers.takes_no_request)
     vector = {f'{number:064}': number for number in range(40_000)}
-    (error,) = failures({'': lambda: each(peer.records(vector))}).values()
+    (error,) = failures({'': lambda: consume(peer.records(vector))}).values()
     assert isinstance(error, errors.Unreachable), error
 
 
-@pytest.mark.parametrize('answer', answerers.ALL)
-def test_p4_sync_with_others_goes_on_beside(make, answer):
+@pytest.mark.parametrize('answer', malicious_servers.ALL)
+def test_p4_sync_with_honest_peers_continues(make, answer):
     victim, honest, hostile = (
         make(name) for name in ('paris', 'rennes', 'nantes')
     )
-    node = answerers.Node(hostile, answer)
+    node = malicious_servers.Node(hostile, answer)
     victim.serve()
     honest.serve()
     victim.connect([honest, node])

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What only a site itself may say is not believed of others (P4, P7)."""
+"""Claims that only a site itself may make are not accepted from other sites
+(P4, P7).
+"""
 
 import pytest
 
@@ -12,18 +14,20 @@ from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, ordinary
-from tests.hostile.members import OWN, exchange, is_well
+from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.false_claims import inject_records, written
 
 pytestmark = pytest.mark.system
 
 
-def named(site, key):
-    """Return why a site set something aside that came from the liar."""
+def quarantine_reasons(site, key):
+    """Return the reasons for which data from nantes under ``key`` was
+    quarantined.
+    """
     return [
-        each['reason']
-        for each in site.agent.status()['quarantined']
-        if each['peer'] == 'nantes' and each['key'] == key
+        entry['reason']
+        for entry in site.agent.status()['quarantined']
+        if entry['peer'] == 'nantes' and entry['key'] == key
     ]
 
 
@@ -31,8 +35,8 @@ AHEAD = [1, 1000, (1 << 39), 1 << 62, (1 << 62) + 5]
 
 
 @pytest.mark.parametrize('ahead', AHEAD)
-def test_p4_nobody_hides_what_another_site_writes_next(met, ahead):
-    """By saying that its next writes were seen already."""
+def test_p4_forged_vector_hides_no_future_write(met, ahead):
+    """The forged vector claims future writes of another site."""
     paris, rennes, nantes = met
     name = rennes.records.incarnation
     inject_records(
@@ -41,14 +45,14 @@ def test_p4_nobody_hides_what_another_site_writes_next(met, ahead):
     )
     for number in range(3):
         exchange(paris.agent.syncs['nantes'])
-        is_well(paris, rennes, number)
-    # Its own site did not have to begin anew for it.
+        assert_healthy(paris, rennes, number)
+    # The other site did not need a new incarnation.
     assert rennes.records.incarnation == name
-    (why,) = named(paris, f'vector/{name}')
-    assert 'reports that' in why and 'is its last' in why
+    (reason,) = quarantine_reasons(paris, f'vector/{name}')
+    assert 'reports that' in reason and 'is its last' in reason
 
 
-def test_p4_no_record_hides_what_another_site_writes_next(met):
+def test_p4_forged_record_hides_no_future_write(met):
     paris, rennes, nantes = met
     name = rennes.records.incarnation
     bad = f'6{ordinary.IMAGE[1:]}'
@@ -57,12 +61,12 @@ def test_p4_no_record_hides_what_another_site_writes_next(met):
     )
     assert exchange(paris.agent.syncs['nantes'])
     assert paris.records.get('image', bad) is None
-    assert 'is its last' in named(paris, f'image/{bad}')[0]
-    is_well(paris, rennes, 1)
+    assert 'is its last' in quarantine_reasons(paris, f'image/{bad}')[0]
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p6_nobody_is_asked_about_what_is_known(met):
-    """With hundreds of sites each exchange would be one with all of them."""
+def test_p6_known_writes_are_not_verified_again(met):
+    """Otherwise every sync would contact each of hundreds of sites."""
     paris, rennes, nantes = met
     rennes.records.create('image', f'9{OWN[1:]}', lambda present: {})
     asked = []
@@ -78,8 +82,8 @@ def test_p6_nobody_is_asked_about_what_is_known(met):
         assert asked == ['rennes'] * times
 
 
-def bring(source, to, **how):
-    """Pull from a site as an agent does; return which others were asked."""
+def pull_from(source, to, **how):
+    """Pull as an agent does; return the other sites asked for verification."""
     asked = []
 
     def ask(site):
@@ -95,27 +99,29 @@ def bring(source, to, **how):
     return asked
 
 
-def test_p6_nobody_is_asked_about_what_its_site_has_signed(met):
-    """With hundreds of sites, all would ask whoever writes something."""
+def test_p6_attested_writes_need_no_verification(met):
+    """Otherwise hundreds of sites would contact every writer."""
     paris, rennes, nantes = met
     id = f'9{OWN[1:]}'
     rennes.records.create('image', id, lambda present: {})
-    assert bring(rennes, nantes) == bring(nantes, paris) == []
+    assert pull_from(rennes, nantes) == pull_from(nantes, paris) == []
     assert paris.records.get('image', id)
     name = rennes.records.incarnation
     assert paris.records.vector()[name] == rennes.records.vector()[name]
 
 
 def signed_by(liar, forge):
-    """Let a site show what it made of what others have signed; None: not."""
+    """Replace the attestations that ``liar`` relays; ``forge`` returns None to
+    drop one.
+    """
 
     def lie(body):
-        found, last = members.frames_in(body)
+        data_frames, last = members.frames_in(body)
         shown = [
             forge(*framing.unpack(frame[1:]))
             if frame.startswith(attestations.MARK)
             else frame
-            for frame in found
+            for frame in data_frames
         ]
         return members.frames([frame for frame in shown if frame], last)
 
@@ -123,7 +129,7 @@ def signed_by(liar, forge):
 
 
 def own(liar, name, number):
-    """Return what a site signs of another one's writes."""
+    """Return an attestation signed with the key of ``liar``."""
     signed = liar.credentials.signer.sign(
         attestations._text(attestations.LatestWrite(name, number))
     )
@@ -136,7 +142,7 @@ def own(liar, name, number):
 def test_p7_nobody_signs_for_another_site(met, case):
     paris, rennes, nantes = met
     rennes.records.create('image', f'9{OWN[1:]}', lambda present: {})
-    assert bring(rennes, nantes) == []
+    assert pull_from(rennes, nantes) == []
     signed_by(
         nantes,
         {
@@ -153,29 +159,29 @@ def test_p7_nobody_signs_for_another_site(met, case):
             ),
         }[case],
     )
-    assert bring(nantes, paris) == ['rennes']
+    assert pull_from(nantes, paris) == ['rennes']
     assert (
         paris.agent.sync_service.attested.of('rennes').number
         == (rennes.records.vector()[rennes.records.incarnation])
     ), 'it has signed that when it was asked'
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
 def test_p7_a_revoked_key_signs_nothing(met):
-    """Whoever stole it would tell of writes that its site never made."""
+    """A thief could otherwise attest writes that the site never made."""
     paris, rennes, nantes = met
     rennes.records.create('image', f'9{OWN[1:]}', lambda present: {})
-    assert bring(rennes, nantes) == []
+    assert pull_from(rennes, nantes) == []
     old = rennes.credentials.certificate
     paris.records.update(
         'site', 'rennes', lambda present: {}, extra={REVOKED: old.issued}
     )
-    bring(nantes, paris)
+    pull_from(nantes, paris)
     known = paris.agent.sync_service.attested.of('rennes')
     assert known.number < rennes.records.vector()[known.incarnation]
 
 
-def test_p4_what_a_site_that_is_cut_off_wrote_comes_by_others(met):
+def test_p4_writes_of_a_partitioned_site_are_relayed(met):
     paris, rennes, nantes = met
     id = f'7{ordinary.IMAGE[1:]}'
     rennes.records.create('image', id, lambda present: {'name': 'x'})
@@ -184,12 +190,13 @@ def test_p4_what_a_site_that_is_cut_off_wrote_comes_by_others(met):
     paris.agent.syncs['rennes'].reachable = False
     assert exchange(paris.agent.syncs['nantes'])
     assert paris.records.get('image', id)
-    assert not named(paris, f'image/{id}')
+    assert not quarantine_reasons(paris, f'image/{id}')
 
 
-def test_p4_what_a_site_has_seen_it_says_itself(met):
-    """Or deletions would be forgotten that it never heard of: who is entered
-    by another one has all sites ask anew."""
+def test_p4_forged_round_entry_is_detected(met):
+    """Otherwise tombstones could be collected before the site has seen them. A
+    forged round entry restarts the round.
+    """
     paris, rennes, nantes = met
 
     def talk():
@@ -205,7 +212,7 @@ def test_p4_what_a_site_has_seen_it_says_itself(met):
     talk()
     id = f'8{ordinary.IMAGE[1:]}'
     paris.records.create('image', id, lambda present: {'name': 'x'})
-    made = paris.records.get('image', id)
+    record = paris.records.get('image', id)
 
     def lie(body):
         *head, entered, _, least, wrote, beyond = framing.unpack(body)['round']
@@ -217,17 +224,17 @@ def test_p4_what_a_site_has_seen_it_says_itself(met):
     nantes.lies['/v1/round'] = lie
     pull(nantes.records, nantes.agent.syncs['paris'].peer)
     exchange(paris.agent.syncs['nantes'])
-    assert paris.records.is_stable(made), 'it was told so'
+    assert paris.records.is_stable(record), 'it was told so'
     exchange(paris.agent.syncs['rennes'])
-    assert not paris.records.is_stable(made)
+    assert not paris.records.is_stable(record)
     nantes.lies.clear()
     talk()
-    assert paris.records.is_stable(made)
-    is_well(paris, rennes, 1)
+    assert paris.records.is_stable(record)
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p4_a_site_does_not_begin_anew_for_ever(met, monkeypatch):
-    """Each time costs it a name, and a while without writes."""
+def test_p4_forced_incarnation_renewals_are_bounded(met, monkeypatch):
+    """Each renewal costs an incarnation and a period without writes."""
     monkeypatch.setattr(restores, '_CLAIMS_MAXIMUM', 3)
     paris, rennes, nantes = met
     names = set()
@@ -242,23 +249,23 @@ def test_p4_a_site_does_not_begin_anew_for_ever(met, monkeypatch):
         names.add(paris.records.incarnation)
         exchange(paris.agent.syncs['rennes'])
     assert len(names) == 3 and not good
-    (told,) = (
+    (peer_status,) = (
         peer
         for peer in paris.agent.status()['peers']
         if peer['site'] == 'nantes'
     )
-    assert 'repeatedly claims' in told['error']
-    # Nor when it is asked so.
+    assert 'repeatedly claims' in peer_status['error']
+    # The same claim in a request is rejected too.
     own = paris.records.incarnation
     answer = nantes.agent.syncs['paris'].peer._http.post(
         '/v1/records', content=framing.pack({'vector': more({})})
     )
     assert answer.status_code == 400 and paris.records.incarnation == own
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p4_a_site_begins_anew_once_for_one_lie(met):
-    """What it wrote before it did is no news: others may tell of that."""
+def test_p4_one_false_claim_renews_the_incarnation_once(met):
+    """Peers may still report the writes of the previous incarnation."""
     paris, rennes, nantes = met
     for number in range(1, 6):
         paris.records.create('image', f'{number}{OWN[1:]}', lambda present: {})
@@ -271,17 +278,17 @@ def test_p4_a_site_begins_anew_once_for_one_lie(met):
     assert again != own and not paris.records.stale_reason
     assert exchange(paris.agent.syncs['rennes'])
     assert paris.records.incarnation == again
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
 def by_vector(liar, victim, ahead):
-    """Tell of writes under a name that a site had, which nobody can check."""
+    """Claim unverifiable writes of a former incarnation of the victim."""
     name = f'{victim.name}.1-{0:012x}'
     inject_records(liar, vector=lambda honest: {**honest, name: ahead})
 
 
 def by_round(liar, victim, ahead):
-    """Tell of them in what is passed on as it came."""
+    """Claim writes of the victim in a round, which peers relay unchanged."""
     own = victim.records.incarnation
     number = victim.records.vector()[own] + ahead
 
@@ -293,9 +300,12 @@ def by_round(liar, victim, ahead):
 
 
 @pytest.mark.parametrize('tell', [by_vector, by_round])
-def test_p4_nobody_is_kept_away_for_what_he_was_told(met, tell, monkeypatch):
-    """A liar would part honest sites, by having one of them pass on again and
-    again what makes the other one begin anew."""
+def test_p4_peer_that_relays_false_claims_is_not_rejected(
+    met, tell, monkeypatch
+):
+    """Otherwise a liar could partition honest sites, by making one of them
+    relay claims that force new incarnations of the other.
+    """
     monkeypatch.setattr(restores, '_CLAIMS_MAXIMUM', 3)
     paris, rennes, nantes = met
     names = set()
@@ -309,11 +319,11 @@ def test_p4_nobody_is_kept_away_for_what_he_was_told(met, tell, monkeypatch):
         assert not paris.records.stale_reason
         names.add(paris.records.incarnation)
     assert len(names) <= 4
-    is_well(paris, rennes, 1)
+    assert_healthy(paris, rennes, 1)
 
 
-def test_p1_a_write_is_what_its_site_wrote(met):
-    """Whoever sends another value under its number."""
+def test_p1_forged_value_does_not_replace_a_write(met):
+    """A peer cannot replace a value by reusing its dot."""
     paris, rennes, nantes = met
     record = paris.records.get('image', OWN)
     forged = record.copy()
@@ -388,15 +398,15 @@ OF_OTHERS = {
 
 
 @pytest.mark.parametrize('case', OF_OTHERS.values(), ids=OF_OTHERS)
-def test_p7_a_site_speaks_for_itself_alone(met, case):
+def test_p7_site_cannot_write_another_sites_records(met, case):
     paris, rennes, nantes = met
     kind, id, fields = case
     before = paris.records.get(kind, id)
     inject_records(nantes, written(nantes, kind, id, fields))
     exchange(paris.agent.syncs['nantes'])
     assert paris.records.get(kind, id) == before
-    assert 'only site' in named(paris, f'{kind}/{id}')[0]
-    is_well(paris, rennes, 1)
+    assert 'only site' in quarantine_reasons(paris, f'{kind}/{id}')[0]
+    assert_healthy(paris, rennes, 1)
 
 
 @pytest.mark.parametrize(
@@ -407,12 +417,12 @@ def test_p7_a_site_speaks_for_itself_alone(met, case):
     ],
 )
 def test_p7_nobody_makes_a_site_unreadable(met, kind, id):
-    """By a state that only a later release could read."""
+    """The attacker sends a record in the format of a later release."""
     paris, rennes, nantes = met
     before = paris.records.get(kind, id)
     frame = written(nantes, kind, id, {'name': 'x'})
     inject_records(nantes, b'\7' + frame[1:])
     exchange(paris.agent.syncs['nantes'])
     assert paris.records.get(kind, id) == before
-    assert 'later release' in named(paris, f'{kind}/{id}')[0]
-    is_well(paris, rennes, 1)
+    assert 'later release' in quarantine_reasons(paris, f'{kind}/{id}')[0]
+    assert_healthy(paris, rennes, 1)

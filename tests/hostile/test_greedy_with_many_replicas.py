@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A project that writes all it can, where sites hold thousands of images: the
-images of others come and go as they did (P4, P6)."""
+"""A greedy project at sites with thousands of replicas does not delay other
+projects (P4, P6).
+"""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -21,26 +22,26 @@ HELD = [f'{number:08x}-2222-3333-4444-555555555555' for number in range(8000)]
 
 @pytest.fixture
 def pair(tmp_path, authority):
-    """Two sites that run, on databases in files."""
-    made = [
+    """Two running sites with SQLite databases."""
+    created = [
         members.Site(name, tmp_path, authority) for name in ('paris', 'rennes')
     ]
-    for site in made:
+    for site in created:
         site.serve()
-    for site, peer in zip(made, reversed(made), strict=True):
+    for site, peer in zip(created, reversed(created), strict=True):
         site.connect([peer])
-    for site in made:
+    for site in created:
         site.run()
-    yield made
-    for site in made:
+    yield created
+    for site in created:
         site.close()
 
 
-def hold(site):
-    """Let a site's node tell of thousands of images, most of them in pages."""
+def publish_reports(site):
+    """Publish replica reports for thousands of images, mostly in pages."""
     node = f'{site.name}/{site.name}'
     for digit in report_compaction.DIGITS:
-        told = [
+        image_ids = [
             i for i in HELD if replica_index.image_prefix(i).startswith(digit)
         ]
         value = report_compaction.encode_page(
@@ -48,7 +49,7 @@ def hold(site):
                 replica_index.fingerprint(image, 'ab' * 32): CompleteReplica(
                     1, 1, None
                 )
-                for image in told[100:]
+                for image in image_ids[100:]
             },
             {site.records.incarnation: 1},
         )
@@ -57,8 +58,8 @@ def hold(site):
             replica_index.page_id(node, digit),
             lambda present, value=value: {replica_index.FIELD: value},
         )
-        for image in told[:20]:
-            holding = {
+        for image in image_ids[:20]:
+            report = {
                 'image': image,
                 'site': site.name,
                 'node': node,
@@ -70,19 +71,19 @@ def hold(site):
             site.records.update(
                 'holding',
                 report_id(image, node),
-                lambda present, its=holding: {'holding': its},
+                lambda present, its=report: {'holding': its},
             )
     site.agent.sync_service.written()
 
 
-def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
+def test_p6_greedy_writer_does_not_block_other_projects(pair):
     paris, rennes = pair
     for site in pair:
-        hold(site)
+        publish_reports(site)
     ends = threading.Event()
 
     def take(number):
-        """Make images as large as may be, change and delete them."""
+        """Create, update and delete large image records in a loop."""
         context, count = caller('greedy'), 0
         while not ends.is_set():
             id = f'{number:04x}{count:04x}-9999-3333-4444-555555555555'
@@ -96,7 +97,7 @@ def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
                     paris.data_api.image_tag_create(context, id, f't{step}')
                 paris.data_api.image_destroy(context, id)
             except greedy.REFUSED:
-                ends.wait(0.01)  # it has all that it may have
+                ends.wait(0.01)  # the project is at its limit
             count += 1
             paris.agent.sync_service.written()
         return count
@@ -120,7 +121,7 @@ def test_p6_who_writes_all_it_can_holds_up_nobody(pair):
         finally:
             ends.set()
         assert all(done.result() > 5 for done in taking)
-    # What nodes hold was told meanwhile, and is not forgotten.
+    # The replica reports were replicated meanwhile.
     for site, other in (pair, reversed(pair)):
         node = f'{other.name}/{other.name}'
         key = replica_index.page_id(node, 'f')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P7: what nodes tell of others that fetch an image is checked first."""
+"""Validation of the swarm information that peers send (P7)."""
 
 import pytest
 
@@ -15,14 +15,14 @@ from glance_geo.replication.transfer.manifest_index import (
 GIVEN = ['paris/paris', 4096, 1]
 
 
-def told(*given):
+def parse_sent(*given):
     return chunk_positions.parse_swarm_info(
         framing.pack({'given': list(given), 'seen': 1})
     )
 
 
-def test_what_others_were_given_is_taken():
-    assert told(GIVEN).sent == [tuple(GIVEN)]
+def test_valid_swarm_info_is_accepted():
+    assert parse_sent(GIVEN).sent == [tuple(GIVEN)]
 
 
 @pytest.mark.parametrize(
@@ -37,12 +37,12 @@ def test_what_others_were_given_is_taken():
     ],
     ids=['too few', 'long name', 'two lines', 'no part', 'no mask', 'many'],
 )
-def test_p7_what_no_honest_node_tells_is_refused(given):
+def test_p7_invalid_swarm_info_is_rejected(given):
     with pytest.raises(errors.PeerMisbehaved):
-        told(*given)
+        parse_sent(*given)
 
 
-def test_p7_parts_that_a_manifest_can_not_have_are_known_by_its_root():
+def test_p7_manifest_root_rules_out_impossible_parts():
     builder = ManifestBuilder()
     for number in range(200):  # a first segment of 64, and another one
         list(builder.add(Extent(1, number.to_bytes(32))))
@@ -55,11 +55,12 @@ def test_p7_parts_that_a_manifest_can_not_have_are_known_by_its_root():
 
     tables = ManifestIndex(View, TableCache())
     at = [
-        bitmaps.position_of(*its)[0]
-        for its in ((0, 0), (1, 0), (2, 0), (2, 135))
+        bitmaps.position_of(*position)[0]
+        for position in ((0, 0), (1, 0), (2, 0), (2, 135))
     ]
     assert all(map(tables.may_have, at))
     beyond = [(0, 64), (1, 128), (2, 256), (3, 0), (1 << 30, 0)]
     assert not any(
-        tables.may_have(bitmaps.position_of(*its)[0]) for its in beyond
+        tables.may_have(bitmaps.position_of(*position)[0])
+        for position in beyond
     )
