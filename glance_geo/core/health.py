@@ -121,7 +121,8 @@ def _check_metadata(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     if free_bytes is not None and free_bytes < _MIN_FREE_BYTES:
         yield HealthFinding(
             Level.CRITICAL,
-            f'the metadata disk has only {units.size(free_bytes)} of free space',
+            f'the metadata disk has only {units.size(free_bytes)} of '
+            'free space',
             disables=True,
         )
     if status['site'] in status['retired']:
@@ -247,8 +248,10 @@ def _check_replicas(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
     image, oldest = next(iter(under_replicated['oldest'].items()))
     yield HealthFinding(
         Level.WARNING,
-        f'{under_replicated["overdue"]} images are under-replicated, for example '
-        f'{image}: {oldest["healthy_replicas"]} of {oldest["required_replicas"]} '
+        f'{under_replicated["overdue"]} images are under-replicated, for '
+        'example '
+        f'{image}: {oldest["healthy_replicas"]} of '
+        f'{oldest["required_replicas"]} '
         f'replicas, since {oldest["since"]} ({oldest["reason"]})',
     )
 

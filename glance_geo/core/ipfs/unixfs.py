@@ -123,7 +123,7 @@ def _number(value: int | bytes) -> int:
 
 
 def _numbers(value: int | bytes) -> Iterator[int]:
-    """Yield the numbers of a repeated field, in packed or unpacked encoding."""
+    """Yield the numbers of a repeated field, packed or unpacked."""
     if isinstance(value, int):
         yield value
         return

@@ -72,7 +72,7 @@ class Decision:
 
     @property
     def verdict(self) -> str:
-        """The decision as one word: ``required``, ``allowed`` or ``excluded``."""
+        """The decision: ``required``, ``allowed`` or ``excluded``."""
         if self.required:
             return 'required'
         return 'allowed' if self.allowed else 'excluded'

@@ -100,7 +100,7 @@ class DigestTree:
 
     @property
     def total(self) -> int:
-        """The sum of the digests of all records in the tree, modulo 2 ** 64."""
+        """The sum of the digests of all records, modulo 2 ** 64."""
         return self._all.total
 
     def set(
@@ -142,7 +142,7 @@ class DigestTree:
             path[-1].split(len(path) - 1)
 
     def _path(self, digits: str) -> list[_Range]:
-        """Return the existing tree nodes from the root towards a hash prefix."""
+        """Return the existing tree nodes from the root to a hash prefix."""
         path = [self._all]
         for digit in digits:
             parts = path[-1].parts

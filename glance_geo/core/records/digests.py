@@ -75,7 +75,7 @@ class RecordDigest:
 
 
 def combine(record_digests: Iterable[RecordDigest]) -> bytes:
-    """Combine record digests into one 16-byte digest that ignores their order."""
+    """Combine record digests into one order-independent 16-byte digest."""
     total = sum(summand(entry.key, entry.digest) for entry in record_digests)
     return (total % _MODULUS).to_bytes(BYTES, 'big')
 

@@ -321,7 +321,7 @@ def includes(a: Mapping[str, int], b: Mapping[str, int]) -> bool:
 def _merge_sealed(
     parts: Iterable[Sealed], context: Context
 ) -> tuple[Sealed, ...]:
-    """Merge sealed states, dropping those whose writes another state includes."""
+    """Merge sealed states, dropping those that another state includes."""
     states = sorted(set(parts))
     return tuple(
         part

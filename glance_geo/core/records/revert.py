@@ -142,7 +142,7 @@ class SiteWrite:
 
 
 def site_of(dot: Dot) -> str:
-    """Return the name of the site that made the write that ``dot`` identifies."""
+    """Return the name of the site that made the write ``dot``."""
     return incarnation_site(dot[0])
 
 
@@ -364,7 +364,7 @@ def _deletion_field(record: Record) -> str:
 
 
 def _is_deleted(record: Record) -> bool:
-    """Return True if a record is deleted or is waiting for Glance's scrubber."""
+    """Return True if a record is deleted or waits for Glance's scrubber."""
     values = resolved_values(record)
     if record.kind == 'holding':
         return 'holding' in values and not (values['holding'] or {}).get(
@@ -455,5 +455,5 @@ def _with_locations(
 def _values_after(
     record: Record, changes: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Return the resolved values that a record would have after the changes."""
+    """Return the resolved values of a record with the changes applied."""
     return resolved_values(write(record, '', 0, changes))

@@ -87,7 +87,8 @@ def check_record(incoming: Record) -> None:
         # No release writes these kinds in a format that a member site cannot
         # read.
         raise errors.RecordInvalid(
-            f'the {incoming.kind} record has the format of a later release, so '
+            f'the {incoming.kind} record has the format of a later '
+            'release, so '
             'it cannot be verified that the site it describes wrote it'
         )
     _check_header(incoming)
@@ -136,7 +137,8 @@ def check_write(after: Record, changes: Mapping[str, Any]) -> None:
             and fields.is_value(after.kind, name, value)
         ):
             raise errors.RecordInvalid.public(
-                f'{after.kind} {after.id}: the value of {display_name(name)} has '
+                f'{after.kind} {after.id}: the value of '
+                f'{display_name(name)} has '
                 f'the wrong type, is out of range, or is nested too deeply'
             )
 

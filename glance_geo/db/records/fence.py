@@ -136,7 +136,8 @@ class Fence:
         ).hexdigest()
         try:
             self._boot_file = _File(
-                f'{_fence_directory(directory or DEFAULT_DIRECTORY)}/{name}.number'
+                f'{_fence_directory(directory or DEFAULT_DIRECTORY)}/'
+                f'{name}.number'
             )
             self._files.append(self._boot_file)
         except OSError as error:
