@@ -140,7 +140,7 @@ def certificate(conf: cfg.ConfigOpts, site: str) -> Certificate:
 
 
 def _fetch_certificate(client: PeerClient) -> Certificate:
-    client.status()
+    client.get_site_status()
     assert client.certificate is not None  # set by the TLS handshake above
     return client.certificate
 

@@ -392,7 +392,7 @@ class ChunkFile:
         self._frames = framing.FrameReader(
             read_blocks(self._file), framing.BLOB_MAXIMUM
         )
-        self._frames.most = 1 + CHUNKS_MAXIMUM
+        self._frames.max_frames = 1 + CHUNKS_MAXIMUM
         self._frame_iterator = iter(self._frames)
         try:
             head = self._next()

@@ -157,7 +157,7 @@ def list_images(call: Call) -> Document:
     summaries = []
     for document in listed:
         summary = _summary(call, summarizer, document)
-        if summary is not None and selection.has(summary):
+        if summary is not None and selection.matches(summary):
             summaries.append(dataclasses.asdict(summary))
         if time.monotonic() > deadline:
             marker = document['id']
@@ -215,18 +215,18 @@ def list_replicas(call: Call) -> Document:
         {
             **_replica(replica, call.sees_details),
             'reason': replica.reason if explains else None,
-            'reachable': replica.site not in status.away,
+            'reachable': replica.site not in status.unreachable_sites,
         }
         for replica in (
-            status.places
+            status.replicas
             if call.sees_details
-            else _most_complete(status.places)
+            else _most_complete(status.replicas)
         )
     )
     return {
         'image': image.id,
-        'converged': images.is_converged(status.places),
-        'live': status.silent is None,
+        'converged': images.is_converged(status.replicas),
+        'live': status.agent_error is None,
         **call.page('replicas', replicas, 'site', 'store', 'node'),
     }
 
