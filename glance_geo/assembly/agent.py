@@ -246,8 +246,10 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
 
 
 def reload(conf: cfg.ConfigOpts, agent: Agent) -> None:
-    """Reread the configuration files and apply the bandwidth limits and
-    ``geo_fill`` to a running agent.
+    """Reread the configuration, and apply changes to a running agent.
+
+    Only the bandwidth limits and ``geo_fill`` are applied. That option decides
+    whether the rest of a partially read image is downloaded in the background.
 
     :raises ConfigurationInvalid: the files are invalid; the agent keeps its
         previous settings

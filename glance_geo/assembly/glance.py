@@ -56,10 +56,12 @@ _IGNORED = (
 
 
 class ProcessDataAPI:
-    """Holds this process's data API and record store, and opens them lazily.
+    """Holds this process's handles to the metadata, and opens them lazily.
 
-    It also warns if another component of the process parses a different
-    configuration.
+    The handles are the data API (the implementation of Glance's database API)
+    and the record store (direct access to the site's metadata records). The
+    class also warns if another component of the process, such as a paste
+    filter, parses a different configuration.
     """
 
     def __init__(self) -> None:
@@ -90,10 +92,11 @@ class ProcessDataAPI:
             return self._data_api
 
     def records(self, conf: cfg.ConfigOpts) -> RecordStore:
-        """Return the site's record store, opening it on the first call.
+        """Return the store of the site's metadata records, opened on first
+        use.
 
-        Unlike ``open``, this imports no Glance modules, which saves the agent
-        about one second and 25 MB.
+        This imports no Glance modules, which saves the agent about one second
+        and 25 MB compared with opening Glance's database API.
 
         :raises ConfigurationInvalid: an option is invalid
         """
@@ -123,11 +126,13 @@ class ProcessDataAPI:
             self._compare(files, values)
 
     def note_other_config(self, conf: cfg.ConfigOpts) -> None:
-        """Record that another component of the process parsed its own
-        configuration.
+        """Warn if a component of this process uses a different configuration.
 
-        If its values differ from Glance's, a warning is logged once for each
-        set of files.
+        Paste filters, for example, may parse other files than Glance did.
+        Their glance_geo options are ignored. If the values differ from
+        Glance's, a warning is logged once for each set of files.
+
+        :param conf: the configuration that the component parsed
         """
         files = parsing.sources(conf)
         with self._lock:
@@ -220,10 +225,13 @@ def check(conf: cfg.ConfigOpts) -> None:
 
 
 def configuration_read(conf: cfg.ConfigOpts) -> None:
-    """Handle a newly parsed configuration that names glance_geo as a source.
+    """Activate glance_geo after oslo.config has parsed a configuration.
 
-    Glance's global configuration is validated, and the data API is hooked into
-    Glance. Any other configuration is only compared with it.
+    This is called when the ``config_source`` option names glance_geo. If
+    ``conf`` is Glance's global configuration, it is validated, and Glance's
+    database API is replaced with glance_geo's. The configuration of another
+    component, such as a paste filter, only causes a warning if it differs from
+    Glance's.
 
     :raises ConfigurationInvalid: Glance's configuration is invalid, so Glance
         must not start

@@ -50,11 +50,13 @@ def expected_replicas(conf: cfg.ConfigOpts) -> Iterable[ExpectedReplica]:
 
 
 def referenced_image_data(conf: cfg.ConfigOpts, store: str) -> ReferencedData:
-    """Return the image data that the metadata refers to, for checking the
-    contents of the geo store named ``store``.
+    """List the image data that the metadata expects in a chunk store.
 
-    The result includes a predicate that tests whether the metadata knows an
-    image ID.
+    The result is used to rebuild the store's index. It contains the image
+    locations whose data may be on this node, and a predicate that tests
+    whether the metadata has a record of an image ID.
+
+    :param store: the store's name in ``enabled_backends``
     """
     record_store = site_records(conf)
     if record_store is None:

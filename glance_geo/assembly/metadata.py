@@ -42,9 +42,10 @@ def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
 
 @contextlib.contextmanager
 def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
-    """Open the metadata backend at ``url`` for writing, as this site.
+    """Open a metadata backend as the destination of a migration.
 
-    The context manager closes the backend on exit.
+    Records are written under the site name in ``conf``. The context manager
+    closes the backend on exit.
 
     :raises ConfigurationInvalid: the URL is not a usable metadata backend
     """
@@ -76,10 +77,12 @@ def metadata_source(
 
 @contextlib.contextmanager
 def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
-    """Open the metadata backend at ``url`` read-only, as this site.
+    """Open the metadata backend at ``url`` to read this site's records.
 
-    :raises ConfigurationInvalid: the URL is ``sql``, or the backend contains
-        no metadata
+    The backend is opened read-only, and is closed when the context exits.
+
+    :raises ConfigurationInvalid: the URL is ``sql`` (Glance's own database),
+        or the backend contains no metadata
     """
     from glance_geo.db.migration import read_only
 

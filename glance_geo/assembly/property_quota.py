@@ -12,7 +12,12 @@ from glance_geo.core.records.resolution import COMPUTED
 
 
 def install() -> None:
-    """Wrap Glance's quota check in this process; safe to call again."""
+    """Exempt computed image properties from Glance's property quota.
+
+    Properties such as ``geo_home`` are added when an image is read, and must
+    not count against ``image_property_quota``. This patches Glance's quota
+    check in the current process, and is safe to call again.
+    """
     from glance.quota import ImageRepoProxy
 
     stock = ImageRepoProxy._enforce_image_property_quota

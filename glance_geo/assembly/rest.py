@@ -17,7 +17,9 @@ _EVICTION_SECONDS = 120.0
 
 
 def site(conf: cfg.ConfigOpts) -> Site:
-    """Return the local site's metadata and agent clients for the HTTP API.
+    """Build the object through which the ``/v2/geo`` API uses this site.
+
+    The object provides the site's metadata and clients for the local agent.
 
     :raises ConfigurationInvalid: Glance is not configured to use glance_geo
     """

@@ -57,12 +57,14 @@ def chunk_store(conf: cfg.ConfigOpts) -> ChunkStore:
 def dedup_project(
     conf: cfg.ConfigOpts, store: str, image: str, context: Any = None
 ) -> str:
-    """Return the ID of the project within which an image's data is
-    deduplicated.
+    """Return the ID of the project within which an image is deduplicated.
 
-    '' is the scope that all projects share. It applies to public images, and
-    to all images if ``geo_dedup_scope = site``.
+    An image shares chunks only with that project's images and with the data
+    that is common to all projects. The result is '' if the image belongs to
+    this common data, which is true of public images, and of all images if
+    ``geo_dedup_scope = site``.
 
+    :param store: the store's name in ``enabled_backends``
     :param context: request context, whose project is used if the metadata has
         no record of the image
     """
@@ -150,9 +152,13 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
 
 
 def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
-    """Refuse to serve data at a site outside the image's ``geo_zones``, even
-    if this node has a replica.
+    """Check that this site is in a zone where an image may be read.
 
+    The image property ``geo_zones`` restricts the data to certain zones
+    (groups of sites). A site outside them must not serve the data, even if
+    this node has a replica.
+
+    :param manifest: hash of the manifest of the data to be read
     :raises PlacementForbidden: the site is outside the zones
     """
     site = conf[options.GROUP].site_name
@@ -166,9 +172,11 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
 
 
 def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
-    """Refuse to store data at a site outside the image's ``geo_zones``.
+    """Check that this site is in a zone where an image may be uploaded.
 
-    The data API checks this earlier, except with ``metadata_backend = sql``.
+    The image property ``geo_zones`` restricts the data to certain zones
+    (groups of sites). glance_geo's database API checks this earlier, except
+    with ``metadata_backend = sql``.
 
     :raises PlacementForbidden: the site is outside the zones
     """
@@ -179,7 +187,11 @@ def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
 
 
 def is_local(conf: cfg.ConfigOpts, image_info: ImageInfo) -> bool:
-    """Return True if this node has all data of an image in one store."""
+    """Return True if this node has a complete replica of an image.
+
+    The replica must be entirely in the chunk store or entirely in the IPFS
+    store.
+    """
     if image_info.manifests and store_options.geo_store(conf) is not None:
         with contextlib.closing(chunk_store(conf)) as chunks:
             for manifest in image_info.manifests:

@@ -47,11 +47,11 @@ _PIECE = 256 * 1024
 
 
 class ReadWindow(NamedTuple):
-    """A contiguous part of an image, about 1 MiB, that is loaded as one unit.
+    """A contiguous byte range of an image, about 1 MiB, loaded as one unit.
 
     :ivar start: byte offset in the image
-    :ivar pieces: (extent, start, end) of each slice in order, with offsets
-        relative to the extent
+    :ivar pieces: the content in order, as (extent, start, end); an extent is a
+        chunk or a run of zeros, and the offsets select a slice of it
     """
 
     start: int
@@ -64,8 +64,9 @@ class ReadWindow(NamedTuple):
 
 
 class NoSource:
-    """A ``ChunkSource`` for a node without an agent, which fails every
-    request.
+    """A placeholder source of remote chunks that fails every request.
+
+    It is used on a node that has no agent to download missing chunks.
     """
 
     def ensure(

@@ -34,10 +34,15 @@ from glance_geo.store.chunks.view import LocalChunkView
 
 
 class ChunkStore(StoreState):
-    """A deduplicating store of content-addressed chunks in a local directory.
+    """A deduplicating store of content-addressed chunks in a directory.
 
-    See ``StoreState`` for the parameters.
-
+    :param owner: identifies the store and node that may use the directory; ''
+        skips the check
+    :param limit: maximum total size of the packs in bytes; 0 for no limit
+    :param index: file name of the SQLite index, which differs from the default
+        during a rebuild
+    :param upload_share: fraction of the capacity that is reserved for uploads,
+        which replicas from other sites must not use
     :raises StoreUnusable: the directory is not writable, is on a network file
         system, belongs to another store, or has an unsupported format
     """
@@ -88,25 +93,27 @@ class ChunkStore(StoreState):
         return self.index.project(domains[0]) if domains else project
 
     def drop_replica(self, image: str, manifest: bytes) -> None:
-        """Remove the reference of a downloaded replica, so that its chunks can
-        be garbage-collected.
+        """Release a downloaded replica's chunks for garbage collection.
+
+        An upload of the same image to this node is not affected.
         """
         self.refs.drop(image, manifest, COPY)
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
-        """Convert an uploaded image into an ordinary replica, which may be
-        partial.
+        """Allow this node to keep only some chunks of an image uploaded here.
 
-        Garbage collection may then remove the chunks that other nodes are
-        responsible for.
+        This is for an image whose chunks are distributed over several nodes.
+        The image is then treated like a downloaded replica, so garbage
+        collection may remove the chunks that other nodes are responsible for.
         """
         self.refs.convert_to_replica(image, manifest)
 
     def cached_replicas(self, image: str | None = None) -> list[Reference]:
-        """Return the references of replicas that were downloaded, not uploaded
-        here.
+        """List the replicas that were downloaded to this node, not uploaded.
 
         :param image: id of the image to list; None lists all images
+        :returns: for each replica, the record that protects it from garbage
+            collection
         """
         refs = self.refs.all(image)
         uploaded = {(r.image, r.manifest) for r in refs if r.nonce != COPY}
@@ -117,19 +124,23 @@ class ChunkStore(StoreState):
         ]
 
     def shareable(self, project: str, limit: int) -> list[Reference]:
-        """Return up to ``limit`` complete images that a project may
-        deduplicate with.
+        """List up to ``limit`` local images whose chunks a project may reuse.
 
         These are the project's own images and those that all projects share,
-        most recently read first. Completeness is as of the last count.
+        most recently read first. Only images that were complete when their
+        chunks were last counted are included.
         """
         return self.refs.list_complete(self.index.dedup_domain(project), limit)
 
     def find_image_id(
         self, images: Collection[str], manifest: bytes
     ) -> str | None:
-        """Return the first of the image ids that has a local reference to the
-        manifest, or None.
+        """Return the image id under which this node stores a manifest's data.
+
+        :param images: the candidate ids; an image has several if it was
+            renamed after an id collision
+        :param manifest: hash of the manifest
+        :returns: the lowest matching id, or None if there is none
         """
         return next(
             (
@@ -156,10 +167,11 @@ class ChunkStore(StoreState):
         return {(ref.image, ref.manifest) for ref in self.refs.all()}
 
     def take_unchecked(self, limit: int) -> list[str]:
-        """Dequeue up to ``limit`` ids of images to compare with the metadata.
+        """Dequeue up to ``limit`` ids of images whose data may be obsolete.
 
-        An image is queued when it gains a reference or its deletion is
-        requested.
+        The caller compares each image with the metadata, to release the data
+        that is no longer needed. An image is queued when it is uploaded or
+        downloaded to this node, or when its deletion is requested.
         """
         return self.refs.take_unchecked(limit)
 
@@ -175,11 +187,12 @@ class ChunkStore(StoreState):
         return self.refs.release_obsolete(image, listed, deleted)
 
     def share(self, image: str, project: str) -> None:
-        """Move an image's chunks into the deduplication domain of a project.
+        """Change which projects may deduplicate against an image's chunks.
 
         Call this when an image becomes public or stops being public.
 
-        :param project: project id; '' for the domain that all projects share
+        :param project: id of the only project that may reuse the chunks; ''
+            allows all projects
         """
         domain = self.index.dedup_domain(project)
         for ref in self.refs.all(image):
@@ -281,8 +294,16 @@ class ChunkStore(StoreState):
     ) -> gc.ChunkGCResult:
         """Remove the chunks that no image and no running transfer needs.
 
-        The garbage collector in the ``gc`` module describes the parameters and
-        errors.
+        Safe to run during uploads and downloads.
+
+        :param evictable: (image id, manifest hash) of the replicas that could
+            be evicted; affects only the statistics
+        :param always: if True, run even if there is no new garbage, and wait
+            up to a minute for other maintenance to finish; if False, skip the
+            run in both cases
+        :param chunk_filters: for partial replicas, maps (image id, manifest
+            hash) to a predicate that selects the chunks to keep
+        :raises StoreUnusable: the index is damaged or does not match the packs
         """
         return gc.collect(self, evictable, always, chunk_filters)
 
@@ -297,7 +318,7 @@ class ChunkStore(StoreState):
         return compact.compact(self, rate, stopped)
 
     def scrub(self, max_bytes: int) -> ScrubProgress:
-        """Verify about the given number of further bytes of stored chunks.
+        """Check about ``max_bytes`` bytes of stored chunks for corruption.
 
         Each call continues where the previous one ended, and quarantines
         damaged chunks.
@@ -311,8 +332,9 @@ class ChunkStore(StoreState):
     # -- writing ----------------------------------------------------------
     @staticmethod
     def compress(data: Data) -> tuple[int, Data]:
-        """Compress a chunk, and return (codec, stored bytes) for
-        ``WriteSession.put``.
+        """Compress a chunk for storage, and return (codec id, encoded bytes).
+
+        The data stays uncompressed if compression saves too little.
         """
         return compression.compress(data)
 

@@ -262,11 +262,16 @@ def _recover_references(store: StoreState) -> bool:
 
 
 def lost_references(store: StoreState) -> dict[bytes, tuple[Key, int]]:
-    """Find image references that are stored in a pack but missing from the
-    index.
+    """Find the images that the packs record but the index has lost.
+
+    Each upload has a reference, an index record that protects its chunks from
+    garbage collection. This function finds lost references through their
+    backup copies in the packs.
 
     :returns: a map from the hash of the pack entry to ((image id, manifest
-        hash, nonce), deduplication domain)
+        hash, nonce that identifies the upload), number of the deduplication
+        domain (per-project or shared chunk namespace) that contains the
+        chunks)
     """
     shortest = len(references.blob('', b'', '', ''))
     lost: dict[bytes, tuple[Key, int]] = {}

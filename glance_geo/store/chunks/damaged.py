@@ -131,8 +131,11 @@ class DamagedChunks:
         return row_count
 
     def all(self) -> dict[tuple[bytes, ChunkLocation], list[int]]:
-        """Return the quarantined chunks as (hash, location) -> deduplication
-        domains.
+        """Return all quarantined chunks.
+
+        :returns: a map from (chunk hash, location) to the numbers of the
+            deduplication domains (per-project or shared chunk namespaces) that
+            use the chunk
         """
         quarantined: dict[tuple[bytes, ChunkLocation], list[int]] = {}
         for name, domain, *location in self._index.query(

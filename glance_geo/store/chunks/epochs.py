@@ -27,12 +27,15 @@ class Epochs:
         self._index = index
 
     def begin(self, session: str, file: str | None = None) -> int:
-        """Register a write session, increment the epoch counter, and return
-        the new value.
+        """Register a new write session, and return its epoch.
 
-        With its own epoch, the session protects only the chunks that it uses.
-        Earlier garbage can still be collected to make space for it.
+        An epoch is a value of a logical clock. Writers stamp their chunks with
+        it, and garbage collection keeps the chunks stamped since the oldest
+        running writer started. Each session gets a new epoch, so it protects
+        only the chunks that it uses, and earlier garbage can still be
+        collected to make space for it.
 
+        :param session: unique id of the upload or download that writes chunks
         :param file: name of the existing pack that the session appends to, if
             any
         """
@@ -56,12 +59,15 @@ class Epochs:
             self.end_in_transaction(connection, session)
 
     def abort(self, session: str, pack: tuple[str, int] | None) -> None:
-        """Unregister a failed write session, and mark the store as having
-        garbage.
+        """Unregister a failed write, so that its chunks can be collected.
 
-        :param pack: (name, size in bytes) of the session's last pack. It is
-            recorded as fully indexed, so that no image is recovered from it if
-            its file could not be removed.
+        The store is flagged as needing garbage collection.
+
+        :param session: id of the failed upload or download
+        :param pack: (name, size in bytes) of the last pack that the session
+            wrote, if any. The pack is recorded as fully indexed, so that crash
+            recovery does not restore the aborted image from it if the file
+            could not be removed.
         """
         with self._index.transaction(durable=False) as connection:
             connection.execute('DELETE FROM sessions WHERE id = ?', (session,))
@@ -92,14 +98,17 @@ class Epochs:
     def begin_gc(
         self, connection: sqlite3.Connection, is_alive: Callable[[str], bool]
     ) -> int:
-        """Increment the epoch and unregister dead sessions, at the start of
-        garbage collection.
+        """Start a garbage collection, and return the oldest epoch to keep.
+
+        An epoch is a value of a logical clock. Writers stamp their chunks with
+        it, and garbage collection keeps the chunks stamped since the oldest
+        running writer started. This method advances the clock, and unregisters
+        the write sessions of dead processes. No running writer needs a chunk
+        that is stamped earlier than the result.
 
         :param connection: the first transaction of the garbage collection
-        :param is_alive: returns True if the process of a session is still
-            running
-        :returns: the oldest epoch in use; no running writer needs an older
-            chunk row
+        :param is_alive: returns True if the process of the given session id is
+            still running
         """
         self._current(connection)  # Raises if the counter is lost.
         connection.execute(

@@ -56,8 +56,11 @@ class ChunkIndex(IndexDatabase):
 
     # -- domains and packs -------------------------------------------------
     def dedup_domain(self, project: str) -> int:
-        """Return the number of a project's deduplication domain, creating it
-        if needed.
+        """Return the number of a project's deduplication domain.
+
+        A deduplication domain is a numbered namespace of chunks that belongs
+        to one project, or is shared by all projects. The domain is created if
+        it does not exist.
 
         :param project: project id; '' for the domain that all projects share
         """
@@ -74,8 +77,11 @@ class ChunkIndex(IndexDatabase):
         return int(rows[0][0])
 
     def project(self, domain: int) -> str:
-        """Return the project id of a deduplication domain; '' if it is shared
-        or unknown.
+        """Return the id of the project that owns a deduplication domain.
+
+        A deduplication domain is a numbered namespace of chunks that belongs
+        to one project, or is shared by all projects. The result is '' for the
+        domain that all projects share, and for an unknown number.
         """
         rows = self.query('SELECT project FROM scopes WHERE id = ?', (domain,))
         return rows[0][0] if rows else ''
@@ -134,8 +140,10 @@ class ChunkIndex(IndexDatabase):
             )
 
     def pack_bytes(self) -> int | None:
-        """Return the total indexed bytes of all packs, or None if the counter
-        is lost.
+        """Return the total size of the packs in bytes, as the index records
+        it.
+
+        The result is None if this running total is missing or corrupt.
         """
         rows = self.query("SELECT value FROM meta WHERE key = 'pack_bytes'")
         return (
@@ -145,8 +153,11 @@ class ChunkIndex(IndexDatabase):
         )
 
     def recount(self) -> None:
-        """Recompute the total size of the packs, and recreate a lost
-        quarantine counter.
+        """Repair the index's counters after they were lost or corrupted.
+
+        The total size of the packs is recomputed. The counter of quarantine
+        changes, which invalidates cached chunk counts, is recreated if it is
+        missing.
         """
         with self.transaction() as connection:
             connection.execute(
@@ -184,10 +195,11 @@ class ChunkIndex(IndexDatabase):
     def locate(
         self, names: Iterable[bytes], domains: Sequence[int]
     ) -> dict[bytes, ChunkLocation]:
-        """Look up chunk hashes, and return hash -> location for those that are
-        stored.
+        """Return hash -> pack location for those chunks that are stored.
 
-        :param domains: the deduplication domains to search
+        :param names: hashes of the chunks to look up
+        :param domains: the deduplication domains (per-project or shared chunk
+            namespaces) to search
         :raises StoreUnusable: an index row is damaged
         """
         locations: dict[bytes, ChunkLocation] = {}
@@ -211,14 +223,15 @@ class ChunkIndex(IndexDatabase):
     def protect_existing(
         self, epoch: int, domain: int, names: Sequence[bytes]
     ) -> set[bytes]:
-        """Return the chunks that are already stored, and protect them for a
-        writer.
+        """Return the hashes of the stored chunks that a writer can reuse.
 
         Garbage collection keeps the returned chunks while the writer runs.
         Chunks that all projects share are added to the writer's domain.
 
-        :param epoch: the epoch in which the writer started
-        :param domain: the writer's deduplication domain
+        :param epoch: the writer's logical start time; chunks stamped with it
+            are safe from garbage collection while the writer runs
+        :param domain: number of the writer's deduplication domain (per-project
+            or shared chunk namespace)
         :param names: hashes of the chunks that the writer needs
         """
         present: set[bytes] = set()
@@ -276,13 +289,17 @@ class ChunkIndex(IndexDatabase):
     def copy_to_domain(
         self, epoch: int, domain: int, source: int, names: Sequence[bytes]
     ) -> None:
-        """Make chunks of one deduplication domain available in another,
-        without copying data.
+        """Add stored chunks to another deduplication domain.
 
-        :param epoch: the calling writer's epoch, which protects the new rows
-            from garbage collection
+        A deduplication domain is a numbered namespace of chunks that belongs
+        to one project, or is shared by all projects. Only index rows are
+        copied, not data.
+
+        :param epoch: the writer's logical start time; chunks stamped with it
+            are safe from garbage collection while the writer runs
         :param domain: the target domain
         :param source: the domain that has the chunks
+        :param names: hashes of the chunks
         """
         for batch in _batches(names):
             with self.transaction(durable=False) as connection:
@@ -297,12 +314,12 @@ class ChunkIndex(IndexDatabase):
     def add(
         self, epoch: int, domain: int, file: str, entries: Iterable[PackEntry]
     ) -> None:
-        """Durably index chunks that have already been synced to the pack
-        ``file``.
+        """Durably index chunks that were already synced to the pack ``file``.
 
-        :param epoch: the writer's epoch, which protects the rows from garbage
-            collection
-        :param domain: the deduplication domain to add the chunks to
+        :param epoch: the writer's logical start time; chunks stamped with it
+            are safe from garbage collection while the writer runs
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) to add the chunks to
         """
         with self.transaction() as connection:
             self.insert_chunks(connection, epoch, domain, file, entries)
@@ -317,7 +334,12 @@ class ChunkIndex(IndexDatabase):
     ) -> None:
         """Index chunks of the pack ``file`` inside the caller's transaction.
 
-        ``add`` describes the parameters.
+        :param epoch: the writer's logical start time; chunks stamped with it
+            are safe from garbage collection while the writer runs
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) to add the chunks to
+        :param entries: the headers of the chunks, which must already be synced
+            to the pack
         """
         entries = list(entries)
         if not entries:
@@ -402,6 +424,6 @@ class ChunkIndex(IndexDatabase):
             )
 
     def get_meta(self, key: str) -> Any:
-        """Return the value that ``set_meta`` stored under a key, or None."""
+        """Return the JSON value stored under a key in the index, or None."""
         rows = self.query('SELECT value FROM meta WHERE key = ?', (key,))
         return json.loads(rows[0][0]) if rows else None

@@ -21,14 +21,15 @@ NOTHING: Mapping[tuple[str, bytes], ChunkFilter] = types.MappingProxyType({})
 
 
 class GCRoot(NamedTuple):
-    """A root for garbage collection: a compact form of one image reference.
+    """An image whose chunks a garbage collection must keep.
 
-    :ivar manifest: hash of the manifest whose chunks must be kept
-    :ivar domain: the deduplication domain of these chunks
+    :ivar manifest: hash of the manifest that lists the chunks
+    :ivar domain: number of the deduplication domain (per-project or shared
+        chunk namespace) that contains the chunks
     :ivar is_copy: True if the image was downloaded, False if it was uploaded
         here
-    :ivar entry: hash of the pack entry that stores the reference itself, if
-        any
+    :ivar entry: hash of the pack entry that backs up the image's index record,
+        if any; it must be kept too
     """
 
     manifest: bytes
@@ -41,7 +42,11 @@ class GCRoot(NamedTuple):
 def group_by_manifest(
     refs: Iterable[GCRoot],
 ) -> Iterator[tuple[bytes, list[GCRoot]]]:
-    """Group references by manifest, and yield (manifest hash, references)."""
+    """Group the images that garbage collection must keep by manifest.
+
+    Yields (manifest hash, images), so that a shared manifest is read only
+    once.
+    """
     manifest = operator.attrgetter('manifest')
     for name, group in itertools.groupby(sorted(refs, key=manifest), manifest):
         yield name, list(group)
@@ -112,8 +117,12 @@ def mark(
     evictable: Container[tuple[str, bytes]],
     partial: Mapping[tuple[str, bytes], ChunkFilter] = NOTHING,
 ) -> tuple[MarkSet, MarkSet]:
-    """Mark the chunks in use whose hashes are in the range [low, high).
+    """Find the chunks in use, as the mark phase of garbage collection.
 
+    To limit memory use, only the chunks whose hashes are in [low, high) are
+    considered.
+
+    :param refs: the images whose chunks must be kept
     :param evictable: (image id, manifest hash) of the replicas that could be
         evicted
     :param partial: for partial replicas, maps (image id, manifest hash) to a

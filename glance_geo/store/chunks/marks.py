@@ -9,8 +9,10 @@ _MARK_BYTES = 6
 
 
 class MarkSet:
-    """A compact set of chunk hashes in the range [low, high), per
-    deduplication domain.
+    """A compact set of the chunk hashes that garbage collection must keep.
+
+    The set covers only hashes in [low, high), and tracks each deduplication
+    domain (per-project or shared chunk namespace) separately.
 
     Only the first seven bytes of each hash are stored. Two hashes collide with
     a probability of 2**-56, and a collision can only retain garbage, never
@@ -23,8 +25,12 @@ class MarkSet:
         self._sets: tuple[int, dict[int, set[bytes]]] = (-1, {})
 
     def add(self, domain: int, names: Iterable[bytes]) -> None:
-        """Mark chunk hashes in a domain, ignoring those outside the set's
-        range.
+        """Mark chunks as in use, so that garbage collection keeps them.
+
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) that uses the chunks
+        :param names: chunk hashes; those outside the interval of hashes that
+            this set covers are ignored
         """
         buckets = self._packed.get(domain)
         if buckets is None:
@@ -35,10 +41,13 @@ class MarkSet:
                 buckets[name[0]] += name[1:end]
 
     def has(self, domain: int, name: bytes) -> bool:
-        """Return True if a chunk hash is marked in a domain.
+        """Return True if the chunk with hash ``name`` is marked as in use.
 
-        Query hashes in sorted order: only the bucket of one leading byte is
-        unpacked at a time.
+        For speed, query hashes in sorted order: only the hashes that share one
+        leading byte are unpacked at a time.
+
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) to look in
         """
         if self._sets[0] != name[0]:
             self._sets = (name[0], {})
@@ -57,11 +66,13 @@ class MarkSet:
 
 
 def ranges(rows: int, rows_per_range: int) -> Iterator[tuple[bytes, bytes]]:
-    """Split the space of chunk hashes into ranges, and yield each as [low,
-    high).
+    """Split the space of chunk hashes into intervals [low, high).
+
+    Garbage collection processes one interval at a time, to limit its memory
+    use.
 
     :param rows: total number of chunks
-    :param rows_per_range: approximate maximum number of chunks in one range
+    :param rows_per_range: approximate maximum number of chunks in one interval
     """
     parts = max(1, -(-rows // rows_per_range))
     edges = [

@@ -77,7 +77,7 @@ class _NullView:
 
 
 class NullChunkStore:
-    """An always empty ``LocalChunks`` for a node without a chunk store.
+    """An always empty placeholder for a node without a chunk store.
 
     Attempts to write raise StoreUnusable.
     """

@@ -66,7 +66,8 @@ class PackEntry:
     """The parsed header of one entry in a pack file.
 
     :ivar name: hash of the uncompressed data
-    :ivar kind: ``DATA``, ``PART`` (of a manifest) or ``REFERENCE``
+    :ivar kind: ``DATA`` (image data), ``PART`` (a block of a manifest) or
+        ``REFERENCE`` (a record of which image an upload belongs to)
     :ivar offset: byte position of the data, after the header
     :ivar stored: size in the file, in bytes
     :ivar raw: uncompressed size in bytes
@@ -170,7 +171,8 @@ class PackWriter:
         header.
 
         :param name: hash of the uncompressed data
-        :param kind: ``DATA``, ``PART`` (of a manifest) or ``REFERENCE``
+        :param kind: ``DATA`` (image data), ``PART`` (a block of a manifest) or
+            ``REFERENCE`` (a record of which image an upload belongs to)
         :param stored: the data, encoded with ``codec``
         :param raw: uncompressed size in bytes
         """

@@ -25,13 +25,15 @@ _NAME = re.compile(r'read-([0-9a-f]{64})-([0-9]+)-[0-9a-f]{32}')
 def lock(
     store: StoreState, manifest: bytes, domains: Iterable[int]
 ) -> contextlib.ExitStack:
-    """Protect a manifest's chunks from garbage collection until the result is
-    closed.
+    """Protect an image's chunks from garbage collection during a read.
 
-    Never fails: a full or read-only disk must not prevent reads, which then
-    proceed without protection.
+    The protection lasts until the returned object is closed. The call never
+    fails: a full or read-only disk must not prevent reads, which then proceed
+    without protection.
 
-    :param domains: the deduplication domains in which the chunks are stored
+    :param manifest: hash of the manifest that lists the chunks
+    :param domains: the deduplication domains (per-project or shared chunk
+        namespaces) in which the chunks are stored
     """
     cleanup = contextlib.ExitStack()
     for domain in domains:
@@ -57,8 +59,10 @@ def _remove(store: StoreState, name: str) -> None:
 
 
 def locked(store: StoreState) -> Iterator[tuple[bytes, int]]:
-    """Yield (manifest hash, deduplication domain) for each running
-    download.
+    """Yield the images being read, which garbage collection must keep.
+
+    Each item is (manifest hash, number of the deduplication domain
+    (per-project or shared chunk namespace) that contains the chunks).
     """
     for path in store.directory.sessions.iterdir():
         match = _NAME.fullmatch(path.name)

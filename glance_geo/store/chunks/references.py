@@ -39,8 +39,10 @@ class Reference:
     """A record that protects the chunks of one image from garbage collection.
 
     :ivar manifest: hash of the manifest that lists the chunks
-    :ivar nonce: identifies the upload, or is ``COPY`` for a downloaded replica
-    :ivar domain: number of the deduplication domain that contains the chunks
+    :ivar nonce: identifies the upload, or is the constant ``COPY`` for a
+        downloaded replica
+    :ivar domain: number of the deduplication domain (per-project or shared
+        chunk namespace) that contains the chunks
     :ivar used: Unix time of the last read
     """
 
@@ -52,7 +54,17 @@ class Reference:
 
 
 def blob(image: str, manifest: bytes, nonce: str, project: str) -> bytes:
-    """Serialize the reference of an uploaded image for storage in a pack."""
+    """Serialize the record that says which image an upload belongs to.
+
+    This record, the image's reference, protects the chunks from garbage
+    collection. It is stored in a pack, so that it survives the loss of the
+    index.
+
+    :param manifest: hash of the image's manifest
+    :param nonce: distinguishes this upload from others of the same image
+    :param project: project to deduplicate with; '' for the data that all
+        projects share
+    """
     return (
         _BLOB.pack(_BLOB_MAGIC, image.encode(), manifest, nonce.encode())
         + project.encode()
@@ -60,9 +72,13 @@ def blob(image: str, manifest: bytes, nonce: str, project: str) -> bytes:
 
 
 def parse_blob(data: bytes) -> tuple[str, bytes, str, str]:
-    """Parse a serialized reference into (image id, manifest hash, nonce,
-    project).
+    """Parse a pack entry that says which image an upload belongs to.
 
+    Such an entry is a backup of the image's reference, the index record that
+    protects its chunks from garbage collection.
+
+    :returns: (image id, manifest hash, nonce that identifies the upload,
+        project to deduplicate with)
     :raises ManifestInvalid: the data is not a valid reference
     """
     try:
@@ -89,8 +105,9 @@ class References:
         self._epochs = epochs
 
     def all(self, image: str | None = None) -> list[Reference]:
-        """Return the references of one image, or of all images if ``image`` is
-        None.
+        """List the records that protect images from garbage collection.
+
+        :param image: id of the image to list; None lists all images
         """
         # A single statement for both cases would always scan the table.
         condition, arguments = (
@@ -106,11 +123,14 @@ class References:
         ]
 
     def list_complete(self, domain: int, limit: int) -> list[Reference]:
-        """Return up to ``limit`` references to complete images, most recently
-        used first.
+        """List completely stored images, as candidates for deduplication.
 
-        Searches the given deduplication domain and the one that all projects
-        share. Each manifest appears once.
+        The result has at most ``limit`` entries, one per manifest, most
+        recently used first.
+
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) to search, in addition to the one that all
+            projects share
         """
         return [
             Reference(*row)
@@ -125,10 +145,17 @@ class References:
     def stored_as(
         self, image: str, manifest: bytes, nonce: str
     ) -> tuple[int, bytes | None] | None:
-        """Return a reference's (deduplication domain, pack entry hash), or
-        None if absent.
+        """Look up where an image's reference is stored; None if it is absent.
 
-        The hash is None if the reference is not stored in a pack.
+        A reference is the index record that protects an image's chunks from
+        garbage collection.
+
+        :param nonce: identifies the upload, or is the constant ``COPY`` for a
+            downloaded replica
+        :returns: (number of the deduplication domain (per-project or shared
+            chunk namespace) that contains the chunks, hash of the pack entry
+            that backs up the reference); the hash is None if there is no such
+            entry
         """
         return next(
             iter(
@@ -142,8 +169,13 @@ class References:
         )
 
     def domains(self, images: Collection[str], manifest: bytes) -> list[int]:
-        """Return the deduplication domains in which any of the images
-        references a manifest.
+        """Return the deduplication domains that contain an image's chunks.
+
+        A deduplication domain is a numbered namespace of chunks that belongs
+        to one project, or is shared by all projects.
+
+        :param images: all image ids under which the data may be stored
+        :param manifest: hash of the image's manifest
         """
         placeholders = ','.join('?' * len(images))
         return [
@@ -168,16 +200,25 @@ class References:
         file: str,
         entries: Collection[PackEntry],
     ) -> None:
-        """Index a session's last chunks and its image reference, and end the
-        session.
+        """Commit a write: index its last chunks and its image, and end it.
 
-        A single transaction ensures that a reference's pack entry is never
-        indexed without the reference.
+        The image is recorded as a reference, which protects its chunks from
+        garbage collection and has a backup copy in a pack. A single
+        transaction ensures that this copy is never indexed without the
+        reference.
 
-        :param stored_as: hash of the pack entry that stores the reference
-        :param moved: True if an existing reference changes its deduplication
-            domain; it is not recreated if it was dropped meanwhile
+        :param session: id of the write session to end
+        :param nonce: identifies the upload, or is the constant ``COPY`` for a
+            downloaded replica
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) for the chunks
+        :param stored_as: hash of the pack entry that backs up the reference
+        :param moved: True if an existing reference moves to ``domain``; it is
+            not recreated if it was dropped meanwhile
+        :param epoch: the writer's logical start time; chunks stamped with it
+            are safe from garbage collection while the writer runs
         :param file: name of the pack that contains ``entries``
+        :param entries: the chunks that are not indexed yet
         :raises StoreUnusable: the session is no longer registered
         """
         with self._index.transaction() as connection:
@@ -225,11 +266,15 @@ class References:
         domain: int,
         stored_as: bytes | None = None,
     ) -> None:
-        """Add a reference that protects an image's chunks in a deduplication
-        domain.
+        """Add a record that protects an image's chunks from garbage
+        collection.
 
-        :param stored_as: hash of the pack entry that stores the reference;
-            without it, an existing reference is left unchanged
+        :param nonce: identifies the upload, or is the constant ``COPY`` for a
+            downloaded replica
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) that contains the chunks
+        :param stored_as: hash of the pack entry that backs up the record;
+            without it, an existing record is left unchanged
         """
         with self._index.transaction() as connection:
             connection.execute(
@@ -239,8 +284,12 @@ class References:
             )
 
     def add_replica(self, image: str, manifest: bytes, domain: int) -> None:
-        """Add a reference for a downloaded replica, unless the image already
-        references the manifest.
+        """Protect the chunks of a downloaded replica from garbage collection.
+
+        Does nothing if the image is already recorded with this manifest.
+
+        :param domain: number of the deduplication domain (per-project or
+            shared chunk namespace) that contains the chunks
         """
         if self.domains([image], manifest):
             return
@@ -273,9 +322,13 @@ class References:
             )
 
     def drop(self, image: str, manifest: bytes, nonce: str) -> None:
-        """Remove a reference, so that its chunks can be garbage-collected.
+        """Remove a record that protects an image from garbage collection.
 
-        Leases on the replica are removed together with its last reference.
+        An image has one such record for each upload or download. Leases on the
+        replica are removed together with the last record.
+
+        :param nonce: identifies the upload, or is the constant ``COPY`` for a
+            downloaded replica
         """
         with self._index.transaction() as connection:
             self._drop(connection, image, manifest, nonce)
@@ -305,10 +358,12 @@ class References:
         self._index.flag_garbage(connection)
 
     def convert_to_replica(self, image: str, manifest: bytes) -> None:
-        """Replace an image's upload references with one reference of a
-        downloaded replica.
+        """Treat an image that was uploaded here as a downloaded replica.
 
-        Does nothing if the references are in several deduplication domains.
+        Garbage collection may then reduce the image to a partial replica. The
+        records of the image's uploads are replaced with one record of a
+        download. Does nothing if the uploads are in several deduplication
+        domains (per-project or shared chunk namespaces).
         """
         with self._index.transaction() as connection:
             rows = connection.execute(
@@ -334,8 +389,13 @@ class References:
 
     # -- deletions --------------------------------------------------------
     def queue_check(self, image: str, manifest: bytes, nonce: str) -> None:
-        """Request the removal of a reference, which happens once the metadata
-        confirms it.
+        """Request the deletion of one upload or replica of an image.
+
+        The data stays protected from garbage collection until a later check
+        confirms that the image's metadata no longer lists it.
+
+        :param nonce: identifies the upload, or is the constant ``COPY`` for a
+            downloaded replica
         """
         with self._index.transaction() as connection:
             connection.execute(
@@ -346,11 +406,14 @@ class References:
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
-        """Remove those references of an image that the metadata no longer
-        needs.
+        """Release an image's deleted data for garbage collection.
 
-        :param listed: (manifest hash, nonce) of the locations in the image's
-            record
+        Each upload or downloaded replica has a reference that protects its
+        chunks. A reference is removed if the metadata no longer lists its
+        data, and either the image is deleted or the removal was requested.
+
+        :param listed: (manifest hash, nonce that identifies the upload) of
+            each location in the image's metadata
         :param deleted: True if every image with this id is permanently deleted
         :returns: number of references removed
         """
@@ -385,10 +448,11 @@ class References:
         return len(obsolete)
 
     def take_unchecked(self, limit: int) -> list[str]:
-        """Dequeue up to ``limit`` ids of images to compare with the metadata.
+        """Dequeue up to ``limit`` ids of images whose data may be obsolete.
 
-        An image is queued when it gains a reference or its deletion is
-        requested.
+        The caller compares each image with the metadata, to release the data
+        that is no longer needed. An image is queued when it is uploaded or
+        downloaded to this node, or when its deletion is requested.
         """
         images = [
             image
@@ -407,8 +471,10 @@ class References:
         return images
 
     def after(self, image: str, limit: int) -> list[str]:
-        """Return the next ``limit`` ids of referenced images that sort after
-        ``image``.
+        """Return one page of the sorted ids of the images in the store.
+
+        :param image: the page starts after this id
+        :param limit: maximum number of ids
         """
         return [
             image_id
@@ -443,13 +509,13 @@ class References:
         stored: int,
         damage: int,
     ) -> None:
-        """Cache the fact that all chunks of an image are stored, with their
-        number and size.
+        """Record that an image is completely stored, to avoid recounting it.
 
-        :param stored: total compressed size in bytes
-        :param damage: value of the quarantine counter before the chunks were
-            counted; the cache entry is valid only while the counter has this
-            value
+        :param chunks: number of the image's chunks
+        :param stored: their total compressed size in bytes
+        :param damage: value, before the chunks were counted, of the store's
+            counter that changes whenever a chunk is quarantined or restored;
+            the record is valid only while the counter has this value
         """
         with self._index.transaction(durable=False) as connection:
             # Skip the insert if the reference was removed meanwhile.

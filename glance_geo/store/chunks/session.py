@@ -82,13 +82,17 @@ class WriteSession:
         kind: int = packs.DATA,
         last: bool = False,
     ) -> None:
-        """Append a chunk that the caller has verified against its hash
-        ``name``.
+        """Append a chunk to the session's pack file.
 
-        :param stored: the data, encoded with ``codec``
+        :param name: hash of the uncompressed data, which the caller must have
+            verified
+        :param stored: the data, compressed with ``codec``
         :param raw: uncompressed size in bytes
-        :param last: do not flush, because this entry must be indexed together
-            with the image's reference
+        :param kind: type of the pack entry: image data, a block of a manifest,
+            or the record that says which image the chunks belong to
+        :param last: True for the final entry of a commit; suppresses the
+            automatic flush, so that the entry is indexed in the same
+            transaction as the image
         :raises StoreFull: there is not enough free space; abort the session
         """
         if name in self._unflushed:
@@ -132,8 +136,12 @@ class WriteSession:
         return _SPACE_CHECK_BYTES
 
     def put_blob(self, data: bytes, kind: int = packs.PART) -> bytes:
-        """Store a part of a manifest as a chunk, unless it exists, and return
-        its hash.
+        """Store a byte string as one chunk, and return its hash.
+
+        Nothing is written if the chunk already exists.
+
+        :param kind: type of the pack entry; by default, one of the blocks in
+            which a manifest is stored
         """
         name = manifest.name_of(data)
         if self.unknown([name]):
@@ -168,11 +176,14 @@ class WriteSession:
     ) -> None:
         """Make all written chunks durable, and end the session.
 
-        :param ref: (image id, manifest hash, nonce) of a reference to add,
-            which protects the chunks from garbage collection
-        :param moved: True to move an existing reference into this session's
-            deduplication domain; nothing is added if it no longer exists
-        :raises StoreFull, StoreUnusable: abort the session
+        :param ref: (image id, manifest hash, nonce that identifies the upload)
+            of the image to record as the user of the chunks, which protects
+            them from garbage collection
+        :param moved: True to reassign an already recorded image to this
+            session's project; nothing is recorded if the image was removed
+            meanwhile
+        :raises StoreFull, StoreUnusable: the commit failed, and the caller
+            must abort the session
         """
         if ref is None:
             self.flush()

@@ -162,8 +162,10 @@ class StoreState:
         return self.index.get_meta('statistics') or {}
 
     def check_reserve(self) -> None:
-        """Check that the disk has more free space than the 32 MiB kept for
-        deletions.
+        """Check that the disk has more than 32 MiB free.
+
+        That space is reserved so that images can still be deleted when the
+        store is full.
 
         :raises StoreFull: only that reserve is left
         """
@@ -211,8 +213,10 @@ class StoreState:
 
     # -- files ------------------------------------------------------------
     def dead_sessions(self) -> list[str]:
-        """Return the names of the session lock files whose process has
-        exited.
+        """Return the names of the lock files that dead processes left behind.
+
+        Each running read or write of the store holds such a file, to protect
+        its chunks from garbage collection.
         """
         return [
             path.name
@@ -222,8 +226,10 @@ class StoreState:
         ]
 
     def is_session_alive(self, session: str) -> bool:
-        """Return True if the process that started a session still holds its
-        lock.
+        """Return True if a read or write of the store is still running.
+
+        :param session: name of the lock file that the operation holds while
+            its process is alive
         """
         try:
             with open(self.directory.sessions / session, 'rb') as file:
@@ -235,7 +241,10 @@ class StoreState:
         return False
 
     def remove_session_file(self, session: str) -> None:
-        """Delete the lock file of a session, if it exists."""
+        """Delete the lock file of a finished read or write, if it exists.
+
+        :param session: name of the lock file
+        """
         (self.directory.sessions / session).unlink(missing_ok=True)
 
     def pack_files(self) -> list[Path]:

@@ -63,9 +63,10 @@ class SweepCounts:
         self.totals['images'] = len(images)
 
     def add_chunk(self, rows: list[tuple[Any, ...]], evictable: bool) -> None:
-        """Add one kept chunk to the totals.
+        """Count a chunk that garbage collection keeps in the statistics.
 
         :param rows: the chunk's index rows, one for each deduplication domain
+            (per-project or shared chunk namespace) that uses it
         :param evictable: True if only evictable replicas need the chunk
         """
         for pack, _, stored, raw in {row[2:6] for row in rows}:
@@ -77,10 +78,14 @@ class SweepCounts:
                 self.totals['evictable_bytes'] += stored
 
     def save(self, store: StoreState, garbage: int) -> None:
-        """Durably save the statistics and each pack's live bytes in the index.
+        """Durably save the results of a garbage collection in the index.
 
-        :param garbage: value of the index's garbage counter when the garbage
-            collection started
+        The results are the store's statistics and the bytes still needed in
+        each pack.
+
+        :param garbage: value, when the collection started, of the counter of
+            changes that may create garbage; a different value later shows that
+            another collection is needed
         """
         pack_numbers = store.index.packs()
         with store.index.transaction() as connection:
@@ -130,18 +135,20 @@ def sweep(
     partial: Mapping[tuple[str, bytes], ChunkFilter],
     counts: SweepCounts,
 ) -> None:
-    """Remove the index rows of chunks that no image and no running writer
-    needs.
+    """Remove unused chunks from the index, as part of garbage collection.
 
-    The removals become durable when the caller runs ``SweepCounts.save``.
+    A chunk is unused if no image and no running writer needs it. The removals
+    become durable when the caller saves ``counts`` to the index.
 
-    :param refs: all references of the store
-    :param min_epoch: rows of this epoch or later are kept for running writers
+    :param refs: all images whose chunks must be kept
+    :param min_epoch: logical start time of the oldest running writer; chunks
+        that were written or reused at or after that time are kept
     :param evictable: (image id, manifest hash) of the replicas that could be
         evicted; affects only the statistics
     :param partial: for partial replicas, maps (image id, manifest hash) to a
         predicate that selects the chunks to keep
-    :param counts: updated during the sweep, even if it fails
+    :param counts: statistics of kept and removed chunks, updated even if the
+        call fails
     :raises UnreadableManifests: a damaged manifest hides which chunks an image
         needs
     """

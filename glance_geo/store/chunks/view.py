@@ -197,8 +197,11 @@ class LocalChunkView:
         return chunks[name]
 
     def manifest(self) -> Manifest:
-        """Read and parse the root of the image's manifest, which lists its
-        segments.
+        """Read and parse the top level of the image's manifest.
+
+        This level, the root, holds the image size and lists the segments,
+        which are separately stored blocks that each list the chunks of one
+        byte range.
 
         :raises ChunkMissing: the root is not stored locally
         :raises ManifestInvalid: the root is malformed
@@ -206,9 +209,12 @@ class LocalChunkView:
         return manifest.parse_root(self.read(self._name))
 
     def segment(self, ref: SegmentRef) -> list[Extent]:
-        """Read one segment of the manifest, and return its extents (chunks and
-        zero runs).
+        """Return the chunks and runs of zeros in one byte range of the image.
 
+        A manifest is split into segments, which are separately stored blocks
+        that each describe one byte range.
+
+        :param ref: identifies the segment to read
         :raises ChunkMissing: the segment is not stored locally
         :raises ManifestInvalid: the segment is malformed
         """
@@ -217,12 +223,14 @@ class LocalChunkView:
     def walk(
         self, chunk_filter: ChunkFilter = all_chunks
     ) -> Iterator[tuple[list[bytes], bool]]:
-        """Yield (hashes, is_readable) for the manifest's root and then for
-        each segment.
+        """Yield the hashes of all chunks that the image needs, in batches.
 
-        Each list starts with the hash of that manifest part, followed by a
-        segment's data chunks. If the part cannot be read, the list has only
-        its hash. Only one segment is in memory at a time.
+        The manifest is itself stored as chunks: a root that lists segments,
+        each of which lists data chunks. One (hashes, is_readable) pair is
+        yielded for the root and one for each segment. The list starts with the
+        hash of the root or segment itself, followed by the segment's data
+        chunks. If the root or segment cannot be read, the list has only that
+        first hash. Only one segment is in memory at a time.
 
         :param chunk_filter: predicate that selects the data chunks to include
         """
@@ -246,16 +254,16 @@ class LocalChunkView:
     def chunk_counts(
         self, chunk_filter: ChunkFilter = all_chunks
     ) -> tuple[int, int, int]:
-        """Count the image's chunks that the local index lists, without reading
-        them.
+        """Count how many of the image's chunks are stored on this node.
 
-        The parts of the manifest count as chunks, so that an image of only
-        zeros can be complete too. A chunk counts once for each segment that
-        contains it.
+        The count uses the index, and does not read the data chunks. The blocks
+        in which the manifest is stored count as chunks, so that an image of
+        only zeros can be complete too. A data chunk counts once for each
+        manifest block that lists it.
 
         :param chunk_filter: predicate that selects the data chunks to count
         :returns: (chunks present, total chunks, stored bytes present); the
-            total is 0 if part of the manifest is missing
+            total is 0 if a block of the manifest is missing
         """
         present = total = stored = 0
         has_manifest = True
@@ -331,11 +339,15 @@ class LocalChunkView:
 
 
 class SnapshotView(LocalChunkView):
-    """A view of an image's chunks that ignores later changes to its
-    references.
+    """Reads an image's chunks even if the image is deleted or moved meanwhile.
 
-    :param domains: the fixed deduplication domains in which chunks are looked
-        up
+    Garbage collection uses this view to work on the state that it saw when it
+    started.
+
+    :param images: all image ids under which the data may be stored
+    :param name: hash of the image's manifest
+    :param domains: the fixed deduplication domains (per-project or shared
+        chunk namespaces) in which chunks are looked up
     """
 
     def __init__(

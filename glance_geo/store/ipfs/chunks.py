@@ -36,11 +36,11 @@ _FETCH_PIN = f'{PIN} fetch'
 
 
 class IPFSChunkPublisher:
-    """A ``ChunkPublisher`` that makes the chunks of images available through
-    IPFS.
+    """Makes the chunks of local images available to peers through IPFS.
 
-    :param refs: records the published images; the nonce of each reference is
-        the manifest hash in hex
+    :param refs: the persistent list of pinned content, in which each published
+        image is recorded with its manifest hash (in hex, in the ``nonce``
+        field)
     """
 
     def __init__(self, node: IPFSNode, refs: PinReferences):

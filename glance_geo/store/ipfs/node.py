@@ -40,8 +40,10 @@ _UPLOAD_TIMEOUT_FACTOR = 10
 class IPFSNode(NodeRPC):
     """A client for the files, blocks and pins of one IPFS node.
 
-    ``NodeRPC`` describes the parameters and the errors that every call can
-    raise.
+    The constructor takes the multiaddr of the node's RPC API, its credentials,
+    a CA file and a timeout. Every call can raise ``Unreachable`` (no response
+    in time), ``PeerRefused`` (credentials rejected), ``StoreFull`` (disk full)
+    or ``IPFSFailed`` (any other error response).
     """
 
     # -- the node ---------------------------------------------------------

@@ -68,13 +68,16 @@ class PinReferences:
         return self._pin
 
     def all(self) -> list[PinReference]:
-        """Return all references from this store's images to files in the IPFS
-        node.
-        """
+        """List which IPFS files are pinned for which images of this store."""
         return self._list_references(self._references_dir)
 
     def unpin_requests(self) -> list[PinReference]:
-        """Return the references whose removal has been requested."""
+        """Return the (image, IPFS file) entries that are waiting to be
+        unpinned.
+
+        Their deletion was requested, and takes effect once the image metadata
+        confirms that the file is no longer needed.
+        """
         return self._list_references(self._requests_dir)
 
     def _list_references(self, directory: str) -> list[PinReference]:
@@ -96,12 +99,13 @@ class PinReferences:
         return f'{ref.cid}.{ref.image}.{ref.nonce}'
 
     def check_space(self, size: int) -> None:
-        """Check that a replica of ``size`` bytes fits without using the upload
-        reserve.
+        """Check that the IPFS repository has space for a replica.
 
-        If it does not fit, the IPFS node's garbage collection runs first, at
-        most once an hour.
+        Replicas must not use the share of the repository that is reserved for
+        uploads. If the replica does not fit, the IPFS node's garbage
+        collection runs first, at most once an hour.
 
+        :param size: size of the replica in bytes
         :raises StoreFull: the replica does not fit
         """
         used, max_bytes = self._node.space()
@@ -131,13 +135,13 @@ class PinReferences:
         stopped: Callable[[], bool] = lambda: False,
         on_progress: Callable[[int], None] = lambda count: None,
     ) -> None:
-        """Download and pin a file in the IPFS node, and add an image's
-        reference to it.
+        """Download and pin an IPFS file, and record that an image needs it.
 
-        Safe to run again: an interrupted download resumes. The first callback
-        is polled, and aborts the download by returning True. The second
-        receives the number of bytes available so far.
+        Safe to run again: an interrupted download resumes.
 
+        :param ref: identifies the image and the file
+        :param stopped: polled regularly; return True to abort the download
+        :param on_progress: called with the number of bytes available so far
         :raises ChunkMissing: some blocks of the file could not be found
         """
         cid = cids.parse(ref.cid)
@@ -150,22 +154,33 @@ class PinReferences:
             self._node.pin(cid, self._pin)
 
     def request_unpin(self, ref: PinReference) -> None:
-        """Request the removal of a reference, which happens once the metadata
-        confirms it.
+        """Request that an IPFS file is no longer kept for an image.
+
+        The file stays pinned until a later check confirms that the image's
+        metadata no longer lists it.
+
+        :param ref: identifies the image and the file
         """
         self._node.make_directory(f'{self._requests_dir}/{self._name(ref)}')
 
     def unpin(self, ref: PinReference) -> None:
-        """Remove a reference, and unpin its file if no other reference needs
-        it.
+        """Record that an image no longer needs an IPFS file.
+
+        The file is unpinned unless another image or upload still needs it.
+
+        :param ref: identifies the image and the file
         """
         self._node.unlink(f'{self._references_dir}/{self._name(ref)}')
         self.release(ref.cid)
         self._node.unlink(f'{self._requests_dir}/{self._name(ref)}')
 
     def clear_unpin_request(self, ref: PinReference) -> None:
-        """Clear the removal request of a reference, without changing the
-        reference.
+        """Discard a pending request to unpin an image's IPFS file.
+
+        Neither the pin nor the record that the image needs the file is
+        changed.
+
+        :param ref: identifies the image and the file
         """
         self._node.unlink(f'{self._requests_dir}/{self._name(ref)}')
 
@@ -182,12 +197,13 @@ class PinReferences:
         return any(ref.cid == cid for ref in self.all())
 
     def repair(self) -> Sequence[str]:
-        """Pin referenced files that lost their pin, and unpin orphaned files.
+        """Make the IPFS node's pins match the files that images need.
 
-        An orphan is a pin that has had no reference for an hour, for example
-        after a crashed upload.
+        Needed files that lost their pin are pinned again. A file that this
+        store pinned is unpinned once no image has needed it for an hour, for
+        example after a crashed upload.
 
-        :returns: the CIDs of referenced files that can no longer be found
+        :returns: the CIDs of needed files that can no longer be found
         """
         referenced = {ref.cid for ref in self.all()}
         pinned = self._node.pins()
