@@ -236,8 +236,12 @@ class Agent:
     def claim_home(self, image_id: str) -> None:
         """Make this site the home site of an image that has no data yet.
 
-        The home site accepts the image's upload. See ``home.claim`` for the
-        protocol and its errors.
+        Only the home site accepts the image's upload, so the current home site
+        is asked to hand over that role. Idempotent.
+
+        :raises HomeUnreachable: the home site is unreachable or is not a peer
+        :raises PeerRefused: the home site has already started an upload or
+            import
         """
         home.claim(self._records, self.peers, self.site, image_id)
 

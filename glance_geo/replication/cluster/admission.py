@@ -43,8 +43,9 @@ REVOKED_KEYS = 'revoked keys'
 
 
 def vouched_sites(record: Record) -> Iterable[str]:
-    """Return the sites that a site record vouches for: its configured peers
-    and the sites that it invited.
+    """Return the sites that a site's record declares as trusted.
+
+    These are the site's configured peers and the sites that it invited.
     """
     peers = (resolved_values(record).get('site') or {}).get('peers') or ()
     return {*peers, *invited_by(record)}
@@ -128,13 +129,15 @@ def trusted_sites(
 def peers_to_list(
     site: str, peers: Collection[str], site_records: Iterable[Record]
 ) -> Collection[str]:
-    """Return the subset of ``peers`` that a site must list in its record for
-    all of them to be trusted transitively.
+    """Choose the peers that a site lists as trusted in its record.
 
-    If hundreds of sites all listed each other, every record would hold
-    hundreds of names. Each site therefore always lists its next few peers on a
-    ring, and lists other peers only if they cannot be reached through those.
+    Trust is transitive, so a subset of ``peers`` is enough for all of them to
+    be trusted. If hundreds of sites all listed each other, every record would
+    hold hundreds of names. Each site therefore always lists its next few peers
+    on a ring, and lists other peers only if they cannot be reached through
+    those.
 
+    :param peers: the names of the site's configured peers
     :param site_records: the site records that are stored locally
     """
     if len(peers) <= _NAMED:
@@ -175,14 +178,15 @@ def peers_to_list(
 def take_over(
     records: SiteRecords, own: str, site: str, named: Collection[str]
 ) -> list[str]:
-    """Vouch for the sites that are trusted only through ``site``, which is
-    about to be retired.
+    """Keep trusting the sites that depend on a site about to be retired.
 
-    Otherwise these sites would be rejected after the retirement. Idempotent.
+    Trust is transitive, so sites that are trusted only through ``site`` would
+    be rejected after its retirement. This function lists them as trusted in
+    this site's own record. Idempotent.
 
     :param own: name of this site
     :param named: the sites in this site's ``peers`` option
-    :returns: the names of the sites that this site now vouches for
+    :returns: the names of the sites that were trusted only through ``site``
     """
     site_records = list(records.list('site'))
     rest = [record for record in site_records if record.id != site]
@@ -220,10 +224,11 @@ def check_certificate(record: Record | None, certificate: Certificate) -> None:
 
 
 def check_peer(records: SiteRecords, peer: Certificate) -> None:
-    """Check the certificate of a remote site against that site's record.
+    """Check that a remote site's certificate is still acceptable.
 
-    :raises PeerRefused: the certificate is not a member certificate, has
-        expired or is revoked
+    :param records: provides the site's record, which stores revocations
+    :raises PeerRefused: the certificate has expired, is revoked, or is an
+        invitation that is only valid for joining
     """
     certificates.check_member(peer)
     try:
@@ -295,8 +300,11 @@ class Admission:
             )
 
     def expect(self, site_hosts: Iterable[tuple[str, str]]) -> None:
-        """Set ``hosts`` from the peers' addresses, omitting hosts that several
-        sites share.
+        """Record the host from which each peer is expected to connect.
+
+        The resulting ``hosts`` attribute lets the error message for a failed
+        TLS handshake name the site. Hosts that several sites share are
+        omitted.
 
         :param site_hosts: pairs of site name and host name or IP address
         """
@@ -349,7 +357,9 @@ class Admission:
         return self.nodes.get(site) or membership.nodes_of(None, site)
 
     def reached(self, site: str) -> Sequence[Address]:
-        """Return the addresses of a site's nodes, or an empty list if fewer
+        """Return the addresses that a client of a site can fail over to.
+
+        These are the addresses of the site's nodes. The list is empty if fewer
         than two are known.
         """
         nodes = self.nodes.get(site, {})
@@ -359,8 +369,9 @@ class Admission:
         return addresses if len(addresses) > 1 else []
 
     def refresh(self) -> Mapping[str, str]:
-        """Reload the site records, and return the trusted sites as ``sites``
-        does.
+        """Reload the site records now, and return the trusted sites.
+
+        :returns: maps each trusted site to a site that vouches for it
         """
         with self._lock:
             self._read_sites()

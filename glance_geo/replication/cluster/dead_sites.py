@@ -36,11 +36,13 @@ def _seconds(noted: Mapping[str, int]) -> dict[str, float]:
 
 
 class DeadSiteDetector:
-    """Tracks how long other sites have been unreachable, and reports those
-    that count as dead. Thread-safe.
+    """Detects sites that have been unreachable long enough to be dead.
 
-    :param local_state: this site's local state, in which downtimes are
-        persisted
+    The replicas at a dead site no longer count. Thread-safe.
+
+    :param local_state: key-value store that is private to this site, in which
+        downtimes are persisted
+    :param syncs: provides the reachability of each peer
     :param reached_by: returns another site that is known to reach a peer, or
         None
     :ivar dead_after: seconds of downtime after which a site is dead; 0 means

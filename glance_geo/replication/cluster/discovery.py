@@ -43,14 +43,15 @@ _NEXT_SECONDS = 1.0
 def select_peers(
     trusted: Mapping[str, str], addresses: Mapping[str, Address], limit: int
 ) -> dict[str, Address]:
-    """Select at most ``limit`` discovered sites as peers, and return their
-    addresses.
+    """Choose up to ``limit`` discovered sites as peers.
 
-    The selection is round-robin over the vouching sites, so a site that
-    invents sites displaces only those that it vouches for.
+    A site is trusted if another trusted site vouches for it. The selection is
+    round-robin over the vouching sites, so that a malicious site cannot crowd
+    out the others by vouching for many fictitious sites.
 
     :param trusted: maps each trusted site to the site that vouches for it
     :param addresses: the advertised addresses; sites without one are skipped
+    :returns: the address of each chosen site
     """
     by_voucher: dict[str, list[str]] = {}
     for site, voucher in trusted.items():

@@ -40,12 +40,16 @@ def position(record: Record | None) -> Position | None:
 
 
 class Distances:
-    """Estimates the round-trip time to each peer from the sites' published
-    network coordinates.
+    """Estimates the round-trip time to peers without measuring it.
 
-    :param records: record store that writes only on the leader node (see
-        ``leader_tasks.leader_only``)
-    :param syncs: the per-site synchronizers, whose ``estimate`` is set
+    The estimates are computed from the network coordinates that each site
+    publishes in its record.
+
+    :param site: name of this site
+    :param records: record store that applies updates only while this node is
+        its site's leader
+    :param syncs: the replication state of each peer site, whose ``estimate``
+        attribute receives the result
     :ivar is_planned: returns True if placement needs the distances between
         other sites
     """

@@ -72,11 +72,14 @@ class Invitations:
         self._admission = admission
 
     def offer(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Store an invitation, replacing any earlier one for the same site
-        name.
+        """Store an invitation that allows a new site to join the cluster.
 
-        :param document: has the keys ``site``, ``issued``, ``ends`` and
-            ``sealed``; see ``STATE_KEY``
+        It replaces any earlier invitation for the same site name.
+
+        :param document: has the keys ``site`` (the invited site's name),
+            ``issued`` (issue time of the token's certificate) and ``ends``
+            (expiry), both in microseconds since 1970, and ``sealed`` (the new
+            site's encrypted credentials)
         :returns: an empty response
         :raises PeerRefused: a site with this name already exists
         """

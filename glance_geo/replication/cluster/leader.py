@@ -92,8 +92,9 @@ class NodeHeartbeat:
         return self._nodes.list_nodes()
 
     def join(self) -> None:
-        """Add this node to its site's node registry; see
-        ``SiteNodes.join``.
+        """Register this node and its address as a running node of its site.
+
+        :raises ConfigurationInvalid: another agent runs under the same name
         """
         self._nodes.join(self._address())
 
@@ -129,8 +130,13 @@ class NodeHeartbeat:
 def own_nodes(
     site: str, admission: Admission, presence: NodeHeartbeat
 ) -> dict[NodeName, Node]:
-    """Return the nodes of this site: those in the node registry, and those
-    known only from the site record.
+    """Return all known nodes of this site, by name.
+
+    :param site: name of this site
+    :param admission: provides the nodes listed in the site's record, which may
+        include nodes that are not registered
+    :param presence: provides the nodes that have registered by sending
+        heartbeats
     """
     advertised = admission.nodes_of(site)
     return {

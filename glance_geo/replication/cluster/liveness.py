@@ -99,8 +99,11 @@ class LivenessMonitor:
         return _WATCH_SECONDS
 
     def status(self, sync: PeerSync) -> dict[str, Any]:
-        """Return a peer's cached ``state`` and ``reached_by`` for the agent
-        status. Both are None before the first contact.
+        """Return a peer's cached liveness for the agent's status report.
+
+        :returns: ``state`` (``alive``, ``suspect`` or ``down``) and
+            ``reached_by`` (another site that reaches the peer although this
+            site cannot, or None). Both are None before the first contact.
         """
         liveness = None
         if sync.reachable:

@@ -120,8 +120,10 @@ def members(records: RecordReader, named: Iterable[str]) -> list[str]:
 
 
 def all_support_index_pages(records: RecordReader) -> bool:
-    """Return True if every member site advertises support for replica index
-    pages (compacted replica reports).
+    """Return True if all member sites can read replica index pages.
+
+    An index page is a compact record that lists many replicas, in place of one
+    record per replica. Each site advertises its support in its site record.
 
     :raises RecordCorrupt, RecordTooNew: a site record is unreadable
     """
@@ -140,8 +142,12 @@ def leaving(record: Record | None) -> bool:
 
 
 def set_leaving(records: SiteRecords, site: str, leaves: bool) -> bool:
-    """Set or clear the draining flag in a site's record. Return True if the
-    flag changed.
+    """Mark a site as draining its replicas, or clear that mark.
+
+    A draining site hands off its replicas to other sites before a shutdown.
+
+    :param leaves: True to set the mark in the site's record, False to clear it
+    :returns: True if the mark changed
     """
     if leaving(records.get('site', site)) is leaves:
         return False
@@ -150,11 +156,12 @@ def set_leaving(records: SiteRecords, site: str, leaves: bool) -> bool:
 
 
 def learn(records: SiteRecords, encoded: bytes) -> bool:
-    """Merge this site's own record, as sent by a peer that rejects this site
-    as retired.
+    """Learn of this site's retirement from a peer that rejects it.
 
-    Because the record is merged, an outdated copy cannot undo a readmission.
+    The peer's copy of this site's record is merged into the local one, so an
+    outdated copy cannot undo a readmission.
 
+    :param encoded: the peer's copy of this site's record
     :returns: True if the local record changed
     :raises PeerMisbehaved: the peer sent a different or invalid record
     """
@@ -165,10 +172,12 @@ def learn(records: SiteRecords, encoded: bytes) -> bool:
 def retired_write_message(
     records: SiteRecords, site: str, since: Mapping[str, Any]
 ) -> str:
-    """Return the error message for writes at a retired site, with recovery
-    instructions.
+    """Return the error message for writes at a retired site.
 
-    :param since: the retirement details from ``retired``
+    The message includes instructions for rejoining the cluster.
+
+    :param since: the retirement details from the site's record, such as ``by``
+        (the site that retired it)
     """
     return (
         f'site {site} was retired at site {since["by"]} and no longer '
@@ -202,10 +211,10 @@ def mark(records: SiteRecords, site: str, marker: Path) -> None:
 
 
 def refusal(records: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
-    """Return the error message with which requests from a retired site are
-    rejected.
+    """Return the error message for rejecting a retired site's requests.
 
-    :param since: the retirement details from ``retired``
+    :param since: the retirement details from the site's record, such as ``by``
+        (the site that retired it)
     """
     return (
         f'site {site} was retired at site {since["by"]}. '
@@ -216,9 +225,11 @@ def refusal(records: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
 def rejoin_instructions(
     records: SiteRecords, site: str, since: Mapping[str, Any]
 ) -> str:
-    """Return operator instructions for making a retired site a member again.
+    """Return operator instructions for rejoining after a retirement.
 
-    :param since: the retirement details from ``retired``
+    :param site: name of the retired site
+    :param since: the retirement details from the site's record: ``by`` (the
+        site that retired it) and, after readmission, ``admitted``
     """
     admitted = since.get('admitted')
     by = (admitted or since)['by']

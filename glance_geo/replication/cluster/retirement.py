@@ -41,11 +41,11 @@ class SoleReplica:
 def find_sole_replicas(
     records: RecordReader, site: str, skip_unreadable: bool = False
 ) -> list[SoleReplica]:
-    """Return the images whose data would be lost if a site were retired.
+    """Return the images whose data would be lost by retiring a site.
 
     These are images at that site for which no other member site has a complete
-    replica, and the other sites together have too few shards. Images with an
-    HTTP location are never lost.
+    replica, and the other sites together have too few erasure-coded fragments
+    (shards) to rebuild the data. Images with an HTTP location are never lost.
 
     :param skip_unreadable: ignore unreadable records instead of failing
     :raises PeerRefused: a record is unreadable, so the result is unknown
@@ -192,11 +192,13 @@ def retire(
 def incarnations_with_missing_writes(
     site: str, wrote: Context, seen: Context
 ) -> list[str]:
-    """Return the incarnations (writer IDs) of ``site`` that have writes
-    missing from ``seen``.
+    """Find out whether a site has writes that another site lacks.
 
+    :param site: name of the site that made the writes
     :param wrote: the version vector of ``site``
     :param seen: the version vector of the site that may be missing writes
+    :returns: the incarnations of ``site`` (the IDs under which it writes, used
+        as version vector keys) that have writes missing from ``seen``
     """
     return [
         name
@@ -218,7 +220,10 @@ def release(records: SiteRecords, site: str, by: str, vector: object) -> None:
 
 
 def remove_replica_reports(records: SiteRecords, of: str, name: str) -> None:
-    """Mark all replica reports of a site or node as removed.
+    """Record that a site or node no longer stores any replicas.
+
+    Every record in which the site or node reported replicas is marked as
+    removed.
 
     :param of: ``'site'`` or ``'node'``
     :param name: name of the site or node

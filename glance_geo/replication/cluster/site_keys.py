@@ -28,8 +28,9 @@ error from reading the key file, if any.
 
 
 def no_keys() -> tuple[KeyFingerprints, str | None]:
-    """Return an empty set of location keys and no error, for a site without a
-    key file.
+    """Report no keys for signing image locations, and no error.
+
+    This is the key provider for a site without a key file.
     """
     return {}, None
 
@@ -37,11 +38,14 @@ def no_keys() -> tuple[KeyFingerprints, str | None]:
 def difference(
     own: KeyFingerprints, remote: KeyFingerprints | None
 ) -> dict[str, Any]:
-    """Compare another site's location key fingerprints with this site's.
+    """Compare two sites' keys for signing image location URLs.
 
-    :param remote: the other site's keys; None gives ``{'unreported': True}``
-    :returns: key IDs under ``missing``, ``extra`` and ``different``; empty if
-        the keys match
+    :param own: the fingerprints of this site's keys, by key ID
+    :param remote: the same for the other site; None gives ``{'unreported':
+        True}``
+    :returns: lists of key IDs under ``missing`` (only at this site), ``extra``
+        (only at the other site) and ``different`` (unequal fingerprints);
+        empty if the keys match
     """
     if remote is None:
         return {'unreported': True}
@@ -58,8 +62,14 @@ def difference(
 
 
 class SiteKeys:
-    """Publishes the fingerprints of the location signing keys that this site
-    accepts, and compares them with other sites'.
+    """Detects sites that accept different keys for signed image URLs.
+
+    It publishes the fingerprints of this site's location signing keys, and
+    compares them with those of the other sites. Operators use the result to
+    follow a key rotation.
+
+    :param keys: returns the fingerprints by key ID, and any error from reading
+        the key file
     """
 
     def __init__(self, site: str, records: SiteRecords, keys: Keys):
@@ -68,8 +78,10 @@ class SiteKeys:
         self._keys = keys
 
     def announce(self) -> None:
-        """Write this site's location key fingerprints to its record if they
-        have changed.
+        """Publish the fingerprints of this site's URL signing keys.
+
+        They are written to the site's record if they have changed, so that
+        other sites can compare them with their own.
         """
         present = dict(self._keys()[0])
         # No keys means that the file is unreadable, so the published keys may
@@ -86,8 +98,11 @@ class SiteKeys:
             )
 
     def status(self) -> dict[str, Any]:
-        """Return the ``accepted`` key IDs, the key file's ``error``, and the
-        ``mismatches`` with each other site.
+        """Return the status of the keys that sign image location URLs.
+
+        :returns: ``accepted`` (the IDs of this site's keys), ``error`` (from
+            reading the key file, or None) and ``mismatches`` (the differences,
+            for each site that has other keys)
         """
         own, error = self._keys()
         differences = {

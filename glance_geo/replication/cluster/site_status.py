@@ -77,10 +77,11 @@ class SiteRecordPublisher:
         self.marker: Path | None = None
 
     def announce(self) -> None:
-        """Write this site's address, peers, release and free space to its
-        record if they have changed.
+        """Publish this site's address, peers, release and free space.
 
-        Does nothing while the site's metadata is stale.
+        They are written to the site's record if they have changed. Nothing is
+        written while the local metadata is marked as stale and must first
+        catch up with other sites.
 
         :raises ConfigurationInvalid: another agent runs under this site's name
         """

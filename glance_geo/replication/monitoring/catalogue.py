@@ -115,11 +115,10 @@ class Catalogue:
             return list(self._conflicts)
 
     def recheck_conflicts(self) -> None:
-        """Recheck the next batch of records with conflicts; drop resolved
-        ones.
+        """Remove resolved conflicts from the index, one batch per call.
 
-        Anti-entropy can resolve a conflict without a write that the record
-        watcher would report.
+        This periodic check is needed because anti-entropy can resolve a
+        conflict without a write that would update the index.
         """
         with self._lock:
             keys = dict(
@@ -190,18 +189,26 @@ class Catalogue:
             return list(itertools.islice(reversed(self._transferring), PAGE))
 
     def transfer_sequence(self, image: str) -> int | None:
-        """Return the sequence number of an image's latest transfer report.
+        """Return a number that changes with each report of an image download.
 
+        Comparing two results shows whether a site has reported download
+        progress in between.
+
+        :param image: the image ID
         :returns: None if the image is not listed as being transferred
         """
         return self._transferring.get(image)
 
     def finish_transfer(self, image: str, sequence: int | None) -> None:
-        """Remove an image from the active transfers, unless a newer report
-        exists.
+        """Remove an image from the list of downloads in progress.
 
-        :param sequence: the result of ``transfer_sequence`` from before the
-            caller checked that no site is downloading the image
+        The image stays listed if a site has reported new progress in the
+        meantime.
+
+        :param image: the image ID
+        :param sequence: sequence number of the image's latest progress report,
+            read before the caller checked that no site is downloading the
+            image
         """
         with self._lock:
             if self._transferring.get(image) == sequence:

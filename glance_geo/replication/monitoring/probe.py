@@ -66,10 +66,12 @@ class Probe:
         raise errors.GeoError(f'{reason}: see the log of glance-geo-agent')
 
     def responds(self) -> bool:
-        """Block until a status collection ends, even with an error; return
-        True.
+        """Check that the agent is not hung, by waiting for its status.
 
-        There is no timeout. Returns False if the collection was cancelled.
+        There is no timeout, so the call blocks for as long as the agent hangs.
+
+        :returns: True once the status collection ends, even with an error;
+            False if it was cancelled
         """
         try:
             self._current()[0].exception()

@@ -93,8 +93,12 @@ def by_direction(path: str) -> Reader:
 
 
 def by_peer(name: str) -> Reader:
-    """Create a metric reader for the field ``name`` of each non-retired
-    peer.
+    """Create a function that extracts a per-peer metric from the status.
+
+    The function yields one sample, labelled with the site name, for each peer
+    that is not retired.
+
+    :param name: the field of a peer's status that contains the value
     """
     return lambda status: (
         ((peer['site'],), peer[name])
@@ -104,7 +108,11 @@ def by_peer(name: str) -> Reader:
 
 
 def ms_to_seconds(read: Reader) -> Reader:
-    """Wrap a metric reader so that it converts milliseconds to seconds."""
+    """Convert a metric's samples from milliseconds to seconds.
+
+    :param read: extracts samples in milliseconds from the agent's status
+    :returns: a function that extracts the same samples in seconds
+    """
     return lambda status: (
         (labels, milliseconds / 1000)
         for labels, milliseconds in read(status)
@@ -149,20 +157,20 @@ def build(status: Status) -> Samples:
 
 
 def nodes(status: Status) -> Samples:
-    """Yield the number of this site's nodes in each state."""
+    """Yield metric samples that count this site's nodes by state."""
     yield from collections.Counter(
         (node['state'],) for node in status.get('nodes', {}).values()
     ).items()
 
 
 def worker_ages(status: Status) -> Samples:
-    """Yield the seconds since each background worker last finished a run."""
+    """Yield a metric sample per worker: seconds since its last run ended."""
     for worker in status.get('workers', ()):
         yield (worker['name'],), worker['last_run_seconds_ago']
 
 
 def worker_failures(status: Status) -> Samples:
-    """Yield for each background worker whether it is currently failing."""
+    """Yield a metric sample per worker: whether it is currently failing."""
     for worker in status.get('workers', ()):
         yield (worker['name'],), worker['error'] is not None
 
@@ -184,13 +192,22 @@ def ambiguous_commits(status: Status) -> Samples:
 
 
 def read_chunks(status: Status) -> Samples:
-    """Yield the counts of chunks that image reads found locally or missed."""
+    """Yield metric samples for the chunk hits and misses of image reads.
+
+    The label is ``local`` for chunks that were stored on this node, and
+    ``missing`` for the others.
+    """
     for result in ('local', 'missing'):
         yield from _walk(status, ('reads', f'chunks_{result}'), (result,))
 
 
 def ipfs_pending(status: Status) -> Samples:
-    """Yield the set of images that are not yet pinned or published in IPFS."""
+    """Yield the metric sample for images that are waiting for IPFS.
+
+    The sample has no labels. Its value is the set of images that are not yet
+    pinned or published, which is exported as a count. Nothing is yielded if
+    the status has no IPFS section.
+    """
     if ipfs := status.get('ipfs'):
         pinning = ipfs.get('pins', {}).get('pinning', ())
         yield (), {*pinning, *ipfs.get('unpublished', ())}

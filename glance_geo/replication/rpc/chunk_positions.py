@@ -48,10 +48,13 @@ def encode_selection(
 
 
 def parse_swarm_info(last: bytes) -> SwarmInfo:
-    """Parse which chunks a peer has sent to other nodes that download the same
-    image.
+    """Parse a peer's list of chunks that it sent to other downloaders.
 
-    :param last: the final frame of a ``/v1/parts`` response
+    The caller can fetch these chunks from those nodes, which download the same
+    image, and so reduce the load on the peer.
+
+    :param last: the final frame of the peer's response to a chunk request
+        (``/v1/parts``)
     :raises PeerMisbehaved: the frame is malformed
     """
     message = framing.unpack(last, framing.RECORD_MAXIMUM)
@@ -75,9 +78,10 @@ def parse_swarm_info(last: bytes) -> SwarmInfo:
 
 
 def parse_swarm_size(last: bytes) -> int:
-    """Return the number of other nodes that are downloading the same image.
+    """Parse how many other nodes download the same image from a peer.
 
-    :param last: the final frame of the response to the first request of a read
+    :param last: the final frame of the peer's response to the request that
+        starts a read, for the manifest and the first chunks
     :raises PeerMisbehaved: the frame is malformed
     """
     message = framing.unpack(last, framing.RECORD_MAXIMUM)

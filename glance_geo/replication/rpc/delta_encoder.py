@@ -139,18 +139,20 @@ class DeltaEncoder:
         is_read: bool,
         chunks: Iterator[bytes],
     ) -> Iterator[bytes]:
-        """Yield one frame per chunk, containing a delta if that is much
-        smaller.
+        """Encode chunks for a response, as deltas where that saves space.
 
-        The frame format is described in ``rpc.delta_frames``. An empty chunk
-        yields an empty frame.
+        One frame is yielded per chunk. It contains a delta against similar
+        chunks that the requester has if that is much smaller, and otherwise
+        the chunk itself (see ``rpc.delta_frames`` for the format). An empty
+        chunk yields an empty frame.
 
-        :param manifest: name of the requested image's manifest
-        :param target: index of that manifest
+        :param manifest: hash of the requested image's manifest
+        :param target: provides the chunk list of that manifest
         :param bases: images that both nodes store, by their position in the
             request
-        :param is_read: a user's download is waiting, so do not wait for the
-            similarity index
+        :param is_read: a user's download is waiting, so do not wait until the
+            chunks of ``bases`` have been indexed by similarity
+        :param chunks: the data of the chunks to send
         """
         index = self._index(manifest, target, list(bases.values()))
         if index is not None and not is_read:

@@ -89,17 +89,18 @@ class PeerClient(PeerHTTPClient):
         bootstrap: bool | str = False,
         **continuation: Any,
     ) -> Iterator[framing.FrameReader]:
-        """Request one page of the records that have writes newer than a
-        version vector.
+        """Request one page of the records that are newer than ``vector``.
 
         The context manager yields a reader whose frames are encoded records.
         Its final frame is the page trailer, which contains the peer's version
         vector.
 
-        :param bootstrap: True if this site is reinitializing, even if it was
-            retired; ``framing.FETCH`` if it is about to
-        :param continuation: extra request fields, such as the ``marked``
-            position from the previous page
+        :param vector: version vector of the writes that the caller already has
+        :param bootstrap: True if this site is reinitializing its metadata from
+            the peer, even if it was retired; ``framing.FETCH`` for the
+            download that precedes this
+        :param continuation: extra request fields, such as ``marked``, the
+            position at which the previous page ended
         """
         extra_fields = {'bootstrap': bootstrap, **continuation}
         address = self._local_address()
@@ -164,20 +165,27 @@ class PeerClient(PeerHTTPClient):
             yield frames
 
     def digest(self, message: dict[str, Any]) -> dict[str, Any]:
-        """Request a summary of the peer's records, to compare them with the
-        local ones.
+        """Request a summary of the peer's records, for anti-entropy.
 
-        ``anti_entropy.answer`` defines the fields of the request and the
-        response.
+        :param message: without an ``index`` key, requests the peer's version
+            vector and the names of its record indexes. With ``index``,
+            ``after`` and ``until``, requests a digest of the records between
+            these positions of that index.
+        :returns: the unvalidated response; ``anti_entropy.answer`` defines all
+            fields
         """
         return self.ask('/v1/digest', message)
 
     def ranges(self, sums: Mapping[str, bytes]) -> object:
-        """Compare Merkle ranges of records with the peer, for anti-entropy.
+        """Ask the peer which groups of records differ, for anti-entropy.
 
-        :param sums: the local checksums of the subranges of each range
-        :returns: the peer's unvalidated reply (see ``merkle_ranges``), or None
-            if it has not scanned its records yet
+        A group (range) is a Merkle tree node: the records whose key hash
+        starts with a given prefix.
+
+        :param sums: maps each prefix to the concatenated local checksums of
+            its child nodes
+        :returns: the peer's unvalidated description of the child nodes that
+            differ, or None if it has not scanned its records yet
         """
         return self.ask('/v1/ranges', {'ranges': dict(sums)}).get('ranges')
 

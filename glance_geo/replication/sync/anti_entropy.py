@@ -63,15 +63,14 @@ class AuditResult:
 
 
 class FullScanAudit:
-    """Compares all local records with a peer's, batch by batch, and repairs
-    the local ones.
+    """Repairs the local records by comparing all of them with a peer's.
 
-    Both sites read the same range of an index for each batch. An interrupted
-    audit resumes at the current batch. The peer repairs itself in its own
-    audit.
+    For each batch, both sites read the same consecutive records from their
+    metadata backends and compare digests. An interrupted audit resumes at the
+    current batch. The peer repairs itself in its own audit.
 
-    :param ask: queries a third site for its latest write, to verify the peer's
-        claims
+    :param ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
     """
 
     def __init__(
@@ -172,8 +171,10 @@ class FullScanAudit:
 def conclude(
     records: SiteRecords, peer: PeerClient, result: AuditResult
 ) -> None:
-    """Finish an audit: count the unreadable records into ``result``, and log
-    any repairs.
+    """Complete the result of an anti-entropy audit, and log any repairs.
+
+    :param peer: the peer with which the records were compared
+    :param result: receives the number of local records that remain unreadable
     """
     result.unreadable = len(records.unreadable)
     if result.merged or result.dropped:
@@ -195,8 +196,9 @@ def _up_to(
 
 
 def audit(records: SiteRecords, peer: PeerClient) -> AuditResult:
-    """Compare all local records with a peer's, and repair the local ones; see
-    ``FullScanAudit``.
+    """Compare all local records with a peer's, and repair the local ones.
+
+    Both sites read all of their records, in batches.
 
     :raises Unreachable: the peer did not respond; repairs made so far are kept
     """
@@ -209,13 +211,17 @@ def audit(records: SiteRecords, peer: PeerClient) -> AuditResult:
 def answer(
     records: SiteRecords, document: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Handle a peer's anti-entropy request.
+    """Answer a peer's request for a summary of this site's records.
 
-    Without ``index`` in the request, return this site's incarnation, version
-    vector and index names. Otherwise return, for a range of that index, the
-    combined digest, the number of records (``counts``) or each record's digest
-    (``each``).
+    The peer uses the summary for anti-entropy. If the request has no
+    ``index``, the response contains this site's current writer ID
+    (``incarnation``), its version vector and the names of its record indexes.
 
+    Otherwise the response describes the records of that index between the
+    positions ``after`` and ``until``: their combined digest by default, their
+    number if ``counts`` is set, or each record's digest if ``each`` is set.
+
+    :param document: the request
     :raises PeerMisbehaved: the request is malformed
     """
     if 'index' not in document:
@@ -252,10 +258,10 @@ def answer(
 
 
 def total(peer: PeerClient, indexes: object) -> int:
-    """Return the number of records at the peer from which this site
-    bootstraps.
+    """Count a peer's records, to show the progress of a bootstrap.
 
-    :param indexes: the unvalidated list of index names that the peer sent
+    :param indexes: the names of the peer's record indexes, whose entries are
+        counted, as received and not yet validated
     """
     records = 0
     for index in validation.parse_indexes(indexes):
@@ -284,13 +290,16 @@ def repair(
     result: AuditResult,
     ask: LatestWriteQuery,
 ) -> None:
-    """Repair the local records in one range by fetching those that differ from
-    a peer's or are missing.
+    """Repair a batch of local records that differ from a peer's.
 
-    :param local: digest of each local record in the range, by key
-    :param remote: digest of each of the peer's records in the range, by key
+    Records that differ or are missing locally are fetched from the peer and
+    merged.
+
+    :param local: digest of each local record in the batch, by key
+    :param remote: digest of each of the peer's records in the batch, by key
     :param result: its counters are updated
-    :param ask: queries a third site for its latest write
+    :param ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
     :raises Unreachable: the peer did not respond; repairs made so far are kept
     """
     for record in records.states(sorted(local.keys() - remote.keys())):

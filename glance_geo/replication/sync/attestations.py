@@ -24,8 +24,11 @@ version.
 
 
 class LatestWrite(NamedTuple):
-    """A site's latest write: its current incarnation (writer ID) and the
-    write's sequence number.
+    """Identifies the most recent metadata write that a site has made.
+
+    :ivar incarnation: the ID under which the site currently writes, which is
+        its key in version vectors
+    :ivar number: the sequence number of the write under that ID
     """
 
     incarnation: str
@@ -38,8 +41,11 @@ class _CachedAttestation(NamedTuple):
 
 
 class Attestations:
-    """Signs this site's latest write number, and caches the signed numbers of
-    other sites. Thread-safe.
+    """Creates and caches signed statements of each site's latest write.
+
+    These statements (attestations) are forwarded with the records, so that a
+    receiver can verify that a third site's writes exist without contacting
+    that site. Thread-safe.
 
     :param site: name of this site
     :param check: called with a signer's certificate; raises PeerRefused if it
@@ -61,8 +67,9 @@ class Attestations:
         self._own: tuple[LatestWrite, Signer, bytes] | None = None
 
     def of(self, site: str) -> LatestWrite | None:
-        """Return the latest write that a site has signed, or None if no
-        attestation is cached.
+        """Return a site's latest write according to its signed statement.
+
+        The result is None if no statement from that site is cached.
         """
         cached = self._cache.get(site)
         return None if cached is None else cached.latest
@@ -89,10 +96,14 @@ class Attestations:
         local_vector: Mapping[str, int],
         peer_vector: Mapping[str, int],
     ) -> Iterator[bytes]:
-        """Yield the signed frames that prove to a peer that the writes it
-        lacks exist.
+        """Yield proofs for a peer that the writes it is about to get exist.
 
-        :param own: this site's current incarnation (writer ID)
+        Each proof is a frame with one site's signed statement of its latest
+        write number. It covers a site for which the two version vectors
+        differ.
+
+        :param own: the ID under which this site currently writes, which is its
+            key in version vectors
         :param local_vector: the version vector that is sent to the peer
         :param peer_vector: the peer's version vector
         """
@@ -111,9 +122,12 @@ class Attestations:
 
     # -- receiving --------------------------------------------------------
     def take(self, frame: bytes) -> None:
-        """Cache a received attestation if it is newer than the cached one and
+        """Verify and cache a site's signed statement of its latest write.
+
+        The statement is ignored unless it is newer than the cached one and
         validly signed by the site that it describes.
 
+        :param frame: the encoded statement, as received from a peer
         :raises PeerMisbehaved: the frame is malformed
         """
         latest, signed = _parsed(frame)

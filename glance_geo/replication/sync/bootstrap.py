@@ -75,8 +75,11 @@ class RecordSnapshot:
         bootstrap: bool | str = False,
         **going_on: Any,
     ) -> Iterator['RecordSnapshot']:
-        """Provide all records of the snapshot, with the interface of
-        ``PeerClient.records``. The arguments are ignored.
+        """Provide all records of the snapshot as a single page.
+
+        The context manager yields the snapshot itself, which iterates over the
+        encoded records. The arguments are ignored: they exist so that the
+        snapshot can replace a peer's RPC client in a pull.
         """
         yield self
 
@@ -93,10 +96,11 @@ def fetch(
     file: IO[bytes],
     progress: ProgressReporter = ignore_progress,
 ) -> RecordSnapshot:
-    """Download all of a peer's records into a file, page by page.
+    """Download all of a peer's records into a file, for a bootstrap.
 
-    This does not yet reinstate a retired site at the peer. If the link fails
-    after the first page, the download is retried from the last complete page.
+    The download changes no records, so a retired site does not yet become a
+    member again. If the link fails after the first page, the download is
+    retried from the last complete page.
 
     :raises Unreachable: the peer is unreachable, or its own metadata is stale
     :raises PeerMisbehaved: none of the peer's records is readable

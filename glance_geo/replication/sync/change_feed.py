@@ -12,8 +12,10 @@ _FEED_SECONDS = 10.0
 
 
 class ChangeFeedWatcher:
-    """Background worker that follows the metadata backend's change feed, if it
-    has one.
+    """Background worker that detects writes by other nodes of this site.
+
+    It follows the metadata backend's change feed, and does not run if the
+    backend has none.
 
     :param written: called after new writes
     """

@@ -34,11 +34,14 @@ queried.
 
 
 def ask(peer: PeerClient, attested: Attestations) -> LatestWrite | None:
-    """Query a peer for its latest write. Return None if the request fails or
-    the response has no write number.
+    """Ask a peer for the sequence number of its latest metadata write.
 
-    :param attested: caches the peer's signed statement, for forwarding to
-        other sites
+    The number is used to verify what other sites claim about that peer's
+    writes.
+
+    :param attested: caches the peer's signed statement of the number, for
+        forwarding to other sites
+    :returns: None if the request fails or the response has no write number
     """
     try:
         answer = peer.digest({'latest': True})
@@ -52,8 +55,12 @@ def ask(peer: PeerClient, attested: Attestations) -> LatestWrite | None:
 
 
 def answer(ask: LatestWriteQuery, request: dict[str, Any]) -> dict[str, Any]:
-    """Handle a local command's request to query the site ``request['site']``
-    for its latest write.
+    """Look up a site's latest metadata write for a local command.
+
+    :param ask: queries a site for the sequence number of its latest write
+    :param request: names the site under ``site``
+    :returns: the write under ``latest``, or None there if the site cannot be
+        queried
     """
     return {'latest': ask(request['site'])}
 
@@ -71,15 +78,19 @@ def ask_by(agent: AgentCalls, site: str) -> LatestWrite | None:
 
 
 class ClaimVerifier:
-    """Checks, during one exchange, that the third-site writes a peer refers to
-    really exist.
+    """Detects a peer that claims writes which other sites never made.
+
+    If such a claim were accepted, this site would treat the third site's next
+    writes as already seen, and never pull them. One instance serves one
+    exchange with the peer.
 
     :param peer_site: name of the peer, which is trusted about its own writes
     :param site: name of this site, whose writes are not checked here
     :param local_vector: this site's version vector; writes in it need no proof
-    :param ask: queries a third site for its latest write
-    :param attested: cache of signed write numbers, or None
-    :ivar refuted: the reason for each rejected claim, by incarnation
+    :param ask: queries a third site for the number of its latest write
+    :param attested: cache of the sites' signed statements of that number, or
+        None
+    :ivar refuted: the reason for each rejected claim, by version vector key
     """
 
     def __init__(
@@ -192,8 +203,10 @@ class ClaimVerifier:
                 raise errors.RecordInvalid(self.refuted[name])
 
     def verified_vector(self, vector: Context) -> Context:
-        """Return a version vector with each refuted entry lowered to the
-        latest verified write.
+        """Return a peer's version vector without writes that do not exist.
+
+        An entry that claims more writes than its site has made is lowered to
+        that site's latest verified write.
         """
         return {
             name: self._latest.get(name, 0)

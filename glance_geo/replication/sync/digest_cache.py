@@ -90,8 +90,11 @@ class DigestCache:
     # -- queries ------------------------------------------------------------
     @property
     def is_ready(self) -> bool:
-        """True if a full scan has completed under the site's current
-        incarnation (writer ID).
+        """True if the digests are complete and can be compared with a peer's.
+
+        This requires a full scan of the records since the site's writer ID
+        (incarnation) last changed, because such a change may mean that a
+        backup was restored.
         """
         return self._incarnation == self._records.incarnation
 
@@ -107,8 +110,10 @@ class DigestCache:
             return self._tree.count(name)
 
     def sums(self, name: str) -> bytes:
-        """Return the concatenated checksums of the subranges of the key hash
-        prefix ``name``, in order.
+        """Return the checksums of a Merkle tree node's children.
+
+        :param name: the key hash prefix that identifies the node
+        :returns: the checksums, concatenated in order
         """
         with self._lock:
             return b''.join(self._tree.sums(name))

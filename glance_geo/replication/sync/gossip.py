@@ -49,8 +49,8 @@ class Intervals:
 
     :ivar sync: between pulls from a gossip peer
     :ivar audit: between anti-entropy comparisons
-    :ivar tombstones: between the stability rounds that allow tombstone
-        collection
+    :ivar tombstones: between checks of which writes all sites have applied,
+        which allow tombstones to be collected
     :ivar silence: time without a response before a peer counts as unreachable
     """
 
@@ -389,8 +389,12 @@ class PeerSyncs(Mapping[str, PeerSync]):
         ]
 
     def ask(self, site: str) -> LatestWrite | None:
-        """Query a site for its latest write. Return None if the site is
-        unknown, retired or unresponsive.
+        """Ask a site for the sequence number of its latest metadata write.
+
+        The number is used to verify what other sites claim about that site's
+        writes.
+
+        :returns: None if the site is unknown, retired or unresponsive
         """
         sync = self.get(site)
         if sync is None or sync.retired or sync.is_unresponsive:

@@ -29,8 +29,10 @@ _MAX_UNSENT = 10_000
 
 
 def validate(record: Record) -> None:
-    """Validate a record from a peer, including its revocation time against the
-    current time.
+    """Check that a record received from a peer is valid.
+
+    In particular, a site record must not revoke certificates more than a day
+    into the future.
 
     :raises RecordInvalid: the record fails validation
     """
@@ -82,13 +84,13 @@ def _blame_peer() -> Iterator[None]:
 
 
 class RecordIngester:
-    """Merges a stream of records from a peer, and tracks which writes remain
-    missing.
+    """Merges a stream of records from a peer, and tracks missing writes.
 
     Unreadable and invalid records are quarantined, and the stream continues.
 
-    :param should_defer: returns True for a record that must wait for
-        ``merge_deferred``
+    :param peer: name of the sending site
+    :param should_defer: returns True for a record that must be held back, for
+        example until a rollback of this site's database is ruled out
     :param check: called with a record's version vector; raises RecordInvalid
         if it includes writes that do not exist
     :ivar changed: number of local records that changed
@@ -163,8 +165,15 @@ class RecordIngester:
         self._waiting_bytes += len(frame)
 
     def claimed(self, own: str) -> Context:
-        """Return a version vector with the highest write of incarnation
-        ``own`` that the deferred records refer to.
+        """Return this site's highest write that the held-back records cite.
+
+        Received records are held back (deferred) until the caller has used
+        this result to detect whether the local database was rolled back and
+        has lost writes.
+
+        :param own: the ID under which this site writes, which is its key in
+            version vectors
+        :returns: a version vector with at most that one entry
         """
         return {
             name: number
@@ -192,7 +201,11 @@ class RecordIngester:
             )
 
     def merge_deferred(self) -> None:
-        """Process all deferred records, and stop deferring new ones."""
+        """Merge the received records that were held back, and hold no more.
+
+        Records are held back (deferred) until the caller has checked whether
+        the local database was rolled back.
+        """
         self._should_defer = lambda record: False
         while self._waiting:
             self.take(self._waiting.pop(0))
@@ -239,11 +252,11 @@ class RecordIngester:
             self._hold_all(record)
 
     def seen(self, peer_vector: Context, site: str) -> Context:
-        """Return the version vector that this site may count as seen after the
-        stream.
+        """Return the version vector of the writes received from the peer.
 
         This is the peer's vector without the writes that were not sent or not
-        stored.
+        stored, so this site can safely add it to its own vector after the
+        stream.
 
         :param site: name of this site; its own writes count only if they were
             received, whatever the peer claims
@@ -264,7 +277,11 @@ class RecordIngester:
         return seen
 
     def lacks(self, name: str) -> bool:
-        """Return True if a write of incarnation (writer ID) ``name`` may not
-        have been sent or stored.
+        """Return True if some writes of one writer may still be missing.
+
+        A write is missing if the peer did not send it, or if this site did not
+        store it.
+
+        :param name: the writer's key in version vectors
         """
         return self._has_undecodable or name in self._limits

@@ -47,14 +47,17 @@ _RECORDS_ASKED = 32
 def answer(
     own: DigestCache | None, document: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Handle a peer's request to compare Merkle ranges.
+    """Tell a peer which groups of records differ, for anti-entropy.
 
-    For as many requested ranges as fit in one batch, return the subranges that
-    differ, each with its checksums or its record digests by key. The
-    ``ranges`` field is None until the first scan of the local records is
-    complete.
+    A group (range) is a Merkle tree node: the records whose key hash starts
+    with a given prefix. For as many requested ranges as fit in one batch, the
+    response lists the child ranges that differ, each with its checksums or its
+    record digests by key. Its ``ranges`` field is None until the first scan of
+    the local records is complete.
 
-    :param own: the local digest cache, if any
+    :param own: the local Merkle tree, if any
+    :param document: the request, with the peer's checksums by prefix under
+        ``ranges``
     :raises PeerMisbehaved: the request is malformed
     """
     requested = _parse_request(document.get('ranges'))
@@ -184,15 +187,17 @@ def _parse_subrange(part: str, value: object) -> bytes | dict[str, bytes]:
 
 # -- client side --------------------------------------------------------------
 class RangeAudit:
-    """Compares the local records with a peer's by Merkle ranges, and repairs
-    the local ones.
+    """Repairs the local records by comparing Merkle trees with a peer.
 
     An interrupted audit resumes where it stopped. If the peer has just started
-    and has no digests yet, the audit falls back to ``FullScanAudit``.
+    and has no tree yet, the audit falls back to reading all records at both
+    sites.
 
-    :param own: the local digest cache
-    :param ask: queries a third site for its latest write
-    :param since: see ``DigestCache.prepare``
+    :param own: the local Merkle tree of record digests
+    :param ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
+    :param since: monotonic time in seconds; the local tree is rebuilt if its
+        last full scan started earlier
     """
 
     def __init__(
@@ -318,10 +323,10 @@ class RangeAudit:
 
 
 def compare(records: SiteRecords, peer: PeerClient) -> AuditResult:
-    """Scan all local records, compare them with a peer's, and repair the local
-    ones; see ``RangeAudit``.
+    """Repair the local records by comparing Merkle trees with a peer.
 
-    For use when no agent, and thus no digest cache, is running.
+    All local records are scanned first to build the tree. Use this function
+    when no agent is running, because an agent keeps its own tree up to date.
 
     :raises Unreachable: the peer did not respond; repairs made so far are kept
     """

@@ -25,12 +25,14 @@ _PULL_TIMEOUT_SECONDS = 1.0
 def news(
     local_vector: Context, *peer_vectors: Mapping[str, int] | None
 ) -> Context | None:
-    """Return the version vector entries in which this site is ahead of a peer.
+    """Return the writes to announce in a change notification to a peer.
 
+    :param local_vector: this site's version vector
     :param peer_vectors: vectors that the peer is known to have; None values
         are ignored
-    :returns: None if the writes cannot be listed briefly, so the peer must
-        pull to find out
+    :returns: the entries of ``local_vector`` that are ahead of the peer, or
+        None if they cannot be listed briefly, so that the peer must pull to
+        find out
     """
     known_vectors = [vector for vector in peer_vectors if vector is not None]
     ahead = dict(local_vector)

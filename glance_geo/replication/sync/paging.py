@@ -45,11 +45,14 @@ class Frames(Protocol):
 
 
 class Paging:
-    """Requests from a source, page by page, the records that are newer than
-    the version vector ``than``.
+    """Requests new records from a peer or a snapshot, page by page.
 
-    :param attested: also request the sites' signed write numbers, which
-        precede the records
+    :param than: version vector of the writes that the caller already has
+    :param bootstrap: true if this site is reinitializing its metadata; passed
+        on to the source
+    :param attested: also request each site's signed statement of its latest
+        write, which proves that the writes exist; these statements precede the
+        records
     :ivar vector: the source's version vector at the first page, or None before
         it; the pages contain all of these writes, but may miss later ones
     :ivar more: True if another page remains

@@ -21,14 +21,18 @@ _AUDIT_STEPS = 8
 
 
 class PeerMaintenance:
-    """Runs stability rounds (for tombstone collection) and anti-entropy audits
-    with one peer.
+    """Runs the periodic work with one peer other than pulling records.
+
+    This work consists of anti-entropy audits and stability rounds. A stability
+    round determines which writes all sites have applied, so that tombstones
+    can be collected.
 
     :param gossip_interval: seconds between stability round exchanges
     :param audit_interval: seconds between audits; 0 disables them
     :param digests: cache of local record digests; if None, each audit reads
         all records
-    :ivar ask: queries a third site for its latest write
+    :ivar ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
     """
 
     def __init__(
@@ -58,8 +62,12 @@ class PeerMaintenance:
         self._audit_due = time.monotonic() + audit_interval
 
     def run_once(self) -> bool:
-        """Run the stability round exchange and some audit steps if they are
-        due. Return True if local records changed.
+        """Run the periodic maintenance that is due with this peer.
+
+        This exchanges information on which writes all sites have applied (for
+        tombstone collection), and runs a few steps of an anti-entropy audit.
+
+        :returns: True if the audit changed local records
         """
         now = time.monotonic()
         if self._records.replicates:

@@ -116,13 +116,14 @@ class PeerSync:
         self.worker.wake()
 
     def on_notification(self, news: Context | None) -> None:
-        """Handle a change notification from the peer by scheduling a pull; see
-        ``pull_soon``.
+        """Schedule a pull because the peer has announced new writes.
 
         The notification shows that the peer is alive, so the pull need not
         queue behind hanging peers. This does not apply if the last request
         failed, because a peer might send notifications without ever
         responding.
+
+        :param news: version vector of the announced writes, or None if unknown
         """
         if self.reachable and not self._failure_detector.is_doubtful:
             self.worker.may_hang = False
@@ -228,8 +229,10 @@ class PeerSync:
             self.worker.wake()  # continue after other pending work
 
     def attempt(self) -> bool:
-        """Run ``once``, and update the peer's reachability and last error
-        instead of raising. Return True on success.
+        """Synchronize with the peer once, and return True on success.
+
+        Errors are not raised. They are recorded in the peer's reachability and
+        last error.
         """
         work = f'Sync with site {self.peer.site} ({self.peer.address})'
         address, began = self.peer.address, time.monotonic()
@@ -337,13 +340,13 @@ class PeerSync:
         return max(0.0, self._due - time.monotonic())
 
     def backlog(self, local_vector: Context) -> dict[str, int]:
-        """Return ``writes_to_send`` and ``writes_to_receive``, based on the
-        peer's last known version vector.
+        """Count the writes not yet replicated to and from the peer.
 
-        The result is empty if that vector is unknown or not refreshed
-        regularly, or if the backend replicates itself.
-
-        :param local_vector: this site's version vector
+        :param local_vector: this site's version vector, which is compared with
+            the peer's last known one
+        :returns: the counts ``writes_to_send`` and ``writes_to_receive``;
+            empty if the peer's vector is unknown or not refreshed regularly,
+            or if the metadata backend does its own replication
         """
         if self._records.replicates or not (
             self.is_gossip_peer or self.is_unresponsive

@@ -41,17 +41,17 @@ def pull(
     ask: LatestWriteQuery = lambda site: None,
     attested: Attestations | None = None,
 ) -> int:
-    """Fetch and merge the records with writes that a peer has and this site
-    lacks.
+    """Fetch and merge the record changes that this site lacks from a peer.
 
-    :param bootstrap: True during a bootstrap, which a readmitted site may also
-        perform
+    :param bootstrap: True while this site reinitializes its metadata, which a
+        retired site may also do once it has been readmitted
     :param progress: called for each received record
     :param unsent: called for each missing record that the peer could not read;
         later pulls request it again from all peers
-    :param ask: queries a third site for its latest write
-    :param attested: cache of the sites' signed write numbers; if None, they
-        are not requested
+    :param ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
+    :param attested: cache of the sites' signed statements of that number; if
+        None, they are not requested
     :returns: the number of local records that changed
     :raises Unreachable: the link failed; received records are kept, and the
         next pull resumes

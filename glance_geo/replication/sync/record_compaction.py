@@ -29,8 +29,13 @@ _PRUNE_PROBABILITY = 0.25
 
 
 def home(record: Record, sites: Collection[str]) -> str | None:
-    """Return the site that compacts a record: its home or creating site if
-    that is in ``sites``, otherwise the first by name.
+    """Return the site that is responsible for keeping a record small.
+
+    That site removes the record's obsolete field tombstones and excess
+    concurrent values. It is the record's home site (or, without one, its
+    creating site) if that is a member, and otherwise the first member by name.
+
+    :param sites: the names of all member sites; if empty, the result is None
     """
     first: str | None = resolved_values(record).get('home')
     if first is None and record.creation is not None:
@@ -41,9 +46,12 @@ def home(record: Record, sites: Collection[str]) -> str | None:
 def collect_field_tombstones(
     records: SiteRecords, site: str, sites: Collection[str]
 ) -> int:
-    """Remove the tombstones of deleted fields that all sites have applied, in
-    the images that ``site`` compacts.
+    """Remove the tombstones of image fields that all sites have deleted.
 
+    Each image is handled by only one site, normally its home site, so images
+    of other sites are skipped.
+
+    :param site: name of this site
     :param sites: the names of all member sites
     :returns: the number of images changed
     """
@@ -70,14 +78,14 @@ def prune_siblings(
     sites: Collection[str],
     chance: random.Random | None = None,
 ) -> int:
-    """Shrink oversized records by moving concurrent values (siblings) to the
-    quarantine.
+    """Shrink oversized records by quarantining their concurrent values.
 
     The record's home site does this. Other sites do it at random if the record
     is too large to replicate.
 
     :param site: name of this site
     :param sites: the names of all member sites
+    :param chance: random number generator for that decision
     :returns: the number of records changed
     """
     chance = chance or random.Random()

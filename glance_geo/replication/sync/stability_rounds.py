@@ -21,9 +21,14 @@ class RoundPeer(Protocol):
     def site(self) -> str: ...
 
     def round(self, local_round: Round | None) -> Round | None:
-        """Send the local state of the current stability round, and return the
-        peer's merged state.
+        """Exchange the state of the current stability round with the peer.
 
+        A stability round collects every site's version vector to find the
+        writes that all sites have applied, so that tombstones can be
+        collected.
+
+        :param local_round: this site's state, or None if it knows of no round
+        :returns: the peer's state after merging, or None if there is no round
         :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed,
             but the peer may have merged the state
         """
@@ -32,14 +37,17 @@ class RoundPeer(Protocol):
 def exchange(
     records: RecordReplication, peer: RoundPeer, agreed: Round | None = None
 ) -> Round | None:
-    """Merge the state of the current stability round with a peer, starting a
-    round if one is due. Idempotent.
+    """Merge the state of the current stability round with a peer's.
 
-    The round determines which writes all sites have applied.
+    A stability round collects every site's version vector to find the writes
+    that all sites have applied, so that tombstones can be collected. A new
+    round is started if one is due. Idempotent.
 
-    :param agreed: the result of the previous exchange with this peer
+    :param agreed: the result of the previous exchange with this peer; nothing
+        is sent if the state is unchanged
     :returns: the merged state, or None if there is no round
-    :raises Unreachable, PeerRefused, PeerMisbehaved: see ``RoundPeer.round``
+    :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed, but
+        the peer may have merged the state
     """
     local_round = records.join_round(None, begin=True)
     if local_round is None or local_round == agreed:
