@@ -64,9 +64,11 @@ def _needs_replica_set(image_info: ImageInfo) -> bool:
 
 
 class PlacementController(ImageController):
-    """Chooses replica sets for the images that this site coordinates.
+    """Chooses the sites that must store each image (its replica set).
 
-    A replica set lists the sites that must store an image. Thread-safe.
+    Each site plans only the images that it coordinates: those whose home it
+    is, and those for which it substitutes for an unreachable home site.
+    Thread-safe.
 
     :ivar dead_sites: sites that have been unreachable for so long that their
         replicas no longer count
@@ -99,7 +101,7 @@ class PlacementController(ImageController):
         return [self.worker]
 
     def is_needed(self) -> bool:
-        """Return True if any image in the cluster needs a replica set."""
+        """Whether any image's policy needs its sites chosen automatically."""
         return bool(self._homes)
 
     # -- change notifications ---------------------------------------------
@@ -140,14 +142,22 @@ class PlacementController(ImageController):
         self.worker.wake()
 
     def set_dead_sites(self, dead_sites: Collection[str]) -> None:
-        """Replace the set of dead sites and schedule all images for
-        replanning.
+        """Set the long-unreachable sites, and replan where images are stored.
+
+        All images are scheduled for replanning in the background.
+
+        :param dead_sites: all sites that have been unreachable for so long
+            that their replicas no longer count
         """
         self.dead_sites = dead_sites
         self._replan_all()
 
     def report_changed(self, report: ReplicaReport | None) -> None:
-        """Replan an image if a node reports that it has no space for it."""
+        """Choose an image's sites again if a node has no space for it.
+
+        :param report: a node's new or changed report on its replica of the
+            image; None (a removed report) is ignored
+        """
         image = (report or {}).get('image')
         if (
             report
@@ -194,9 +204,13 @@ class PlacementController(ImageController):
             }
 
     def run_once(self) -> int:
-        """Plan the pending images that this site coordinates. Idempotent.
+        """Choose and record the storing sites of images queued for planning.
 
-        :returns: the number of replica sets that were created or changed
+        Handles only the images for which this site is responsible, as their
+        home site or its substitute. Idempotent.
+
+        :returns: the number of images whose list of sites was created or
+            changed
         """
         due = self._take_due()
         if not due:

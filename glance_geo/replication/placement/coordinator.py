@@ -17,7 +17,11 @@ from glance_geo.replication.sync.peer_sync import PeerSync
 
 @dataclasses.dataclass(frozen=True)
 class Coordinator:
-    """Determines which cluster-wide image tasks this node is responsible for.
+    """Decides whether this node makes cluster-wide decisions for an image.
+
+    Tasks such as choosing an image's sites should run on only one node: the
+    leader node of the image's home site, or of a substitute site while the
+    home site is unreachable.
 
     :ivar site: name of the local site
     :ivar records: the record store, wrapped so that only the site's leader
@@ -67,13 +71,15 @@ class Coordinator:
         sites: Collection[str],
         unreachable: Collection[str] = (),
     ) -> bool:
-        """Return True if the local site coordinates the given image.
+        """Return True if this site makes the placement decisions for an image.
 
-        The rule is defined by ``replica_set.coordinator_site``.
+        The image's home site makes them. If it is unreachable or not a member,
+        rendezvous hashing selects a substitute.
 
         :param home: the image's home site, or None if it has none
         :param sites: names of all member sites
-        :param unreachable: sites to skip because they do not respond
+        :param unreachable: sites to skip because they do not respond; ignored
+            if they are half of the members or more
         """
         return (
             replica_set.coordinator_site(image, home, sites, unreachable)

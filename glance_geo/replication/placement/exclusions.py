@@ -44,11 +44,12 @@ class ExclusionList:
         self._excluded_until: dict[str, float] = {}
 
     def record_report(self, report: ReplicaReport) -> bool:
-        """Exclude a site for an image if the report says that it does not fit.
+        """Stop choosing a site for an image if it reports a lack of space.
 
         The exclusion lasts 30 seconds and doubles with each recurrence, up to
-        one hour. Reports about optional background fills are ignored.
+        one hour. Reports about optional background downloads are ignored.
 
+        :param report: a node's report on its replica of the image
         :returns: True if the report says that a required image does not fit
         """
         pull = report.get('pull') or {}

@@ -61,14 +61,15 @@ class HandoffPending(Exception):
 
 
 class ImageHandoff:
-    """Arranges for other sites to store the images of a draining site.
+    """Moves images to other sites before this site is switched off.
 
     :param syncs: site name -> metadata synchronization with that site
     :param on_write: called after this object has changed records
-    :param request_shard_leases: asks every site that stores a shard of an
-        image to commit to keeping it; raises ImageDataUnavailable if one
-        refuses
-    :ivar leaving: sites that are draining too, and so cannot be targets
+    :param request_shard_leases: for an image whose chunks are split across
+        sites, asks each of those sites to commit to keeping its share; raises
+        ImageDataUnavailable if one refuses
+    :ivar leaving: other sites that are about to be switched off, and so cannot
+        be targets
     """
 
     def __init__(
@@ -93,8 +94,10 @@ class ImageHandoff:
         self._full: dict[str, dict[str, float]] = {}
 
     def clear_leases(self) -> None:
-        """Discard cached shard leases, so that the next pass requests them
-        again.
+        """Discard the cached leases of images that are split across sites.
+
+        The next handoff then asks those sites again to commit to keeping their
+        share of the chunks.
         """
         self._leased.clear()
 

@@ -53,9 +53,10 @@ def _now() -> int:
 
 
 class ReplicaHealthMonitor(ImageController):
-    """Tracks under-replicated images among those that this site coordinates.
+    """Detects and tracks images that have fewer replicas than required.
 
-    Thread-safe.
+    Each site monitors the images for which it is responsible, as their home
+    site or its substitute. Thread-safe.
 
     :param detector: detects dead sites, which have been unreachable for longer
         than the configured timeout
@@ -253,7 +254,7 @@ class ReplicaHealthMonitor(ImageController):
     def describe_missing(self, image: str) -> str | None:
         """Return one line that describes an image's missing replicas.
 
-        Works for any image, also if another site coordinates it.
+        Works for any image, including one that another site monitors.
 
         :returns: None if the image has all required replicas
         """

@@ -41,9 +41,11 @@ def _clearing_changes(placement: Record | None) -> dict[str, Any] | None:
 
 
 class OrphanedPlacementCleaner(ImageController):
-    """Clears placement records whose image has not appeared within a day.
+    """Clears the placement records of images that do not exist.
 
-    Only the coordinating site clears each record.
+    A placement record holds an image's chosen sites and prefetch requests. It
+    is cleared if the image record has not arrived within a day. One site,
+    chosen by a hash of the image ID, clears each record.
     """
 
     def __init__(self, coordinator: Coordinator):
@@ -76,8 +78,10 @@ class OrphanedPlacementCleaner(ImageController):
         return [('Clearing orphaned placement records', self.clear_orphans)]
 
     def clear_orphans(self) -> int:
-        """Clear the day-old orphaned placement records that this site
-        coordinates.
+        """Clear placement records whose image has been missing for a day.
+
+        Handles only the records that a hash of the image ID assigns to this
+        site.
 
         :returns: the number of records cleared
         """

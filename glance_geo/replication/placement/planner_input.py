@@ -17,7 +17,8 @@ from glance_geo.replication.cluster import membership
 class PlannerInput:
     """Builds the input that the placement planner needs for one image.
 
-    :ivar before: the currently stored replica set, or None
+    :ivar before: the sites that were last chosen to store the image (its
+        replica set), or None
     """
 
     def __init__(self, image_info: ImageInfo, records: SiteRecords):
@@ -32,11 +33,13 @@ class PlannerInput:
     ) -> PlannerImage:
         """Describe the image for the planner without reading replica reports.
 
-        The sites of the stored replica set are assumed to have the image.
+        The description includes the image's size, its placement rule and the
+        sites that were last chosen to store it. Only the home site is assumed
+        to have a complete replica.
 
         :param sites: names of all member sites
         :param unfit: sites that must not be chosen for this image
-        :param stays: keep the stored replica set where possible, because
+        :param stays: keep the previously chosen sites where possible, because
             another site may be planning concurrently
         """
         image_info = self.image_info
@@ -58,10 +61,13 @@ class PlannerInput:
     def with_reports(
         self, records: SiteRecords, sites: Iterable[Record]
     ) -> PlannerImage:
-        """Describe the image for the planner using all nodes' replica reports.
+        """Describe the image for the planner, including its actual replicas.
 
-        The reports give the sites with a complete replica and its stored size.
-        Call ``from_replica_set`` first.
+        The nodes' replica reports give the sites with a complete replica and
+        its stored size. They extend the basic description from
+        ``from_replica_set``, which must be called first.
+
+        :param sites: the records of the sites whose reports are read
         """
         assert self._image is not None
         complete = [

@@ -107,7 +107,8 @@ class PrefetchScheduler(ImageController):
     def run_once(self) -> int:
         """Remove prefetch requests that expired or whose image was deleted.
 
-        Handles only the images that this site coordinates. Idempotent.
+        Handles only the images for which this site is responsible, as their
+        home site or its substitute. Idempotent.
 
         :returns: the number of images whose requests were removed
         """

@@ -33,10 +33,10 @@ _CHECK_SECONDS = 60.0
 
 
 class QuotaController(ImageController):
-    """Enables replication of over-quota images once their project has quota.
+    """Enables replication of over-quota images once they fit the quota.
 
-    Handles the images whose home is this site, and those that it coordinates
-    for a retired site. Thread-safe.
+    Handles the images whose home is this site, and those that this site has
+    taken over from a retired home site. Thread-safe.
 
     :ivar quotas: the bytes of replicas that each project may store at other
         sites

@@ -33,7 +33,8 @@ class PullAttempt:
         epoch
     :ivar error: the last error message, truncated to 300 characters
     :ivar brief: a short form of the error, for replica reports
-    :ivar fill: the ``geo_fill`` mode if this is an optional background fill
+    :ivar fill: for an optional download of the rest of a partially read image,
+        the value of the ``geo_fill`` setting that triggered it; otherwise None
     """
 
     state: ReplicaState
@@ -72,7 +73,8 @@ class PullAttempts:
         arrives.
 
         :param state: initial state, if the image is not tracked yet
-        :param fill: the ``geo_fill`` mode if this is a background fill
+        :param fill: for an optional download of the rest of a partially read
+            image, the value of the ``geo_fill`` setting that triggered it
         """
         with self._lock:
             attempt = self._open.setdefault(image, PullAttempt(state, _now()))
@@ -131,11 +133,12 @@ class PullAttempts:
             }
 
     def report_fields(self, image: str) -> Mapping[str, Any] | None:
-        """Return the ``pull`` field of an image's replica report.
+        """Describe an image's unfinished download for reporting to other
+        sites.
 
-        The field holds the download state, last error and next retry time.
-
-        :returns: None if the image has no unfinished download
+        :returns: the download state, last error and next retry time, which
+            form the ``pull`` field of this node's replica report; None if the
+            image has no unfinished download
         """
         with self._lock:
             attempt = self._open.get(image)

@@ -182,12 +182,14 @@ class ChunkBackend(ImageController):
         self.inventory.mark_changed(image, manifest)
 
     def handle_imported(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Handle a notice that images were stored without the agent's help.
+        """Handle a notice that images were imported from an offline bundle.
 
-        A bundle import sends this notice. The replicas are reported soon, and
-        their pending pulls are re-evaluated. Idempotent.
+        The import writes to the chunk store without the agent. The agent
+        therefore reports the new replicas soon, and re-evaluates their pending
+        downloads. Idempotent.
 
         :param request: its ``images`` key lists (image ID, manifest) pairs
+        :returns: an empty dictionary
         """
         for image, manifest in request['images']:
             self.inventory.mark_changed(image, manifest)

@@ -188,8 +188,11 @@ class ChunkCountCache:
     def present_bytes(self, images: Collection[str], manifest: bytes) -> int:
         """Estimate how many bytes of an incomplete image are stored locally.
 
-        Chunks that arrived since the last full count are assumed to have equal
-        size. Returns 0 if the manifest has not been counted.
+        The estimate starts from the last cached scan of the image's chunks.
+        Chunks that arrived since then are assumed to have equal size.
+
+        :param images: the image IDs under which the manifest may be stored
+        :returns: 0 if no scan is cached
         """
         stored_id = self._store.find_image_id(images, manifest) or ''
         with self._lock:
@@ -204,8 +207,12 @@ class ChunkCountCache:
             ) // max(1, left)
 
     def is_exact(self, images: Collection[str], manifest: bytes) -> bool:
-        """Return True if no chunk has arrived since the manifest's last full
-        count.
+        """Return True if an image's cached chunk count is still exact.
+
+        The count is exact if no chunk has arrived since all chunks of the
+        manifest were last looked up in the store.
+
+        :param images: the image IDs under which the manifest may be stored
         """
         stored_id = self._store.find_image_id(images, manifest) or ''
         with self._lock:

@@ -42,8 +42,11 @@ def _completion(record: Record | None) -> dict[str, Any] | None:
 
 
 class InterruptedDeletions(ImageController):
-    """Finishes deleting images whose status is deleted but that are still
-    listed.
+    """Completes image deletions that were interrupted halfway.
+
+    Glance deletes an image in two database calls. If only the first one ran,
+    the image has the status ``deleted`` but is still listed, and its data is
+    never freed.
     """
 
     def __init__(self, records: RecordWriter):

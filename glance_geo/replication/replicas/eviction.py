@@ -73,17 +73,19 @@ def _task_name(image: str) -> str:
 
 
 class Evictor:
-    """Evicts a node's replicas, and grants leases to nodes that evict theirs.
+    """Evicts a node's replicas, and grants leases to other evicting nodes.
 
     A lease is a durable commitment to keep a replica, so that another node can
     safely delete its own.
 
     :param order: returns the peers to ask for a lease on (image ID, manifest),
         best first
-    :ivar shards: does the same for images that are sharded across sites
+    :ivar shards: handles eviction and leases for images whose chunks are split
+        across sites
     :ivar on_evicted: called with the image ID of each evicted replica
     :ivar retained: image ID -> why the last run could not evict its replica
-    :ivar sharded: IDs of the images of which this site stores a shard
+    :ivar sharded: IDs of the images of which this site must keep only a subset
+        of the chunks
     """
 
     def __init__(
@@ -113,9 +115,11 @@ class Evictor:
         self._verifier.stop()
 
     def track_shard(self, image_info: ImageInfo) -> None:
-        """Record whether placement assigns a shard of an image to this site.
+        """Record whether this site must keep only part of an image's chunks.
 
-        Chunks outside the shard are evicted first under disk pressure.
+        Placement can split an image across sites, assigning each a subset of
+        the chunks (a shard). Chunks outside the shard are evicted first under
+        disk pressure.
         """
         if (
             image_info.ready
@@ -413,10 +417,14 @@ class Evictor:
     def grant_shard_lease(
         self, site: str, request: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Commit durably to keep this site's shard of an image, as ``site``
-        requests.
+        """Commit durably to keep this site's share of an image's chunks.
 
-        :param request: see ``ShardManager.grant_lease``
+        For an image that is split across sites, the requesting ``site`` needs
+        this lease before it evicts chunks outside its own share (its shard).
+
+        :param request: ``image``, ``manifest``, the ``sites`` that share the
+            image, and the replicas per chunk in ``each``
+        :returns: ``{'kept': True}``
         :raises PeerRefused: this site is draining, or cannot keep the shard
         :raises PeerMisbehaved: the request is malformed
         """

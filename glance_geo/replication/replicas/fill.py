@@ -61,12 +61,13 @@ class _Read:
 class Filler:
     """Downloads the rest of partially read images in the background.
 
-    Thread-safe.
+    Such a download is called a fill. The image property ``geo_fill``
+    determines which reads trigger one. Thread-safe.
 
     :param touched: called with (image ID, manifest) when a fill fails or ends
     :ivar default_mode: ``geo_fill`` value for images that do not set it
     :ivar is_filled_by_other_node: returns True if another node of this site
-        has or is filling a complete replica, so that this node can skip it
+        has or is downloading a complete replica, so that this node can skip it
     :ivar attempts: the state of each unfinished fill
     """
 
@@ -107,10 +108,11 @@ class Filler:
     def track_read(
         self, image: str, manifest: bytes, priority: Priority
     ) -> Iterator[None]:
-        """Track a client read for as long as it waits for missing chunks.
+        """Track the enclosed block as a client read that waits for chunks.
 
-        The image becomes a candidate for a background fill after its reads
-        end. Requests with background priority are ignored.
+        After all reads of the image have ended, the rest of the image may be
+        downloaded in the background. Requests with background priority are
+        ignored.
         """
         # not a client read; a repair, for example
         if priority > Priority.READ:
@@ -128,21 +130,28 @@ class Filler:
                 read.last = time.monotonic()
 
     def record_progress(self, manifest: bytes) -> None:
-        """Mark a manifest's running fill as progressing, because chunks
-        arrived.
+        """Record that chunks arrived for an image's background download.
+
+        The download's reported state becomes "pulling". Does nothing unless
+        this object is downloading the image with this manifest.
         """
         image = self._filled.get(manifest)
         if image is not None:
             self.attempts.record_progress(image)
 
     def image_changed(self, image: str) -> None:
-        """Re-evaluate the pending fill of an image soon, if there is one."""
+        """Re-evaluate a changed image's pending background download soon.
+
+        Does nothing unless a download of the rest of the image is pending.
+        """
         if self.attempts.report_fields(image) is not None:
             self.queue.retry_now(image)
 
     def schedule_fills(self) -> None:
-        """Queue background fills for incomplete images whose reads have
-        ended.
+        """Queue downloads of the rest of images whose reads have ended.
+
+        An image is skipped if it is already complete, or if its ``geo_fill``
+        setting does not ask for such a download.
         """
         while (finished := self._pop_finished_read()) is not None:
             name, manifest, is_full_read = finished

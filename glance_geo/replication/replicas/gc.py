@@ -60,9 +60,10 @@ class _ReplicaKeys:
 
 
 class ChunkGarbageCollector:
-    """Frees unneeded data in a node's chunk store each time it is called.
+    """Runs garbage collection on a node's chunk store.
 
-    :param released: called after obsolete data has been released
+    :param released: called in each run, after data that the metadata no longer
+        lists has been marked as garbage
     :param incomplete: called with (image, manifest) for each replica that
         turns out to be incomplete
     :ivar error: why the last garbage collection or check failed, or None
@@ -106,15 +107,20 @@ class ChunkGarbageCollector:
             raise
 
     def update_evictable(self, name: str) -> None:
-        """Recompute which replicas stored under an image ID can be evicted."""
+        """Recompute which local replicas of an image can be evicted.
+
+        :param name: the image ID under which the replicas are stored
+        """
         self._evictable_changed |= self._evictable.replace(
             name,
             {replica.manifest for replica in self._evictor.evictable([name])},
         )
 
     def collect(self, always: bool = True) -> Any:
-        """Release obsolete data, evict under disk pressure, and free the
-        space.
+        """Run one garbage collection of the chunk store.
+
+        Marks data that the metadata no longer lists as garbage, evicts
+        replicas under disk pressure, and frees the space.
 
         :param always: check all images, and run even if there is no new
             garbage

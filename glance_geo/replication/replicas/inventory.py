@@ -88,7 +88,11 @@ class ReplicaInventory:
 
     # -- change notifications ---------------------------------------------
     def mark_changed(self, image: str, manifest: bytes) -> None:
-        """Mark a replica as changed, so that ``report_touched`` reports it."""
+        """Note that a local replica changed and must be reported again.
+
+        The new report to other sites is published later, with those of the
+        other changed replicas.
+        """
         self._touched.add((image, manifest))
 
     def record_source(self, manifest: bytes, source: str) -> None:
@@ -303,8 +307,9 @@ class ReplicaInventory:
                 yield image_info, manifest
 
     def verify(self, name: str) -> int:
-        """Recount every chunk stored under an image ID and update the reports.
+        """Recount an image's local chunks, and correct its replica reports.
 
+        :param name: the image ID under which the chunks are stored
         :returns: the number of chunks present
         """
         seen = 0
@@ -353,9 +358,13 @@ class ReplicaInventory:
             self._changed(image)
 
     def images_of(self, name: str) -> Sequence[Record]:
-        """Return the image records that store data under an image ID.
+        """Return the records of the images whose data is stored under an ID.
 
-        Returns an empty sequence if one of the records is unreadable.
+        There can be several, because an image that gets a new ID after an ID
+        collision keeps its data under the old one.
+
+        :param name: the image ID under which the data is stored
+        :returns: an empty sequence if one of the records is unreadable
         """
         try:
             return self._records.images_of(name)

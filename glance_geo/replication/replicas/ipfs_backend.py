@@ -86,8 +86,10 @@ class IPFSBackend:
             controller.retry_now()
 
     def reconcile_soon(self) -> None:
-        """Schedule a background reconciliation of IPFS pins and
-        publications.
+        """Schedule a check of the data in IPFS against the image metadata.
+
+        The check runs in the background, and corrects both the pinned image
+        files and the chunks published to IPFS.
         """
         for controller in self.controllers:
             controller.reconcile_soon()

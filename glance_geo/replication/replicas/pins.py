@@ -49,7 +49,12 @@ _BLOCK = 1024 * 1024
 
 @dataclasses.dataclass
 class PinState:
-    """Numbers of IPFS pin references and of unpin requests, for the status."""
+    """Counters of a site's IPFS pins, shown in the agent status.
+
+    :ivar pinned: number of references from images to pinned files
+    :ivar unpin_requested: number of pending requests to remove such a
+        reference
+    """
 
     pinned: int = 0
     unpin_requested: int = 0
@@ -367,9 +372,10 @@ class PinBackend(ImageController):
                         self._report(record.id, ref.cid, None)
 
     def flush_reports(self) -> None:
-        """Publish deferred replica reports.
+        """Publish the deferred reports on this site's IPFS replicas.
 
-        A failed pin is reported once its next retry time is known.
+        Reports are deferred by a rate limit. The report of a failed pin is
+        also deferred until its next retry time is known.
         """
         for image, (cid, size) in list(self._failed.items()):
             if self._queue.next_retry(image) is not None:

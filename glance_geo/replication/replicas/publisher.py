@@ -60,8 +60,9 @@ class ReplicaPublisher(ImageController):
         self.replica_changed(image_info.image)
 
     def replica_changed(self, image: str) -> None:
-        """Schedule an update of an image's publication after its chunks
-        changed.
+        """Schedule publishing an image to IPFS, or withdrawing it, as needed.
+
+        Call this after the image's local chunks have changed.
         """
         self._queue.put(image, None)
 

@@ -63,10 +63,11 @@ class Puller:
 
     :param check_sources: raises ImageDataUnavailable if no node that has the
         image is reachable; must not use the network
-    :param touched: called with (image ID, manifest) when a pull starts or ends
+    :param touched: called with (image ID, manifest) when a download (pull)
+        starts or ends
     :param on_store_full: called when an image does not fit
-    :ivar has_complete_shard: returns True if this site needs only a shard of
-        the image and has all of it
+    :ivar has_complete_shard: returns True if this site needs only a subset of
+        the image's chunks and has all of them
     :ivar is_throttled: returns True if an image's pull is waiting for a link's
         bandwidth limit
     :ivar has_prefetch_request: returns False if an image certainly has no
@@ -154,9 +155,10 @@ class Puller:
     def enqueue(
         self, image_info: ImageInfo, manifest: bytes, is_news: bool = True
     ) -> None:
-        """Queue the download of one manifest of an image.
+        """Queue the download of the image data that a manifest describes.
 
-        :param is_news: False lets a failed download wait for its backoff
+        :param is_news: True resets the retry backoff of an earlier failed
+            download of the image; False keeps it
         """
         if (image_info.size or 0) > _LARGE_BYTES:
             self._large.add(image_info.image)
@@ -209,8 +211,10 @@ class Puller:
             self.queue.retry_now(image)
 
     def add_slots_for_throttled(self) -> None:
-        """Allow one extra concurrent pull for each pull that a link is
-        throttling.
+        """Add threads so that throttled downloads do not delay the others.
+
+        One extra concurrent download is allowed for each one that is waiting
+        for a bandwidth limit.
         """
         pulled = list(self._pulled.values())
         self.queue.add_threads_for_blocked(sum(map(self.is_throttled, pulled)))

@@ -65,20 +65,24 @@ class Releaser:
         self._patrolled = ''
 
     def postpone(self, names: Collection[str]) -> None:
-        """Check these image IDs in the next round, as a record is unreadable
-        now.
+        """Defer the check for obsolete data of some images to the next run.
+
+        Used when an image record is currently unreadable.
+
+        :param names: the image IDs under which the data is stored
         """
         self._due.update(names)
 
     def release(self, name: str) -> list[ImageInfo]:
-        """Release the data under an image ID that the metadata no longer
-        lists.
+        """Mark an image's local data as garbage if no metadata lists it.
 
         The next garbage collection frees the space.
 
-        :returns: the images that store data under this ID
+        :param name: the image ID under which the data is stored
+        :returns: the images that store data under this ID; there can be
+            several after an ID collision
         :raises RecordCorrupt, RecordTooNew: a record is unreadable, so nothing
-            is released
+            is marked
         """
         image_records = self._records.images_of(name)
         images, deleted = read_images_under_id(
@@ -122,10 +126,12 @@ class Releaser:
         return images
 
     def release_due(self, everything: bool) -> Iterator[str]:
-        """Release obsolete data of the images that are due; yield each checked
-        ID.
+        """Mark local data that the metadata no longer lists as garbage.
 
-        :param everything: check all stored images
+        :param everything: True checks all stored images. False checks only the
+            changed and postponed images, those in the trash, and the next few
+            of a rotating scan.
+        :returns: the ID of each checked image
         """
         if not everything:
             self._due |= {*self._in_trash, *self._patrol()}

@@ -61,10 +61,12 @@ class ReportCompactor:
 
     # -- change notifications ---------------------------------------------
     def process_record(self, record: Record) -> Iterator[ReplicaReport | None]:
-        """Process a changed replica report or index page, and yield its
+        """Track a changed record for compaction, and yield its replica
         reports.
 
-        Individual reports that a page supersedes are dropped. Idempotent.
+        The record is either one report on a node's replica, or an index page,
+        which combines many reports of one node. Individual reports that a page
+        supersedes are dropped. Idempotent.
 
         :returns: the reports that the record contains; None for a removed one
         """
@@ -117,12 +119,15 @@ class ReportCompactor:
 
     # -- pages ------------------------------------------------------------
     def compact(self, upto: Context) -> None:
-        """Write the index pages that have enough finished reports to compact.
+        """Combine reports of finished downloads to reduce the record count.
 
-        Also merges pages that have become small. Runs at most once a minute,
-        unless there is a backlog.
+        Individual replica reports are written into index pages, which are
+        records that each list many replicas of this node. Pages that have
+        become small are merged. Runs at most once a minute, unless there is a
+        backlog.
 
-        :param upto: version vector of the writes passed to ``process_record``
+        :param upto: version vector of the writes that this object has
+            processed
         """
         now = time.monotonic()
         if now < self._next_check:

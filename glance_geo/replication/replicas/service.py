@@ -189,10 +189,17 @@ class ReplicaService:
         priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        """Fetch missing chunks of an image for this node's glance-api.
+        """Block until the named chunks are available to this node's
+        glance-api.
 
-        Implements ``ChunkSource.ensure``, which describes the parameters. The
-        read is also recorded for statistics and background fills.
+        Missing chunks are downloaded. The read is recorded for statistics, and
+        may trigger a background download of the rest of the image.
+
+        :param names: hashes of the chunks
+        :param use_store: False to bypass the local store and return all chunks
+        :param reading: position of the client that needs the chunks, for
+            read-ahead
+        :returns: the data, by hash, of the chunks that were not stored locally
         """
         # A request without chunk names only reports the read position.
         with (

@@ -49,8 +49,9 @@ Key = tuple[str, bytes]
 def read_shard_set(
     records: RecordReader, image_info: ImageInfo
 ) -> ReplicaSet | None:
-    """Return the sites across which an image is sharded, or None if it is
-    not.
+    """Return the sites among which an image's chunks are split.
+
+    :returns: None if placement stores the image as whole replicas
     """
     return decisions.Placement(
         records, image_info, include_prefetch=False
@@ -63,11 +64,14 @@ def _surplus(view: ChunkView, shard: Shard) -> int:
 
 
 def check_replica_count(image_info: ImageInfo, shard_set: ReplicaSet) -> None:
-    """Check that a sharded image has as many replicas per chunk as requested.
+    """Check that an image split across sites has enough chunk replicas.
 
-    There can be fewer if the cluster has too few sites with free space. Sites
-    must then keep the chunks outside their shards.
+    Each chunk must be assigned to as many sites as the image requests. There
+    can be fewer if the cluster has too few sites with free space. Sites must
+    then also keep the chunks that are not assigned to them.
 
+    :param shard_set: the sites that share the image's chunks, and the number
+        of replicas per chunk
     :raises ImageDataUnavailable: each chunk is assigned to too few sites
     """
     requested = (
@@ -120,8 +124,10 @@ class ShardManager:
 
     # -- eviction ---------------------------------------------------------
     def trim_to_shard(self, image: str) -> int:
-        """Evict the local chunks of an image that are outside this site's
-        shard.
+        """Evict the chunks of an image that are not assigned to this site.
+
+        Applies only to an image that is split across sites, each of which
+        keeps a subset of the chunks (its shard).
 
         :returns: stored bytes that the next garbage collection frees
         :raises ImageDataUnavailable: another site did not commit to keep its
@@ -163,11 +169,13 @@ class ShardManager:
         return freed
 
     def mark_freed(self, trimmed: Mapping[Key, Shard]) -> None:
-        """Record that garbage collection has reduced these replicas to their
-        shards.
+        """Record that garbage collection finished these partial evictions.
 
-        Chunks that other local images share remain, and are not counted as
-        evictable for the next hour.
+        Each replica was reduced to its shard, the subset of chunks assigned to
+        this site, and can be leased again. Chunks that other local images
+        share remain, and are not counted as evictable for the next hour.
+
+        :param trimmed: (image ID, manifest hash) -> the shard that was kept
         """
         for (stored_id, manifest), shard in trimmed.items():
             self._unfreeable[stored_id, manifest] = (
@@ -182,8 +190,10 @@ class ShardManager:
 
     @contextlib.contextmanager
     def evicting(self, key: Key) -> Iterator[None]:
-        """Refuse leases on a replica while the block evicts all or part of
-        it.
+        """Refuse leases on a replica while the enclosed block evicts from it.
+
+        :param key: (image ID, manifest hash) of the replica, which may be
+            evicted in whole or in part
         """
         with self._lock:
             self._evicting.add(key)
@@ -194,20 +204,25 @@ class ShardManager:
                 self._evicting.discard(key)
 
     def is_evicting(self, key: Key) -> bool:
-        """Return True if a replica is being evicted, or trimmed but not freed
-        yet.
+        """Return True if a replica is being evicted, in whole or in part.
 
-        The caller must hold the lock.
+        A partial eviction lasts until garbage collection has freed the chunks.
+        The caller must hold the lock that was passed to the constructor.
+
+        :param key: (image ID, manifest hash) of the replica
         """
         return key in self._evicting or key in self.trimmed
 
     def acquire_leases(
         self, image_info: ImageInfo, manifest: bytes, shard_set: ReplicaSet
     ) -> list[str]:
-        """Ask every other site of a sharded image to commit to keeping its
-        shard.
+        """Ask the other sites to commit to keeping their share of an image.
 
-        :returns: the names of those sites
+        For an image whose chunks are split across sites, these leases make it
+        safe to evict the local chunks that are assigned to other sites.
+
+        :param shard_set: the sites that share the image's chunks
+        :returns: the names of the other sites, all of which granted a lease
         :raises ImageDataUnavailable: a site did not grant the lease
         """
         others = [site for site in shard_set.sites if site != self._site]
@@ -242,11 +257,16 @@ class ShardManager:
     def grant_lease(
         self, caller: str, request: Mapping[str, Any]
     ) -> dict[str, Any]:
-        """Verify this site's shard of an image, and commit durably to keep it.
+        """Verify this site's share of an image, and commit durably to keep it.
+
+        The share (shard) is the subset of chunks that placement assigns to
+        this site. The lease lets the requesting site evict its own copies of
+        those chunks.
 
         :param caller: name of the requesting site
         :param request: ``image``, ``manifest``, the ``sites`` that share the
             image, and the replicas per chunk in ``each``
+        :returns: ``{'kept': True}``
         :raises PeerMisbehaved: the request is malformed
         :raises PeerRefused: the shard is incomplete, unverified or being
             evicted

@@ -40,8 +40,13 @@ data may still exist.
 
 
 def no_stores(url: str, store: str | None) -> None:
-    """Always raise StoreUnusable; the deleter for agents with no other
-    stores.
+    """Refuse to delete image data, by always raising StoreUnusable.
+
+    This is the placeholder deletion callback for an agent that has no
+    site-local Glance stores (such as ``file`` or ``rbd``) configured.
+
+    :param url: location of the data to delete
+    :param store: name of the Glance store that holds the data
     """
     raise errors.StoreUnusable(
         f'store {store} is not configured for this agent'
@@ -108,10 +113,10 @@ class SiteLocalStoreCleaner(ImageController):
         return []
 
     def free(self, record: Record) -> None:
-        """Delete a deleted image's site-local data, and acknowledge it in the
-        record.
+        """Delete a deleted image's data from stores that only this site uses.
 
-        Does nothing while the image is in the trash.
+        The deletion is then noted in the image's record, whose tombstone is
+        kept until that time. Does nothing while the image is in the trash.
 
         :raises StoreUnusable: the data may still exist
         """

@@ -157,8 +157,9 @@ class SourceFinder:
     ) -> list[Candidate]:
         """Return the nodes that may have an image's data, best source first.
 
-        A candidate has a rank if it is reachable and either belongs to this
-        site or is expected to have the complete image.
+        Each candidate's rank marks it as a node of this site, or as a remote
+        node that is expected to have the complete image. The rank is None for
+        unreachable nodes and all others.
         """
         rank = self._recent_rank(image_info, manifest)
 
@@ -279,10 +280,12 @@ class SourceFinder:
     def is_filled_by_other_node(
         self, image_info: ImageInfo, manifest: bytes
     ) -> bool:
-        """Return True if this node can skip a background fill.
+        """Return True if another node of this site has or is getting an image.
 
-        That is the case if another node of the site has a complete replica, or
-        is filling one and has a name that sorts before this node's.
+        This node can then skip its optional download of the rest of the
+        partially read image. The other node must either have a complete
+        replica, or be running the same kind of download and have a name that
+        sorts before this node's.
         """
         same_site = self._nodes.same_site()
         return any(

@@ -45,10 +45,10 @@ class SourceResolver:
         return image_info
 
     def permit(self, image: str, manifest: bytes) -> str:
-        """Check that this site may store an image; return its deduplication
-        scope.
+        """Check that this site may store an image; return its chunks' project.
 
-        :returns: the project with whose chunks the image's chunks are stored
+        :returns: the project within which the image's chunks are stored and
+            deduplicated; '' if they are shared by all projects
         :raises PlacementForbidden: the placement policy excludes this site
         """
         image_info = self._find_image(image, manifest)
@@ -64,7 +64,8 @@ class SourceResolver:
     def tenant(self, image: str, manifest: bytes) -> str:
         """Return the project that owns an image, or '' for a public image.
 
-        The result does not depend on site-wide deduplication.
+        The owner of a private image is returned even if the site deduplicates
+        chunks across all projects.
         """
         return chunk_project(
             self._find_image(image, manifest), site_wide=False
@@ -77,8 +78,10 @@ class SourceResolver:
         return self._finder.order(self._find_image(image, manifest), manifest)
 
     def candidates(self, image: str, manifest: bytes) -> list[Candidate]:
-        """Return the nodes that may have an image's data, best first, with
-        their rank.
+        """Return the nodes that may have an image's data, best source first.
+
+        Each candidate has a rank that shows whether the node is at this site
+        or is expected to have the complete image.
         """
         return self._finder.candidates(
             self._find_image(image, manifest), manifest

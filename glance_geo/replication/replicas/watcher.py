@@ -71,10 +71,11 @@ class ImageController(ABC):
 
 
 class ImageWatcher:
-    """Delivers each changed image, site and replica record to all controllers.
+    """Notifies components of changed image, site and replica records.
 
-    :param compactor: compacts this node's replica reports into index pages; if
-        None, this node writes no pages
+    :param controllers: the components to notify
+    :param compactor: combines this node's replica reports into fewer records;
+        if None, they stay individual records
     :ivar worker: the background worker that polls for changes
     :ivar on_record: called with every changed record, of any kind
     """

@@ -48,9 +48,11 @@ _RETRY_SECONDS = 1.0
 
 
 class LocalDeltaBase:
-    """A locally stored image whose chunks are the base for delta compression.
+    """A local image that serves as the reference for delta compression.
 
-    Implements ``core.transfer.requests.DeltaBase``, for senders and receivers.
+    If the sender and the receiver both store this image, the chunks of a
+    similar image can be sent as differences from its chunks. Both sides use
+    this class, which implements ``core.transfer.requests.DeltaBase``.
     """
 
     def __init__(
@@ -108,7 +110,7 @@ class DeltaBaseFinder:
         self._sketches: OrderedDict[bytes, Sketch] = OrderedDict()
 
     def open(self, replica: StoredReplica) -> LocalDeltaBase:
-        """Open a local replica as a delta base.
+        """Open a local replica as the reference image for delta compression.
 
         Keep the result only briefly, because it holds files open.
         """
@@ -214,11 +216,11 @@ class DeltaBaseSelector:
         self._matches: Sequence[SimilarImage] = ()
 
     def for_node(self, node: str) -> Sequence[LocalDeltaBase]:
-        """Return up to ``MAX_BASES`` similar local images that ``node`` also
-        has.
+        """Return the images to use for delta compression with a sending node.
 
-        Never blocks: the result is empty until the background search has
-        finished.
+        These are up to ``MAX_BASES`` local images that resemble the image
+        being downloaded, and that ``node`` also has. Never blocks: the result
+        is empty until the background search for similar images has finished.
         """
         with self._lock:
             should_search = (
@@ -256,8 +258,9 @@ class DeltaBaseSelector:
             self._backoff *= 2
 
     def disable(self) -> None:
-        """Stop offering delta bases for this download, as when one was
-        deleted.
+        """Turn off delta compression for the rest of this download.
+
+        Used, for example, when a local reference image has been deleted.
         """
         with self._lock:
             self._is_disabled, self._matches, self._next_search_at = (

@@ -437,7 +437,11 @@ class Fetcher:
             self.on_stored(key.image, key.manifest, chunks, stored, source)
 
     def close_sessions(self) -> None:
-        """Close all write sessions. Running transfers open new ones.
+        """Commit and close the chunk store sessions used by downloads.
+
+        Garbage collection skips data that was written after the start of an
+        open write session, so call this before a collection. Running downloads
+        open new sessions.
 
         :raises StoreFull, StoreUnusable: a session could not be committed and
             was aborted; the chunks that it had stored remain
@@ -445,7 +449,10 @@ class Fetcher:
         self._writer.close_idle_sessions(force=True)
 
     def close_idle_sessions(self, force: bool = False) -> None:
-        """Close idle write sessions, and log and discard idle transfers.
+        """Release the resources of downloads that have become idle.
+
+        Commits their write sessions in the chunk store, logs their summaries,
+        and discards their state.
 
         :param force: also close the active sessions and log the unfinished
             downloads, as at shutdown

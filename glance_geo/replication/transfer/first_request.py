@@ -42,11 +42,13 @@ class FirstRequestProvider(Protocol):
     def first_request(
         self, request: FirstRequest
     ) -> AbstractContextManager[Iterable[bytes]]:
-        """Request the start of a byte range, and provide the response frames.
+        """Request a manifest and the first chunks of a read in one round trip.
 
-        The frames are the manifest root, the segment that covers the start of
-        the range, and the first chunks. An empty frame means that the provider
-        lacks that item.
+        :param request: identifies the image and the byte range to read
+        :returns: a context manager that yields the manifest's root (its
+            top-level list), the segment (sublist of chunks) that covers the
+            start of the range, and the first chunks. An empty item means that
+            the provider lacks it.
         """
 
 
@@ -71,14 +73,17 @@ def fetch_manifest(
     priority: Priority,
     on_swarm_size: Callable[[int], None],
 ) -> Iterator[tuple[str, bytes, bytes]]:
-    """Download an image's manifest root from the first candidate that has it.
+    """Download an image's manifest from the first candidate that has it.
 
-    For a reader, the same response also carries the first segment and chunk
-    that it needs, if the provider supports that. All data is verified.
+    Only the manifest's root is required: the top-level list of its segments,
+    which in turn list the chunks. All data is verified.
 
+    :param reading: the position of a reading client, or None. If given, the
+        same response also carries the first segment and chunk that the client
+        needs, if the provider supports that.
     :param on_swarm_size: called with the number of other nodes that are
         fetching the image, if the provider reports it
-    :returns: (provider label, chunk name, data) for each received item
+    :returns: (provider label, hash, data) for each received item
     :raises ImageDataUnavailable: no candidate delivered the manifest
     """
     attempts: list[tuple[str, Exception | None]] = []

@@ -53,9 +53,11 @@ class LimitedProvider:
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
     ) -> Iterator[Iterator[bytes]]:
-        """Request chunks like ``ChunkProvider.chunks``, within the bandwidth
-        limits.
+        """Download chunks from the provider within the bandwidth limits.
 
+        :param names: hashes of the chunks
+        :returns: a context manager that yields the chunks' contents in the
+            order of ``names``, with b'' for a chunk that was not sent
         :raises TransferPaused: an operator has paused this image or site
         """
         ticket = self._limiter.create_ticket(self._site, priority, image)

@@ -22,9 +22,13 @@ _CACHE_SIZE = 64
 
 
 class ManifestTable:
-    """A compact list of the names in a manifest root or segment, with byte
-    offsets.
+    """One list of hashes from a manifest, searchable by byte offset.
 
+    A manifest has two levels: its root lists segments, and each segment lists
+    chunks. A table holds one of these lists in compact form.
+
+    :param extents: the length and hash of each entry; one without a hash is a
+        hole in the image
     :param offset: byte offset in the image at which the first extent starts
     :ivar starts: the byte offset in the image of each entry
     :ivar end: the byte offset after the last entry and any hole that follows
@@ -46,7 +50,11 @@ class ManifestTable:
 
     @classmethod
     def from_root(cls, root: Manifest) -> 'ManifestTable':
-        """Build the table of the segments that a manifest root lists."""
+        """Build a table for finding a manifest's segments by byte offset.
+
+        :param root: the top level of the manifest. It lists the segments, each
+            of which lists the chunks of one byte range of the image.
+        """
         return cls(
             [
                 Extent(segment.length, segment.name)
@@ -88,10 +96,10 @@ class ManifestTable:
 
 
 class TableCache:
-    """An LRU cache of 64 parsed manifest segments. Thread-safe.
+    """An LRU cache of 64 parsed manifest segments (lists of chunk hashes).
 
-    The key is the segment's hash and byte offset, so entries never become
-    stale.
+    The key is the segment's hash and its byte offset in the image, so entries
+    never become stale. Thread-safe.
     """
 
     def __init__(self) -> None:
@@ -101,15 +109,23 @@ class TableCache:
         )
 
     def get(self, key: tuple[bytes, int]) -> ManifestTable | None:
-        """Return the table cached for (segment hash, byte offset), or None."""
+        """Return a cached list of chunk hashes from a manifest, or None.
+
+        :param key: (hash, byte offset in the image) of the manifest segment
+            that contains the list
+        """
         with self._lock:
             if key in self._tables:
                 self._tables.move_to_end(key)
             return self._tables.get(key)
 
     def put(self, key: tuple[bytes, int], table: ManifestTable) -> None:
-        """Cache a table, evicting the least recently used one if the cache is
-        full.
+        """Cache a parsed list of chunk hashes from a manifest.
+
+        The least recently used list is evicted if the cache is full.
+
+        :param key: (hash, byte offset in the image) of the manifest segment
+            that contains the list
         """
         with self._lock:
             self._tables[key] = table
@@ -118,10 +134,11 @@ class TableCache:
 
 
 class ManifestIndex:
-    """Finds the chunks of one manifest by position, name or byte offset.
+    """Finds the chunks of one manifest by position, hash or byte offset.
 
-    Every method raises ``ChunkMissing`` if the manifest root, or a segment
-    that the method needs, is not stored locally.
+    A manifest is stored in pieces: its root lists segments, and each segment
+    lists chunks. Every method raises ``ChunkMissing`` if a piece that it needs
+    is not stored locally.
 
     :param view: opens the local chunks of the image. A view is opened for each
         access, because its open files would keep deleted data on disk.
@@ -140,11 +157,16 @@ class ManifestIndex:
 
     @property
     def root(self) -> Manifest:
-        """The parsed root of the manifest, read on first use."""
+        """The parsed top level of the manifest, read on first use.
+
+        It lists the manifest's segments, which in turn list the chunks.
+        """
         return self._read_root()[0]
 
     def table(self, number: int) -> ManifestTable:
-        """Return the list of names in the manifest root or in one segment.
+        """Return one of the manifest's lists of hashes, with byte offsets.
+
+        The manifest's root lists segments, and each segment lists chunks.
 
         :param number: 0 for the root, n + 1 for segment n
         :raises IndexError: the manifest has no such segment
@@ -160,11 +182,12 @@ class ManifestIndex:
         return table
 
     def may_have(self, part: int) -> bool:
-        """Return True if a part (group of 64 chunk positions) may exist in the
-        manifest.
+        """Return True if a group of chunk positions may exist in the manifest.
 
-        Only the manifest root is consulted, so the result can be a false
-        positive.
+        Used to ignore invalid positions that a peer reports. Only the top
+        level of the manifest is read, so the result can be a false positive.
+
+        :param part: number of a group of 64 consecutive manifest entries
         """
         number, first = bitmaps.table_of(part), bitmaps.table_index(part, 1)
         segments = self.root.segments
@@ -176,11 +199,11 @@ class ManifestIndex:
         )
 
     def names(self, positions: Mapping[int, int]) -> list[bytes]:
-        """Return the names of the chunks at the given manifest positions, in
+        """Return the hashes of the chunks at given manifest positions, in
         order.
 
-        :param positions: maps part numbers to bit masks; see
-            ``core.transfer.bitmaps``
+        :param positions: maps the number of a group of 64 consecutive manifest
+            entries to a bit mask that selects entries of the group
         :raises IndexError: the manifest has no such position
         """
         names = []
@@ -195,13 +218,17 @@ class ManifestIndex:
     def find(
         self, manifest: bytes, names: Collection[bytes], start: int
     ) -> tuple[dict[bytes, tuple[int, int]], bytes | None]:
-        """Search the manifest for the positions of the named chunks.
+        """Find the positions of chunks in the manifest, given their hashes.
 
-        :param manifest: hash of the manifest root
+        A position is (number of a group of 64 consecutive entries, mask with
+        the entry's bit set). The search stops early at a piece of the manifest
+        that is not stored locally.
+
+        :param manifest: hash of the manifest
         :param start: byte offset in the image at which to start the search
-        :returns: (the (part, bit) position of each chunk that was located, the
-            name of the root or segment that must be downloaded to continue the
-            search). The second item is None if the search finished.
+        :returns: (the position of each located chunk by hash, the hash of the
+            manifest piece that must be downloaded to continue). The second
+            item is None if the search finished.
         """
         remaining, positions, last = set(names), {}, manifest
         try:
@@ -221,11 +248,13 @@ class ManifestIndex:
         return positions, None
 
     def listed(self, number: int) -> Iterator[tuple[int, int, bytes]]:
-        """Yield the bitmap position and name of each entry of a manifest
-        table.
+        """Yield the position and hash of each entry in one manifest list.
+
+        The manifest's root lists segments, and each segment lists chunks.
 
         :param number: 0 for the root, n + 1 for segment n
-        :returns: (part number, one-bit mask, name) tuples
+        :returns: (number of the entry's group of 64 consecutive entries, mask
+            with the entry's bit in that group set, hash) tuples
         """
         for index, name in enumerate(self.table(number)):
             yield *bitmaps.position_of(number, index), name
@@ -233,11 +262,12 @@ class ManifestIndex:
     def first_request_names(
         self, start: int, stop: int, limit: int
     ) -> list[bytes]:
-        """Return the names needed to start reading bytes ``start`` to
+        """Return the hashes needed to start reading bytes ``start`` to
         ``stop``.
 
-        :returns: the segment that covers ``start``, followed by at most
-            ``limit`` of its chunks; empty if the manifest has no segments
+        :returns: the hash of the manifest segment (sublist of chunks) that
+            covers ``start``, followed by those of at most ``limit`` of its
+            chunks; empty if the manifest has no segments
         """
         root, segments = self._read_root()
         if not root.segments:
@@ -250,11 +280,14 @@ class ManifestIndex:
     def window(
         self, start: int, stop: int
     ) -> Iterator[tuple[int, int, bytes]]:
-        """Yield the segments and chunks needed to read bytes ``start`` to
-        ``stop``.
+        """Yield the items needed to read image bytes ``start`` to ``stop``.
 
-        :returns: (part number, one-bit mask, name) tuples in the order of
-            reading, with each segment before its chunks
+        The items are chunks in the order of reading, each run of them preceded
+        by the manifest segment that lists them.
+
+        :returns: (group, mask, hash) tuples. The group numbers 64 consecutive
+            manifest entries, and the mask has the item's bit in that group
+            set.
         """
         _, segments = self._read_root()
         for number in segments.between(start, stop):

@@ -27,12 +27,14 @@ class ManifestMembers:
     def find_unlisted(
         self, view: ChunkView, name: bytes, names: Sequence[bytes]
     ) -> list[bytes]:
-        """Return those chunk ``names`` that the manifest does not list.
+        """Return the requested chunks that do not belong to a manifest.
 
-        Only the locally stored segments of the manifest are considered.
+        If the manifest is only partly stored on this node, chunks that only
+        its missing pieces list are returned too.
 
         :param view: the local chunks of the image
-        :param name: hash of the manifest root
+        :param name: hash of the manifest
+        :param names: hashes of the requested chunks
         """
         members = self._sets.get(name)
         unlisted = [n for n in names if members is None or n not in members]

@@ -37,8 +37,11 @@ class MeasuredProvider:
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
     ) -> Iterator['_CountedFrames']:
-        """Request chunks like ``ChunkProvider.chunks``, counting the received
-        bytes.
+        """Download chunks from the provider, counting the received bytes.
+
+        :param names: hashes of the chunks
+        :returns: a context manager that yields the chunks' contents in the
+            order of ``names``, with b'' for a chunk that was not sent
         """
         with (
             self._track_request(image, manifest, priority) as on_received,

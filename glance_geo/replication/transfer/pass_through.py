@@ -106,14 +106,17 @@ class PassThroughReader:
         priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        """Make the named chunks available to a reader; see ``ChunkSource``.
+        """Block until the named chunks are stored locally or held in memory.
 
         If the reader has already sent data to its client, an unavailable
         source is retried for ``stall_timeout`` seconds.
 
+        :param names: hashes of the chunks
         :param use_store: False to bypass the local store, because it cannot be
             read
-        :returns: the data, by name, of the chunks that were not stored locally
+        :param reading: position of the client that needs the chunks, for
+            read-ahead
+        :returns: the data, by hash, of the chunks that were not stored locally
         :raises PlacementForbidden: the image is not allowed at this site
         :raises ImageDataUnavailable: no provider delivered the chunks
         """

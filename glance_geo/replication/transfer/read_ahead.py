@@ -45,11 +45,12 @@ def scan_read_ahead(
     chunks: int,
     absent: Callable[[Collection[bytes]], Collection[bytes]],
 ) -> ReadAhead:
-    """Scan the manifest from a reader's position for chunks to download in
-    advance.
+    """Find the missing chunks to download ahead of a reading client.
 
+    :param tables: the image's manifest, searchable by byte offset
+    :param reading: the client's current position and the end of its read
     :param chunks: target number of chunks in flight
-    :param absent: given chunk names, returns those that have to be downloaded
+    :param absent: given chunk hashes, returns those that have to be downloaded
     """
     window = tables.window(reading.start, reading.stop)
     seen: set[bytes] = set()

@@ -30,8 +30,12 @@ class SeedingLogs:
 
     @contextlib.contextmanager
     def open(self, manifest: bytes) -> Iterator[SeedingLog]:
-        """Lock and provide the log of chunks sent for a manifest, creating it
-        if needed.
+        """Lock and yield the log of which peers were sent an image's chunks.
+
+        The log is used to refer peers that download the image concurrently to
+        each other. It is created if needed.
+
+        :param manifest: hash of the image's manifest
         """
         with self._lock:
             seeding_log = self._logs.pop(manifest, None) or SeedingLog(
@@ -45,11 +49,12 @@ class SeedingLogs:
     def record_received(
         self, manifest: bytes, positions: ChunkBitmaps
     ) -> None:
-        """Log chunks that this node received, so that peers learn that it has
-        them.
+        """Log chunks that this node received, so that peers learn it has them.
 
         Does nothing unless a peer has recently requested chunks of the
         manifest.
+
+        :param positions: the chunks' positions in the manifest, as bit masks
         """
         with self._lock:
             seeding_log = self._logs.get(manifest)

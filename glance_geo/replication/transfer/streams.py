@@ -46,12 +46,14 @@ class Streams:
         self._busy: Counter[str] = Counter()
 
     def schedule_waiter(self, transfer: Transfer, waiter: Waiter) -> None:
-        """Schedule the chunks that a waiter still needs, and start requests
-        for them.
+        """Start downloading the chunks for which a caller is still waiting.
 
-        For a background waiter, chunks that another image's transfer is
-        already downloading are not requested again. Idempotent. The caller
-        must hold ``lock``.
+        For a background caller, chunks that another image's transfer is
+        already downloading are not requested again. Idempotent. ``lock`` must
+        be held.
+
+        :param transfer: the download of the image that contains the chunks
+        :param waiter: the caller's priority and remaining chunks
         """
         positions = {
             name: position

@@ -88,11 +88,12 @@ class Traffic:
 
     # -- handlers for operator commands -----------------------------------
     def pause(self, request: Mapping[str, Any]) -> dict[str, Any]:
-        """Pause transfers on all nodes of the site, and return the new traffic
-        state.
+        """Pause the transfers of an image or peer site on all local nodes.
 
-        :param request: has ``kind`` (``site`` or ``image``), ``name`` and
-            ``names``, as for ``Pauses.pause``
+        :param request: ``kind`` is ``site`` or ``image``, and ``name``
+            identifies it (an empty site name means all sites). For an image,
+            ``names`` lists the IDs by which chunk requests refer to it.
+        :returns: the paused transfers, bandwidth limits and traffic counters
         """
         self.pauses.pause(request['kind'], request['name'], request['names'])
         self._notify_nodes()

@@ -163,8 +163,10 @@ class Transfer:
         return bool(unused)
 
     def record_swarm_size(self, others: int) -> None:
-        """Record how many other nodes fetch the image, according to the first
-        response.
+        """Tell the scheduler whether other nodes are downloading this image.
+
+        :param others: number of such nodes, according to the provider that
+            sent the manifest
         """
         self.schedule.providers.is_alone = not others
 
@@ -207,8 +209,10 @@ class Transfer:
 
     # -- waiters ----------------------------------------------------------
     def add_waiter(self, waiter: Waiter) -> None:
-        """Register a waiter, which is then notified of stored chunks and of
-        failure.
+        """Register a caller that waits for chunks of this download.
+
+        The waiter is notified when chunks are stored, and if the download
+        fails.
         """
         self.used = self._clock()
         self._waiters[waiter] = None
@@ -238,10 +242,12 @@ class Transfer:
             self._causes.clear()
 
     def read_ahead_due(self, reader: str, start: int) -> int:
-        """Return how many chunks to scan ahead of a reader; 0 if no scan is
-        due.
+        """Return how many chunks to consider for read-ahead for a reader.
 
+        :param reader: identifies the client's read
         :param start: the reader's current byte offset in the image
+        :returns: 0 if enough chunks are already scheduled, or if the reader
+            has not advanced far enough since the last read-ahead
         """
         if start < self._next_scan_at.get(reader, 0):
             return 0
@@ -259,9 +265,10 @@ class Transfer:
         """Replace the chunks that are scheduled for download ahead of a
         reader.
 
-        :param positions: the manifest position of each chunk by name, in order
-        :param until: byte offset that the reader must reach before the next
-            scan
+        :param reader: identifies the client's read
+        :param positions: the manifest position of each chunk by hash, in order
+        :param until: byte offset that the reader must reach before its
+            read-ahead is computed again
         """
         self.used = self._clock()
         if until:
@@ -388,11 +395,12 @@ class Transfer:
     def build_request(
         self, request: ChunkRequest, on_swarm_info: Callable[[SwarmInfo], None]
     ) -> PositionedNames:
-        """Convert a scheduled request to the chunk names and options for the
-        provider.
+        """Build the chunk hashes and options to send to a provider.
 
-        This may read manifest segments from the chunk store.
+        This may read the image's manifest from the chunk store.
 
+        :param request: a scheduled request, which identifies chunks by their
+            position in the manifest
         :param on_swarm_info: called with the provider's report about other
             nodes that are fetching the image
         """
@@ -418,11 +426,10 @@ class Transfer:
         )
 
     def disable_deltas(self, request: ChunkRequest) -> None:
-        """Disable delta compression after a local base image turned out to be
-        missing.
+        """Turn off delta compression because a local reference image is gone.
 
-        The chunks that ``request`` did not deliver are not counted against its
-        provider.
+        :param request: the affected request. The chunks that it did not
+            deliver are not treated as missing at its provider.
         """
         if self._bases:
             self._bases.disable()
@@ -431,10 +438,10 @@ class Transfer:
     def finish_request(
         self, request: ChunkRequest, now: float, cause: Exception | None
     ) -> None:
-        """Record the end of a request, and fail the waiters whose chunks have
-        no source.
+        """Record the end of a chunk request, and handle undelivered chunks.
 
-        Further candidates are tried before a waiter fails.
+        Further sources are tried for such chunks. If none remains, the callers
+        that wait for them receive an error.
 
         :param cause: the error that interrupted the request, or None
         """

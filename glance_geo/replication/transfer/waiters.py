@@ -26,9 +26,8 @@ class TransferKey(NamedTuple):
 class Waiter:
     """Tracks the chunks for which one caller is waiting.
 
-    :param positions: the manifest position of each chunk by name; None for a
-        chunk that is downloaded outside the schedule, such as the manifest
-        root
+    :param positions: the manifest position of each chunk by hash; None for
+        data that is requested separately, such as the manifest itself
     :ivar remaining: the chunks that are not stored yet
     :ivar elsewhere: remaining chunks that another image's transfer is
         downloading
