@@ -214,7 +214,7 @@ def test_p8_concurrent_store_and_unpin_of_one_file(here, times, rng):
                 longest, operations = 0.03, [(put, new.image)]
             if number % 8 == 0:
                 operations.append((nodes[2].collect,))
-            operations.append((leaving.leave, old))
+            operations.append((leaving.unpin, old))
             done = [
                 pool.submit(later, rng.random() * longest, *item)
                 for item in operations
