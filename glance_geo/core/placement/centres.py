@@ -46,9 +46,10 @@ Sites = tuple[int, ...]
 
 
 def step_to_seconds(step: int) -> float:
-    """Convert a quantized distance step to its round-trip time in seconds.
+    """Convert a quantized distance between sites to seconds.
 
-    The result is the upper bound of the step.
+    Replica placement rounds each round-trip time up to a step on a logarithmic
+    scale. The result is the longest round-trip time in the given step.
     """
     return _STEPS[min(step, _FARTHEST - 1)]
 
@@ -152,7 +153,8 @@ class Region:
 
         :param chosen: numbers of the sites that have a replica
         :param outliers: bitset of sites whose distance is ignored
-        :returns: the distance in quantized steps; see :func:`step_to_seconds`
+        :returns: the round-trip time as a step on a logarithmic scale, which
+            :func:`step_to_seconds` converts to seconds
         """
         if (chosen, outliers) not in self._farthest:
             if len(self._farthest) >= _CACHE_SIZE:
@@ -310,13 +312,13 @@ class Region:
 
     # -- outlying sites ---------------------------------------------------
     def without_outlier_bias(self, count: int, fixed: Sites = ()) -> Region:
-        """Return a copy of the region in which outlying sites do not dominate.
+        """Return a copy of the region in which remote sites do not dominate.
 
-        A site on a satellite link is the farthest site wherever the replicas
-        are, so the distances of all other sites would not influence the
-        selection. The copy shortens the distances to such outliers by the
-        amount that the other sites can gain without making the outliers worse
-        off.
+        Replica sites are selected to minimize the largest distance from any
+        site to a replica. An outlier, such as a site on a satellite link, is
+        the farthest wherever the replicas are, so all other sites would be
+        ignored. The copy shortens the distances to outliers by the amount that
+        the other sites can gain without making the outliers worse off.
 
         :param count: number of replicas to be placed
         :param fixed: numbers of the sites that must have a replica

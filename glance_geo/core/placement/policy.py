@@ -56,13 +56,13 @@ DEFAULT_FILL = 'never'
 
 @dataclasses.dataclass(frozen=True)
 class Decision:
-    """The placement policy's result for one image at one site.
+    """Whether one site must, may or must not store an image's data.
 
     :ivar required: the site must download the image and keep a replica
     :ivar allowed: the image data may be transferred to the site
     :ivar reason: one-sentence explanation for the operator
-    :ivar shard: part of the image that the site must keep, or None for all of
-        it
+    :ivar shard: the subset of the image's chunks that the site must keep, or
+        None for the complete image
     """
 
     required: bool

@@ -144,8 +144,13 @@ def quota_exceeded_message(limit: int, used: int, requested: int) -> str:
 
 
 def to_term(demand: ReplicaDemand, image: str) -> bytes:
-    """Encode an image's replica demand and its ID as a key for the quota
-    index.
+    """Encode an image's quota usage as a key for the quota index.
+
+    The index allows a project's usage to be summed without reading its images.
+
+    :param demand: the image's size, requested number of sites and allowed
+        zones
+    :param image: image ID, which makes the key unique
     """
     zones = demand.zones.encode()
     return b'%016x%04x%02x%s/%s' % (
@@ -158,8 +163,10 @@ def to_term(demand: ReplicaDemand, image: str) -> bytes:
 
 
 def from_term(term: bytes) -> ReplicaDemand:
-    """Decode an image's replica demand from an index key made by
-    :func:`to_term`.
+    """Decode a key of the index that tracks replica quota usage.
+
+    :param term: the index key of one image
+    :returns: the image's size, requested number of sites and allowed zones
     """
     length = int(term[20:22], 16)
     return ReplicaDemand(

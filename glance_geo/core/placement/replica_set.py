@@ -37,8 +37,9 @@ class ReplicaSet:
     chunk_replicas: int = 0
 
     def shard(self, site: str) -> Shard | None:
-        """Return the part of the image that a site stores, or None if the
-        image is not sharded.
+        """Return the subset of the image's chunks that a site must store.
+
+        :returns: None if the image is not divided among the sites
         """
         return (
             Shard(site, self.sites, self.chunk_replicas)

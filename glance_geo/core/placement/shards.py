@@ -12,10 +12,11 @@ from collections.abc import Collection
 
 
 def replicas_per_chunk(requested: int, sites: int) -> int:
-    """Return how many sites store each chunk of a sharded image.
+    """Return the replica count for an image that is divided among sites.
 
-    The result is at least 1, and otherwise less than the number of sites, so
-    that not every site stores the complete image.
+    Each chunk is stored at this number of sites. The result is at least 1, and
+    otherwise less than ``sites``, so that not every site stores the complete
+    image.
 
     :param requested: number of replicas that the policy requests
     :param sites: number of sites that share the image
@@ -24,7 +25,7 @@ def replicas_per_chunk(requested: int, sites: int) -> int:
 
 
 def shard_size(size: int, replicas: int, sites: int) -> int:
-    """Estimate the bytes that each site stores of a sharded image.
+    """Estimate the bytes per site of an image that is divided among sites.
 
     :param size: image size in bytes
     :param replicas: number of sites that store each chunk
@@ -66,10 +67,9 @@ def layout_id(sites: Collection[str], replicas: int) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class Shard:
-    """The subset of an image's chunks that one site stores, if the image is
-    sharded.
+    """One site's share of an image whose chunks are divided among sites.
 
-    :ivar site: site that stores this shard
+    :ivar site: site that stores this subset of the chunks
     :ivar sites: all sites that share the image
     :ivar replicas: number of sites that store each chunk
     """
@@ -79,14 +79,15 @@ class Shard:
     replicas: int
 
     def has(self, chunk: bytes) -> bool:
-        """Return True if the chunk with the given ID belongs to this shard."""
+        """Return True if a chunk is in this site's share of the image.
+
+        :param chunk: ID of the chunk
+        """
         return chunk[0] in _first_bytes(self)
 
     @property
     def fraction(self) -> float:
-        """Approximate fraction of the image that this shard contains, from 0
-        to 1.
-        """
+        """Approximate fraction of the image that the site stores (0 to 1)."""
         return len(_first_bytes(self)) / 256
 
 

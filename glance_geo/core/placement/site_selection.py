@@ -15,10 +15,12 @@ from glance_geo.core.placement.centres import GAIN, Region, Sites
 
 @dataclasses.dataclass
 class SiteSelector:
-    """Selects the replica sites of one image within a region.
+    """Selects the sites that store one image, moving few existing replicas.
 
-    Sites are identified by their numbers in the region.
+    Sites are identified by number. The *previous plan* is the last selection
+    that was made for this image.
 
+    :ivar region: the sites, with their numbers, zones and distances
     :ivar eligible: bitset of the sites that may be selected
     :ivar present: bitset of the sites that need no new transfer, because they
         have the image or are part of the previous plan

@@ -25,8 +25,10 @@ class EligibleSites(NamedTuple):
 
     @property
     def sites(self) -> int:
-        """Bitset of the sites that may be selected next without wasting a
-        zone.
+        """Bitset of the sites that may receive an image's next replica.
+
+        Sites in a zone that already has a replica are excluded if all
+        remaining replicas are needed to cover the other zones.
         """
         return (
             self.candidates
@@ -83,8 +85,10 @@ class Zones:
         return remaining
 
     def after(self, remaining: EligibleSites, site: int) -> EligibleSites:
-        """Return the sites that remain eligible after ``site`` has been
-        selected.
+        """Return the candidates for the next replica after selecting a site.
+
+        :param remaining: the candidates before the selection
+        :param site: number of the selected site; its zone now counts as used
         """
         return EligibleSites(
             remaining.candidates & ~(1 << site),

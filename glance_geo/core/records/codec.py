@@ -119,10 +119,10 @@ def _checksum(body: bytes) -> bytes:
 
 
 def decode(value: bytes, stamp: int = 0) -> Record:
-    """Deserialize a record from the bytes that :func:`encode` produced.
+    """Deserialize a metadata record from its stored or transmitted form.
 
-    :param stamp: counter that the metadata backend assigned to the last local
-        write; it numbers a write that was encoded as pending
+    :param stamp: sequence number for the record's last local write, used if
+        the record was encoded before the metadata backend assigned that number
     :raises RecordCorrupt: the bytes are not a record, or are damaged
     :raises RecordTooNew: the record has a newer format and cannot even be
         forwarded as opaque bytes

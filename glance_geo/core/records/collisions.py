@@ -66,17 +66,19 @@ them.
 def creation_hlc(creation: Creation) -> int:
     """Return the hybrid clock reading at which a record was created.
 
-    This removes the offset that marks creations at a site that had not yet
-    contacted any peer.
+    A site that has not yet contacted any peer adds a large offset to its
+    creation times, so that its records lose if another site creates the same
+    key. The result excludes this offset.
     """
     return creation.hlc & ~ISOLATED_OFFSET
 
 
 def lineage_of(record: Record) -> list[Creation]:
-    """Return the creations of the deleted records that a record replaced, then
-    its own.
+    """Return the history of a record's key, oldest creation first.
 
-    The list is ordered oldest first. The record must have a creation.
+    The key of a deleted record can be reused. The list has one ``Creation``
+    (time, site and nonce) for each deleted record that this record replaced,
+    followed by the record's own, which must not be None.
     """
     assert record.creation is not None
     # A replaced creation may be given by its nonce alone.
@@ -94,15 +96,16 @@ def lineage_of(record: Record) -> list[Creation]:
 def replacement_entries(
     present: Record | None, is_stable: Callable[[Record], bool]
 ) -> dict[str, Any]:
-    """Return the ``extra`` entries for a new record that reuses a deleted
-    record's key.
+    """Return the metadata that marks a new record as reusing a deleted key.
 
-    The entries list the replaced creations, so that other sites treat the new
-    record as a successor and not as a collision.
+    The metadata lists the earlier records with this key, so that other sites
+    treat the new record as their successor and not as a conflicting creation.
 
-    :param present: the record that now has the key, or None
+    :param present: the deleted record that now has the key, or None
     :param is_stable: returns True if every site has received a record; a long
-        list of replaced creations is then truncated
+        list of earlier records is then truncated
+    :returns: entries for the new record's ``extra`` dictionary; empty if no
+        record is replaced
     """
     if present is None or present.creation is None:
         return {}
@@ -165,18 +168,21 @@ def _keeps_key(a: Record, b: Record) -> bool:
 
 
 def displace(loser: Record, fork: Creation | None = None) -> Record:
-    """Return a copy of a record that lost a key collision, under a new key.
+    """Return a renamed copy of a record that lost a key collision.
 
-    An image becomes a private image with an ID derived from its old ID and its
-    creation. A namespace gets the name of its creating site appended.
+    If two sites independently create the same image ID or namespace name, only
+    one record keeps it. A losing image becomes private and gets an ID derived
+    from its old ID and its creation. A losing namespace gets the name of its
+    creating site appended.
 
-    Displacing commutes with merging, because the same data is added to every
+    Renaming commutes with merging, because the same data is added to every
     state of the record. In particular, ``private`` is added as a concurrent
     visibility value that belongs to no site. It wins as the narrowest value,
     and the next write replaces it.
 
-    :param fork: first creation in which the loser's history differs from the
-        winner's; defaults to the loser's own creation
+    :param fork: if the key was deleted and reused, the first creation in which
+        the loser's history differs from the winner's; defaults to the loser's
+        own creation
     """
     assert loser.creation is not None
     moved = loser.copy()
@@ -242,14 +248,16 @@ def _derive_key(
 def resolve(
     incoming: Record, present: Callable[[str], Record | None]
 ) -> dict[str, Record]:
-    """Merge an incoming record, and resolve all key collisions that follow
-    from it.
+    """Merge a record from a peer, and resolve any key collisions.
+
+    If two sites independently created the same key, one record is moved to a
+    new key, where it may collide again.
 
     :param present: returns the stored record for a key, or None; called once
         per key
     :returns: the resulting record for each affected key, in the order in which
-        they must be stored. A displaced record comes before the record that
-        takes its old key, so that a crash in between loses nothing.
+        they must be stored. A moved record comes before the record that takes
+        its old key, so that a crash in between loses nothing.
     """
     after: dict[str, Record | None] = {}
     moving = [incoming]

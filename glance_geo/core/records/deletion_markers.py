@@ -45,21 +45,25 @@ IMAGE_DEPENDENT_KINDS = ('holding', 'placement')
 
 
 def owner_hash(owner: str | None) -> bytes:
-    """Return the 8-byte hash of a project ID that a deletion marker stores
-    instead of the owner.
+    """Return an 8-byte hash of the project ID that owns a record.
+
+    The minimal record that remains after a tombstone is garbage-collected
+    stores this hash instead of the project ID.
     """
     return hashlib.blake2b((owner or '').encode(), digest_size=_BYTES).digest()
 
 
 def remainder_after_gc(record: Record, now_us: int) -> Record | None:
-    """Return the record that must be kept when a tombstone is
-    garbage-collected.
+    """Return the record to keep when a tombstone is garbage-collected.
+
+    This is usually a *deletion marker*: a record without fields that prevents
+    the deleted record from reappearing, for example from a backup.
 
     :param record: a deleted or expired record, or a deletion marker, that
         every member site has applied
     :param now_us: current time in microseconds since 1970
-    :returns: a deletion marker, the unchanged record for a resource type, or
-        None if nothing has to be kept
+    :returns: a deletion marker, the unchanged record for a Glance resource
+        type, or None if nothing has to be kept
     """
     if record.kind in KINDS_WITHOUT_MARKERS:
         return record
@@ -95,15 +99,15 @@ def make_marker(record: Record) -> Record:
 
 
 def proves_deletion(present: Record | None, creation: Creation | None) -> bool:
-    """Return True if a stored record proves that an earlier one is permanently
-    deleted.
+    """Return True if a stored record proves an earlier one's final deletion.
 
-    That is the case if it is the deletion marker of that record, or a
-    successor that has reused its key.
+    That is the case if the stored record is the marker left by
+    garbage-collecting the earlier record's tombstone, or a successor that has
+    reused its key.
 
     :param present: the record now stored under the key, or None
-    :param creation: identifies the earlier record; None for kinds whose keys
-        cannot collide
+    :param creation: time, site and nonce that identify the earlier record;
+        None for record kinds whose keys cannot collide
     """
     if present is None:
         return False

@@ -457,14 +457,20 @@ SELF_WRITTEN_KINDS = ('site', 'holding')
 
 
 def exclusive_writer(record: Record, name: str, value: Any) -> str | None:
-    """Return the only site that may write a field value, or None if any site
-    may.
+    """Return the only site that may write a field value, or None for any.
 
-    Only a site itself may write its description, its replica reports, the
-    locations in its site-local stores (which it reads and deletes), and
-    Glance's internal properties at that site (which name hosts that receive
-    users' tokens). Any site may report that a site has no replica, because a
-    retired site cannot.
+    This prevents a peer from forging another site's data. Only a site itself
+    may write:
+
+    - its description and the reports of the replicas that it stores
+    - image locations in its site-local stores, which it reads and deletes
+    - Glance's internal properties at that site, which name hosts that receive
+      users' tokens
+
+    Any site may report that a site has no replica, because a retired site
+    cannot.
+
+    :param name: name of the field in ``record``
     """
     if record.kind == 'site' and name in _SELF_WRITTEN_SITE_FIELDS:
         return record.id

@@ -378,7 +378,9 @@ def memberships(record: Record) -> Iterator[Row]:
 
 
 def is_displaced(record: Record) -> bool:
-    """Return True if a record was moved to a new key by a collision, and no
-    one has accepted the move yet.
+    """Return True if a record was renamed and the rename is not accepted yet.
+
+    A record is renamed automatically when another site has independently
+    created one with the same image ID or namespace name.
     """
     return 'moved_from' in record.extra and 'accepted' not in record.fields

@@ -33,9 +33,11 @@ def expiry(record: Record) -> int | None:
 
 
 def final_expiry(record: Record) -> int | None:
-    """Return the time by which every state of a deleted task has expired.
+    """Return the time after which a deleted Glance task cannot reappear.
 
-    This includes states that an old backup could restore.
+    By then every version of the task has expired, including versions that an
+    old backup could restore, so its deletion need not be remembered any
+    longer.
 
     :returns: microseconds since 1970, or None if the time is unknown
     """

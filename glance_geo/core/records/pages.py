@@ -31,19 +31,22 @@ class RecordPage:
         self.marker_cursor: bytes | None = None
 
     def stop(self, through: Context, marker_cursor: bytes | None) -> None:
-        """End the page early, and record where the next page must continue.
+        """End this page of changed records, and note where the next one
+        starts.
 
         :param through: version vector up to which this page is complete
-        :param marker_cursor: position reached in the list of deletion markers
+        :param marker_cursor: position reached in the separate list of deletion
+            markers (garbage-collected tombstones), or None
         """
         self.through, self.marker_cursor = through, marker_cursor
 
     def trailer(self) -> object:
-        """Return the trailer that is sent after the page's records.
+        """Return the message that ends a page of records sent to a peer.
 
-        For the last page this is the sender's version vector. Otherwise it is
-        the list ``[vector, through, marker_cursor]``, which tells the receiver
-        where to continue.
+        For the last page this is the sender's version vector. Otherwise it
+        tells the peer where to continue, as a list of: the sender's version
+        vector, the vector up to which the page is complete, and the position
+        reached in the list of garbage-collected tombstones.
         """
         if self.through is None:
             return self.vector

@@ -122,9 +122,7 @@ class Sealed:
 
     @property
     def context(self) -> Context:
-        """The version vector of the writes that this unreadable state
-        includes.
-        """
+        """Version vector of the writes in this newer-format copy of a record."""
         return dict(self.seen)
 
 
@@ -155,8 +153,10 @@ class Record:
 
     @property
     def seen(self) -> Context:
-        """Version vector of all writes by sites in the record, including
-        unreadable states.
+        """Version vector of all writes that this record includes.
+
+        Writes stored in a newer format, which this release cannot read, are
+        counted. Synthetic writes that belong to no site are not.
         """
         seen = dict(self.context)
         for part in self.sealed:
@@ -266,9 +266,13 @@ def write(
 
 
 def assign_counter(record: Record, incarnation: str, counter: int) -> Record:
-    """Assign a sequence number to the record's pending write, in place.
+    """Assign a sequence number to a record's latest local write, in place.
 
-    :param incarnation: writer ID under which the pending write was made
+    A write has only a placeholder number until the metadata backend stores it.
+
+    :param incarnation: the local site's writer ID, under which the write was
+        made
+    :param counter: the sequence number that the backend assigned
     :returns: the same record
     """
     pending = (incarnation, PENDING)
@@ -280,16 +284,19 @@ def assign_counter(record: Record, incarnation: str, counter: int) -> Record:
 
 
 def renumber(record: Record, old: str, above: int, new: str) -> Record | None:
-    """Reassign values with ambiguous write IDs to a new, pending write.
+    """Give new write IDs to values whose IDs a rollback made ambiguous.
 
-    After a site's database is rolled back, one counter may have been used for
-    two different writes. The record's version vector must not cover such a
-    counter, because the record has seen only one of the writes. Each call
-    reassigns one value per field, so repeat it until it returns None.
+    A write ID consists of a writer ID and a counter. After a site's database
+    is rolled back, one counter may have been used for two different writes.
+    The record's version vector must not cover such a counter, because the
+    record has seen only one of the writes.
 
-    :param old: incarnation (writer ID) whose counters were reused
-    :param above: last counter of that incarnation that is unambiguous
-    :param new: incarnation for the new write
+    Each call moves one value per field to a new write, which is numbered when
+    it is stored. Repeat the call until it returns None.
+
+    :param old: writer ID whose counters were reused
+    :param above: last counter of that writer that is unambiguous
+    :param new: writer ID for the new write
     :returns: an updated copy of the record, or None if nothing is left to do
     """
     if record.context.get(old, 0) <= above:

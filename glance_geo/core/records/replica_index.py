@@ -49,7 +49,10 @@ SOURCES_MAXIMUM = 255
 
 @dataclasses.dataclass(frozen=True)
 class CompleteReplica:
-    """A replica index entry for an image that a node stores completely.
+    """Details of an image that a node stores completely.
+
+    This is one entry in the list of replicas that the node publishes to all
+    sites.
 
     :ivar since: completion time, in seconds since 1970
     :ivar stored: disk space in bytes, rounded up by at most 0.2%
@@ -70,35 +73,42 @@ def _hash(text: str) -> bytes:
 
 
 def image_prefix(image: str) -> str:
-    """Return the hexadecimal hash prefix that assigns an image ID to a replica
-    index page.
+    """Return the first three hexadecimal digits of an image ID's hash.
+
+    Each node's list of complete replicas is divided into pages by this prefix.
     """
     return _hash(image)[:2].hex()[:DEPTH]
 
 
 def fingerprint(image: str, data_id: str) -> bytes:
-    """Return the 8 bytes that identify an image and its data in a replica
-    index page.
+    """Return the 8-byte key of an image in a node's list of replicas.
+
+    The key is a hash of both the image ID and the identity of the image's
+    data.
 
     :param image: image ID
-    :param data_id: identity of the image data, as returned by
-        :func:`data_id_of`
+    :param data_id: the manifest ID, or the store name and CID of a file in
+        IPFS
     """
     return image_hash(image) + _hash(f'{image} {data_id}')[:3]
 
 
 def image_hash(image: str) -> bytes:
-    """Return the 5-byte hash of an image ID with which its replica index
-    entries start.
+    """Return a 5-byte hash of an image ID, for lookups in replica lists.
+
+    In a node's list of complete replicas, the key of the image's entry starts
+    with this hash.
     """
     return _hash(image)[:_IMAGE_BYTES]
 
 
 def data_id_of(report: Mapping[str, Any]) -> str:
-    """Return a string that identifies the image data in a replica report.
+    """Return a string that identifies the data of a node's replica.
 
     This is the store name and CID for a file in IPFS, and the manifest ID
     otherwise.
+
+    :param report: the status that the node published for the replica
     """
     if report.get('cid'):
         return f'{report.get("store")} {report["cid"]}'
@@ -106,20 +116,25 @@ def data_id_of(report: Mapping[str, Any]) -> str:
 
 
 def page_id(owner: str, prefix: str) -> str:
-    """Return the record ID of a replica index page.
+    """Return the record ID for one page of a node's list of replicas.
 
-    :param owner: name of the node, followed by ``IPFS_SUFFIX`` for its ipfs
-        store
-    :param prefix: hexadecimal hash prefix of the images that the page covers
+    :param owner: name of the node, followed by ``IPFS_SUFFIX`` for the
+        replicas in its ipfs store
+    :param prefix: the page lists the images whose ID hash starts with these
+        hexadecimal digits
     """
     return f'{_PREFIX}{owner}.{prefix}'
 
 
 def keys(owner: str, image: str) -> list[str]:
-    """Return the record keys of all replica index pages that could list an
-    image.
+    """Return the record keys to read to find an image in a replica list.
 
-    :param owner: name of the node whose replicas the pages list
+    A node's list of complete replicas is divided into pages, one record each,
+    by a variable-length prefix of the image ID's hash. The result has one key
+    for each possible prefix length.
+
+    :param owner: name of the node
+    :param image: image ID
     """
     prefix = image_prefix(image)
     return [
@@ -129,10 +144,11 @@ def keys(owner: str, image: str) -> list[str]:
 
 
 def parent_keys(id: str) -> list[str]:
-    """Return the keys of the replica index pages into which a page may have
-    been merged.
+    """Return the keys of the pages that may have replaced a given page.
 
-    These are the same node's pages with shorter prefixes.
+    A node's list of complete replicas is divided into pages by a prefix of the
+    image ID's hash. Small pages are merged into a page with a shorter prefix,
+    so the result has the record key for each shorter prefix.
 
     :param id: record ID of the page
     """
@@ -144,15 +160,18 @@ def parent_keys(id: str) -> list[str]:
 
 
 def is_page(id: str) -> bool:
-    """Return True if a record ID is that of a replica index page, not of a
-    replica report.
+    """Return True if a record ID names a page of a node's replica list.
+
+    A page lists many complete replicas. The other records of the same kind
+    each report the status of a single replica.
     """
     return id.startswith(_PREFIX)
 
 
 def owner_of(id: str) -> str:
-    """Return the node name in the record ID of a replica report or index page.
+    """Return the name of the node whose replicas a record describes.
 
+    :param id: ID of a record that reports one replica or lists many
     :returns: '' if the ID is malformed
     """
     if is_page(id):
@@ -162,12 +181,18 @@ def owner_of(id: str) -> str:
 
 
 def image_of(id: str) -> str:
-    """Return the image ID in the record ID of a replica report."""
+    """Return the image ID from the ID of a replica's status record.
+
+    :param id: record ID of the form ``<image>.<node>``
+    """
     return id.partition('.')[0]
 
 
 def page_prefix(id: str) -> str:
-    """Return the hash prefix of the images that a replica index page covers.
+    """Return the hash prefix from the ID of a page of a replica list.
+
+    The page lists a node's complete replicas of the images whose ID hash
+    starts with this hexadecimal prefix.
 
     :param id: record ID of the page
     """
@@ -197,8 +222,10 @@ class IndexPage:
         return len(self._value['images']) // _FINGERPRINT_BYTES
 
     def fingerprints(self) -> Iterator[bytes]:
-        """Yield the 8-byte fingerprint of each complete replica that the page
-        lists.
+        """Yield the key of each replica in this page of a node's replica list.
+
+        A key is an 8-byte hash of the image ID and the identity of the image's
+        data.
         """
         yield from _split(self._value['images'], _FINGERPRINT_BYTES)
 
@@ -223,26 +250,33 @@ class IndexPage:
         )
 
     def find(self, image: str, data_id: str) -> CompleteReplica | None:
-        """Return the page's entry for a replica of specific image data, or
-        None.
+        """Look up a replica in this page of a node's list of complete
+        replicas.
 
         :param image: image ID
         :param data_id: identity of the image data, such as its manifest ID
+        :returns: None if the page lists no replica of the image with this data
         """
         index = self._index_of(fingerprint(image, data_id))
         return None if index is None else self._replica_at(index)
 
     def find_any(self, image: str) -> CompleteReplica | None:
-        """Return the page's entry for an image ID, regardless of its data, or
-        None.
+        """Look up an image in this page of a node's list of complete replicas.
+
+        :param image: image ID; a replica matches regardless of which data it
+            contains
+        :returns: None if the page does not list the image
         """
         index = self._index_of(image_hash(image))
         return None if index is None else self._replica_at(index)
 
     def includes_report(self, report: Record) -> bool:
-        """Return True if this page includes a node's report on one replica.
+        """Return True if this page makes a replica's status record obsolete.
 
-        The report's record is then obsolete.
+        A node first reports each replica in a separate record, and later
+        compacts these records into pages that list many replicas.
+
+        :param report: the separate record of one replica
         """
         site_writes = owner_writes(report, self.owner)
         return (
@@ -252,13 +286,14 @@ class IndexPage:
         )
 
     def includes_page(self, subpage: Record) -> bool:
-        """Return True if a page with a longer prefix has been merged into this
-        page.
+        """Return True if another page has been merged into this page.
 
-        The other page is then obsolete. A deleted page counts as merged.
+        Pages divide a node's list of complete replicas by a hash prefix of the
+        image ID. A page that has been merged is obsolete. A deleted page
+        counts as merged.
 
-        :param subpage: record of a page of the same node that covers a subset
-            of this page's images
+        :param subpage: record of a page of the same node with a longer prefix,
+            which covers a subset of this page's images
         """
         return read_page(subpage) is None or includes(
             self._value['seen'], owner_writes(subpage, self.owner)
@@ -266,11 +301,12 @@ class IndexPage:
 
     @property
     def compacted_images(self) -> list[str]:
-        """IDs of the images whose replica reports were most recently compacted
-        into this page.
+        """IDs of the images last compacted into this page of a replica list.
 
-        Images outside the page's prefix are ignored. Each ID causes a lookup,
-        and a malicious peer could list the same thousands in every page.
+        The page replaces the separate status records of these replicas, so
+        sites can drop those records. IDs that do not belong in this page by
+        their hash are ignored: each ID causes a lookup, and a malicious peer
+        could list the same thousands in every page.
         """
         images = (
             _format_uuid(image) if isinstance(image, bytes) else image
@@ -283,8 +319,11 @@ class IndexPage:
         ]
 
     def replicas(self) -> dict[bytes, CompleteReplica]:
-        """Return all complete replicas that the page lists, by their
-        fingerprints.
+        """Return all entries in this page of a node's list of complete
+        replicas.
+
+        Each key is an 8-byte hash of the image ID and the identity of the
+        image's data.
         """
         return {
             key: self._replica_at(index)
@@ -293,15 +332,22 @@ class IndexPage:
 
     @property
     def seen(self) -> Context:
-        """Version vector up to which replica reports have been compacted into
-        this page.
+        """Version vector of the replica status updates that this page
+        includes.
+
+        A node reports each replica in a separate record, and later compacts
+        these records into pages that list many replicas. A record that is
+        newer than this vector takes precedence over the page.
         """
         return dict(self._value['seen'])
 
     @functools.cached_property
     def excluded(self) -> frozenset[bytes]:
-        """Hashes of the images whose replica reports this page does not
-        supersede.
+        """Hashes of the image IDs for which this page is not authoritative.
+
+        A page lists a node's complete replicas, and normally replaces their
+        separate status records. The records of these images remain valid, for
+        example because a download is in progress.
         """
         return frozenset(_split(self._value['apart'], _IMAGE_BYTES))
 
@@ -311,11 +357,13 @@ def _split(data: bytes, size: int) -> list[bytes]:
 
 
 def is_valid_page(value: Mapping[str, Any]) -> bool:
-    """Return True if a replica index page from a peer is well-formed.
+    """Return True if a page of a peer's replica list is well-formed.
 
-    Its arrays must be complete, sorted and within the size limits.
+    The page encodes a node's complete replicas as packed arrays, which must be
+    complete, sorted and within the size limits.
 
-    :param value: the page's field value, whose entry types are already checked
+    :param value: the encoded page; the types of its entries are already
+        checked
     """
     fingerprints = _split(value['images'], _FINGERPRINT_BYTES)
     excluded = _split(value['apart'], _IMAGE_BYTES)
@@ -345,8 +393,9 @@ def is_valid_page(value: Mapping[str, Any]) -> bool:
 
 
 def read_page(record: Record | None) -> IndexPage | None:
-    """Return the replica index page in a record, or None if it is not a page
-    or is deleted.
+    """Decode a record that holds a page of a node's list of replicas.
+
+    :returns: None if the record is None, is not such a page, or is deleted
     """
     if record is None or record.kind != 'holding' or not is_page(record.id):
         return None
@@ -357,12 +406,14 @@ def read_page(record: Record | None) -> IndexPage | None:
 
 
 def authoritative_page(records: Iterable[Record]) -> IndexPage | None:
-    """Return the authoritative one among the replica index pages that could
-    list an image.
+    """Select the page of a node's replica list that is valid for an image.
 
-    This is the existing page with the longest prefix, because a split writes
-    the new pages before it deletes the old one.
+    The list is divided into pages by a hash prefix of the image ID, and pages
+    overlap while one is being split. The existing page with the longest prefix
+    is valid, because a split writes the new pages before it deletes the old
+    one.
 
+    :param records: records of the pages whose prefix matches the image
     :returns: None if none of the records is an existing page
     """
     for record in sorted(
@@ -375,11 +426,10 @@ def authoritative_page(records: Iterable[Record]) -> IndexPage | None:
 
 
 def owner_writes(record: Record, owner: str) -> Context:
-    """Return a record's version vector, reduced to the writes by one node's
-    site.
+    """Return a record's version vector, reduced to one site's writes.
 
-    :param record: a replica report or replica index page
-    :param owner: name of the node that the record describes
+    :param record: a record that reports one or more replicas of a node
+    :param owner: name of that node; only the writes of its site are kept
     """
     site = site_of(owner)
     return {

@@ -40,14 +40,17 @@ def encode_page(
     excluded: Iterable[bytes] = (),
     compacted: Iterable[str] = (),
 ) -> dict[str, Any]:
-    """Encode a list of complete replicas as the field value of a replica index
-    page.
+    """Encode one page of a node's list of complete replicas for storage.
 
-    :param replicas: the entries, by fingerprint
-    :param seen: version vector up to which the page includes replica reports
-    :param excluded: hashes of the images whose reports the page does not
-        supersede
-    :param compacted: IDs of the images whose reports were just compacted
+    A page replaces many *reports*, the records that each describe one replica.
+
+    :param replicas: the entries, by 8-byte hash of the image ID and data
+        identity
+    :param seen: version vector up to which the page includes reports
+    :param excluded: hashes of the image IDs whose reports remain valid
+    :param compacted: IDs of the images whose reports were just added to the
+        page
+    :returns: the value for the field of the page's record
     """
     fingerprints = sorted(replicas)
     sources = sorted(
@@ -72,11 +75,13 @@ def encode_page(
 
 
 def split_page(page: IndexPage, prefix: str) -> dict[str, dict[str, Any]]:
-    """Split a replica index page into 16 pages, by the next digit of the image
+    """Split an oversized page of a node's replica list into 16 pages.
+
+    The images are distributed by the next hexadecimal digit of their ID's
     hash.
 
-    :param prefix: hexadecimal hash prefix of the page
-    :returns: the field value of each new page, by its prefix
+    :param prefix: hash prefix that all images in the page share
+    :returns: each new page, encoded for storage, by its prefix
     """
     values = {}
     replicas = page.replicas()
@@ -99,14 +104,14 @@ def merge_pages(
     reported_images: Iterable[str],
     upto: Context,
 ) -> dict[str, Any]:
-    """Merge several replica index pages of a node into the field value of one
-    page.
+    """Merge small pages of a node's list of complete replicas into one.
 
     :param subpages: records of the pages, which the new page supersedes
     :param owner: name of the node
-    :param reported_images: IDs of the images in these pages that also have
-        separate replica reports; the reports remain valid
+    :param reported_images: IDs of the images in these pages whose replicas
+        also have separate status records; those records remain valid
     :param upto: version vector that includes the writes of all subpages
+    :returns: the new page, encoded for storage
     """
     replicas, seen = dict[bytes, CompleteReplica](), dict[str, int]()
     for record in subpages:
@@ -138,16 +143,18 @@ def compact_reports(
     reports: Iterable[Record],
     upto: Context,
 ) -> dict[str, Any]:
-    """Add finished replica reports to a replica index page, and return its new
-    value.
+    """Compact per-replica records into one page of a node's replica list.
 
-    Reports that are unfinished, or newer than ``upto``, stay separate records.
+    A node describes each replica in a separate record, a *report*. A page
+    replaces hundreds of them. Reports of unfinished replicas, and reports
+    newer than ``upto``, stay separate records.
 
     :param page: the existing page, or None
-    :param owner: name of the node whose replicas the page lists
+    :param owner: name of the node
     :param reports: *all* of the node's reports for the page's images that were
         written up to ``upto``; the page would supersede a missing report
     :param upto: version vector up to which ``reports`` is complete
+    :returns: the updated page, encoded for storage
     """
     replicas = page.replicas() if page else {}
     seen = page.seen if page else {}
@@ -174,8 +181,12 @@ def compact_reports(
 
 
 def is_finished(report: Mapping[str, Any]) -> bool:
-    """Return True if a replica report shows a complete replica or none, and no
-    download.
+    """Return True if a node's replica of an image is no longer changing.
+
+    That is the case if the replica is complete or absent, and no download is
+    in progress.
+
+    :param report: the status that the node published for the replica
     """
     return not report.get('pull') and bool(
         report.get('here', 0) == report.get('total', 0)

@@ -191,13 +191,14 @@ def conflicting_deletion_time(record: Record) -> int | None:
 def acknowledge_deletion(
     record: Record, changes: Mapping[str, Any]
 ) -> Mapping[str, Any]:
-    """Extend a write to a deleted image so that it is not reported as a
-    conflict.
+    """Extend a write to a deleted image so that it is not seen as a conflict.
 
-    A writer that changes a deleted record, such as Glance's scrubber, knows of
-    the deletion. The write therefore also advances the version vector stored
-    with the deletion.
+    A change that the deletion's stored version vector does not cover is
+    reported as concurrent with the deletion. A writer that changes an already
+    deleted record, such as Glance's scrubber, knows of the deletion, so its
+    write also advances that vector.
 
+    :param changes: new values, by field name
     :returns: the changes to write; unmodified if the record is not deleted or
         already has a change that conflicts with the deletion
     """

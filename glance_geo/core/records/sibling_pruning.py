@@ -92,12 +92,11 @@ def pruning_changes(
 
 
 def pruned_values(record: Record, changes: dict[str, Any]) -> Record:
-    """Return a record with the original values of the fields that pruning
-    changes.
+    """Return the values to quarantine before shrinking an oversized record.
 
-    The caller keeps this record in quarantine.
-
-    :param changes: the result of :func:`pruning_changes`
+    :param changes: the write that will shrink the record, by field name
+    :returns: a copy of the record with only the affected fields, including all
+        their concurrent values, for an operator to inspect
     """
     return Record(
         record.kind,

@@ -60,14 +60,15 @@ class Round:
 
     @property
     def id(self) -> tuple[int, str]:
-        """The round's number and starting site, which identify and order
-        rounds.
-        """
+        """The gossip round's number and starting site, a unique sort key."""
         return self.number, self.starter
 
     def merge(self, other: Round) -> Round:
-        """Merge two copies of the same round, combining the sites that have
-        entered each.
+        """Merge two sites' copies of a gossip round that collects version
+        vectors.
+
+        The result has the contributions of the sites in either copy, and the
+        minimum of their vectors.
         """
         if not (self.entered and other.entered):
             return self if self.entered else other
@@ -81,9 +82,12 @@ class Round:
         )
 
     def enter(self, entry: RoundEntry) -> Round:
-        """Return a copy of the round with one site's version vector added.
+        """Return a copy of this gossip round with a site's version vector
+        added.
 
-        If the site has already entered, the round is returned unchanged.
+        The round collects the vectors of all sites to find the writes that all
+        have applied. If the site has already contributed, the round is
+        returned unchanged.
         """
         if entry.site in self.entered:
             return self
@@ -110,11 +114,14 @@ class Round:
 
 
 def check_number(round_: Round, now: float) -> None:
-    """Reject a stability round from a peer if its number is implausibly high.
+    """Reject a peer's gossip round if its number is implausibly high.
 
-    This prevents a peer from exhausting the range of round numbers.
+    Sites collect each other's version vectors in consecutively numbered
+    rounds. The check prevents a peer from exhausting the range of round
+    numbers.
 
-    :param now: current time in seconds since 1970
+    :param now: current time in seconds since 1970; a valid number exceeds it
+        by at most a year's seconds
     :raises PeerMisbehaved: the number is too high
     """
     if round_.number > now + _CLOCK_MARGIN_SECONDS:
@@ -125,10 +132,10 @@ def check_number(round_: Round, now: float) -> None:
 
 
 def latest(first: Round | None, second: Round | None) -> Round | None:
-    """Return the later of two stability rounds, or their merge if they are the
-    same round.
+    """Return the later of two gossip rounds that collect version vectors.
 
-    If one argument is None, the other is returned.
+    Two copies of the same round are merged. If one argument is None, the other
+    is returned.
     """
     if first is None or second is None:
         return first or second
@@ -141,14 +148,15 @@ def latest(first: Round | None, second: Round | None) -> Round | None:
 
 @dataclasses.dataclass(frozen=True)
 class RoundEntry:
-    """A site's contribution to a stability round: the writes that it has
-    applied.
+    """One site's input to a gossip round that collects version vectors.
+
+    The round determines the writes that all sites have applied.
 
     :ivar vector: the site's version vector
-    :ivar beyond: for each incarnation (writer ID) with a gap in its writes, a
-        digest of the writes after the gap
+    :ivar beyond: for each writer ID with a gap in its writes, a digest of the
+        writes after the gap
     :ivar is_stale: the site's data was restored from an older state, so it
-        must not enter a round yet
+        must not contribute yet
     :ivar last: the site's own writes after ``vector`` was read; a write made
         in the meantime may not have seen everything in ``vector``
     """
@@ -180,11 +188,11 @@ class RoundHistory:
     entered_digest: bytes = b''
 
     def is_over(self, sites: Collection[str]) -> bool:
-        """Return True if a new stability round may start.
+        """Return True if a new round of collecting version vectors may start.
 
         That is the case if there has been no round, or if all given sites know
-        that the latest round is complete. An earlier start would overwrite its
-        result.
+        that every site has contributed to the latest round. An earlier start
+        would overwrite that round's result.
         """
         return self.current is None or (
             self.done is not None
@@ -200,15 +208,18 @@ def advance(
     sites: Collection[str],
     may_start: bool,
 ) -> RoundHistory:
-    """Update a site's stability round state after gossip, entering the current
-    round.
+    """Take one gossip step towards finding the writes that all sites have.
 
-    :param history: the site's state so far
+    Sites collect their version vectors in numbered rounds. This function
+    merges a peer's copy of the round with the local one, and adds this site's
+    vector.
+
+    :param history: the site's current and last completed round
     :param peer_round: a peer's copy of the current round, or None
     :param entry: the version vector that this site contributes
     :param sites: all member sites; empty if they are unknown
     :param may_start: start a new round if the previous one is over
-    :returns: the new state
+    :returns: the updated history
     """
     current = latest(history.current, peer_round)
     # A round that lists this site without its knowledge is invalid. Either a
@@ -274,12 +285,14 @@ def stable_vector(
     local_vector: Mapping[str, int],
     sites: Collection[str],
 ) -> Context | None:
-    """Return the version vector of the writes that every member has applied.
+    """Return the version vector of the writes that all sites have applied.
 
-    Tombstones that this vector covers can be garbage-collected.
+    Tombstones that this vector covers can be garbage-collected. It is the
+    result of a gossip round that collects the version vectors of all sites.
 
-    :param completed_round: the last stability round that all sites entered
-    :param current_round: the latest known round
+    :param completed_round: the last round to which all sites contributed
+    :param current_round: the latest known round, which may invalidate earlier
+        ones
     :param local_vector: this site's version vector
     :param sites: all member sites
     :returns: None until a valid round has included every member and this site
@@ -304,10 +317,11 @@ def stable_vector(
 
 
 def to_document(round_: Round, base: Mapping[str, int]) -> list[Any]:
-    """Encode a stability round as a list, for sending or storing.
+    """Encode a gossip round that collects the sites' version vectors.
 
     :param base: a version vector that the reader also has; the round's vectors
         are encoded as differences from it
+    :returns: a list that can be sent to a peer or stored
     """
     return [
         round_.number,
@@ -338,10 +352,13 @@ def _from_bitmap(names: Sequence[str], bitmap: bytes) -> list[str]:
 
 
 def from_document(encoded: object, base: Mapping[str, int]) -> Round:
-    """Validate and decode a stability round that :func:`to_document` encoded.
+    """Validate and decode a gossip round that collects version vectors.
 
-    :param base: the version vector that was used for encoding
-    :raises PeerMisbehaved: the document is malformed
+    :param encoded: the round as a list, received from a peer or read from
+        storage
+    :param base: the version vector against which the round's vectors were
+        delta-encoded
+    :raises PeerMisbehaved: the encoded round is malformed
     """
     try:
         parts: list[Any] = list(encoded)  # type: ignore[call-overload]

@@ -37,11 +37,12 @@ incarnation's writes.
 
 
 class Vector(Context):
-    """A site's version vector, which can summarize old writer IDs in one
-    entry.
+    """A version vector that can summarize a site's old writer IDs.
 
-    Old incarnations (writer IDs) whose writes all sites have are pruned from
-    the vector. ``get`` returns ``PRUNED`` for them, which covers every write.
+    A site uses a new writer ID after each boot. To keep the vector short, the
+    old IDs whose writes all sites have are replaced by one summary entry per
+    site. For such an ID, ``get`` returns ``PRUNED``, a counter that covers
+    every write.
     """
 
     def get(self, name: str, default: Any = None) -> Any:  # type: ignore[override]
@@ -51,10 +52,12 @@ class Vector(Context):
         return PRUNED if self.has_pruned(name) else number
 
     def has_pruned(self, name: str) -> bool:
-        """Return True if an incarnation (writer ID) is covered by its site's
-        summary entry.
+        """Return True if a writer ID no longer needs its own vector entry.
 
-        All of its writes are then present, and it needs no entry of its own.
+        A site uses a new writer ID after each boot. Once all sites have all
+        writes of its old IDs, one summary entry replaces their entries.
+
+        :param name: the writer ID
         """
         order = incarnation_order(name)
         return order is not None and order <= super().get(
@@ -62,8 +65,10 @@ class Vector(Context):
         )
 
     def compact(self) -> 'Vector':
-        """Return a copy without the entries that a site's summary entry makes
-        redundant.
+        """Return a copy of this version vector without redundant entries.
+
+        An old writer ID's entry is redundant if a summary entry for its site
+        states that all of its writes are present.
         """
         return Vector(
             {
@@ -75,32 +80,37 @@ class Vector(Context):
 
 
 def is_sealed(number: int) -> bool:
-    """Return True if a version vector counter is flagged as sealed.
+    """Return True if a version vector counter is flagged as final (sealed).
 
-    The flag means that the writer has ended and all of its surviving writes
-    are present.
+    The flag is a high bit. It means that the counter's writer ID is no longer
+    in use, and that all of its writes that any site still has are present.
     """
     return number >= SEALED
 
 
 def gapless(number: int) -> int:
-    """Return a version vector counter without its sealed flag.
+    """Return the write number in a version vector counter, without its flag.
 
-    The result is the number up to which all writes are present without a gap.
+    A high bit in the counter may flag that its writer will write no more. The
+    result is the number up to which all writes are present without a gap.
     """
     return number & ~SEALED
 
 
 def without_seals(vector: Mapping[str, int]) -> Context:
-    """Return a copy of a version vector with the sealed flag cleared in every
-    counter.
+    """Return a copy of a version vector with plain write numbers only.
+
+    This clears the *sealed* flag, a high bit in the counters of writers that
+    have ended and whose surviving writes are all present.
     """
     return Vector({name: gapless(number) for name, number in vector.items()})
 
 
 def join_vectors(first: Context, second: Mapping[str, int]) -> Vector:
-    """Merge two version vectors by the maximum of each entry, dropping pruned
-    entries.
+    """Merge two version vectors by taking the maximum of each entry.
+
+    Entries of old writer IDs are dropped if a summary entry for their site
+    already covers all their writes.
     """
     return Vector(join(first, second)).compact()
 
@@ -194,11 +204,11 @@ def apply_difference(
 
 
 def ended_incarnations(vector: Mapping[str, int]) -> dict[str, Context]:
-    """Return the version vector entries of writer IDs that their sites no
-    longer use.
+    """Return the version vector entries of writer IDs no longer in use.
 
-    These are the unpruned incarnations that started before the site's latest
-    one.
+    A site uses a new writer ID (*incarnation*) after each boot. The result has
+    the IDs that are older than their site's latest one and still have their
+    own entry.
 
     :returns: the entries grouped by site name; sites without any are omitted
     """
