@@ -25,9 +25,12 @@ def status(agent: AgentCalls) -> dict[str, Any]:
 
 
 def site_zones(status: Mapping[str, Any]) -> dict[str, str]:
-    """Return the zone of each active site in an agent's status.
+    """Return site name -> zone for the sites that are not retired.
 
-    The zone is '' for a site that has no zone, or no record yet.
+    A zone is a named group of sites. It is '' for a site that has no zone, or
+    no metadata record yet.
+
+    :param status: the agent's response to ``/status``
     """
     return {
         site: status.get('zones', {}).get(site, '')
@@ -40,11 +43,13 @@ def check(
     agent: AgentCalls,
     unmatched: Callable[[Mapping[str, str]], Iterable[str]] = lambda zones: (),
 ) -> tuple[health.Level, str]:
-    """Return the health of a node, and one line that explains it. An agent
-    that does not answer is critical.
+    """Return the health level of a node, and one line that explains it.
 
-    :param unmatched: receives site -> zone, and returns a warning for each
-        name in the node's options that matches none of them
+    The level is critical if the node's agent does not respond.
+
+    :param unmatched: detects configuration mistakes. It receives a mapping
+        from site name to zone (group of sites), and returns a warning for each
+        name in the node's options that matches no site or zone.
     """
     try:
         status = agent.call('/status', {})

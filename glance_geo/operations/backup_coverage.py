@@ -27,9 +27,11 @@ from glance_geo.store.chunks.inventory import PackInventory
 
 
 class BackupRequirement(NamedTuple):
-    """What a node's backup must contain for one manifest (chunk list) of an
-    image.
+    """The data of one image that a node's backup is checked for.
 
+    The flags determine how the backup treats missing chunks of the image.
+
+    :ivar manifest: ID of the image's manifest (chunk list)
     :ivar is_active: users can download the image
     :ivar is_expected: the node should have a complete replica
     :ivar is_protected: pack files of earlier backups must be kept if they
@@ -176,12 +178,11 @@ def check(
     required: Sequence[BackupRequirement],
     progress: ProgressReporter,
 ) -> BackupCoverage:
-    """Verify every chunk of a backup, and determine which images it can
-    restore.
+    """Verify every chunk of a backup, and find the images it can restore.
 
     :param directory: directory that contains the backup's pack files
     :param current: backup copies of the packs that the chunk store has now
-    :param required: result of ``list_requirements``
+    :param required: the images whose data the backup should contain
     :param progress: receives the number of verified bytes
     """
     paths = {directory / pack.name for pack in current}

@@ -71,10 +71,11 @@ def packs_directory(directory: Path) -> Path:
 
 
 def read(directory: Path) -> Backup | None:
-    """Return the manifest of the backup in a directory.
+    """Return the description and file list of the backup in a directory.
 
     :returns: None if the directory contains no completed backup
-    :raises BackupInvalid: the manifest is damaged or has an unsupported format
+    :raises BackupInvalid: the backup's manifest file is damaged or has an
+        unsupported format
     """
     try:
         return backups.decode((directory / MANIFEST).read_bytes())

@@ -26,15 +26,17 @@ NeededChunks = dict[str, set[bytes]]
 
 @dataclasses.dataclass(frozen=True)
 class ImportCandidate:
-    """An image whose data is to be imported from an offline replication
-    bundle.
+    """An image whose data is to be imported from a bundle.
 
-    Instances are kept small, because a bundle can contain very many images.
+    A bundle is a directory that carries images between sites on removable
+    media. Instances are kept small, because a bundle can contain very many
+    images.
 
-    :ivar entry: the image's entry in the bundle
+    :ivar entry: the image's entry in the bundle's table of contents
     :ivar location_image_id: image ID under which the chunk store keeps the
         data
-    :ivar project: project whose chunks the image shares; '' for all projects
+    :ivar project: ID of the project within which the chunks are deduplicated;
+        '' if they are deduplicated across all projects
     :ivar is_new: the node had no replica of the image before the import
     """
 
@@ -70,7 +72,9 @@ class _LocalStatus(NamedTuple):
 
 
 class ChunkImporter:
-    """Copies the chunks that images need from a bundle into the chunk store.
+    """Copies image data from an offline transfer bundle to the chunk store.
+
+    Only the chunks that the imported images need are copied.
 
     :ivar stored_bytes: size of the chunks that were added to the store
     :ivar damaged: one error message for each damaged file of the bundle
@@ -93,9 +97,10 @@ class ChunkImporter:
     def import_chunks(
         self, images: Sequence[ImportCandidate], rejected: dict[str, str]
     ) -> set[tuple[str, bytes]]:
-        """Import the missing chunks of the images from the bundle.
+        """Copy the images' missing chunks from the bundle to the chunk store.
 
-        :param rejected: receives image ID -> reason for images that do not fit
+        :param rejected: output parameter; image ID -> reason is added for each
+            image that does not fit in the store
         :returns: (image ID, manifest ID) of the images that are still
             incomplete
         :raises StoreFull: the chunk store ran out of space

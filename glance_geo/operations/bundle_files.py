@@ -84,16 +84,19 @@ class Bundle:
     files: Mapping[str, int]
 
     def files_of_kind(self, kind: str) -> list[str]:
-        """Return the names of the chunk files of one kind, ``TABLES`` or
-        ``CHUNKS``.
+        """Return the names of the bundle's files that hold one kind of chunk.
+
+        :param kind: ``TABLES`` for pieces of image manifests, ``CHUNKS`` for
+            image data
         """
         return [name for name in self.files if kind_of(name) == kind]
 
 
 def kind_of(name: str) -> str | None:
-    """Return ``TABLES`` or ``CHUNKS`` for the name of a bundle's chunk file.
+    """Tell from its name what a file of an offline transfer bundle holds.
 
-    :returns: None if the name is not that of a chunk file
+    :returns: ``TABLES`` for pieces of image manifests, ``CHUNKS`` for image
+        data, or None for any other file
     """
     match = _FILE.fullmatch(name)
     return None if match is None else match['kind']
@@ -306,7 +309,11 @@ def _parse_bundle(document: Mapping[str, Any]) -> Bundle:
 
 # -- records ------------------------------------------------------------------
 def write_records(directory: Path, encoded: Iterable[bytes]) -> bytes:
-    """Write encoded records to a bundle, and return the file's BLAKE3 hash."""
+    """Write the metadata file of an offline transfer bundle.
+
+    :param encoded: the serialized metadata records
+    :returns: the file's BLAKE3 hash
+    """
     hasher = blake3.blake3()
 
     def hashed() -> Iterator[bytes]:
@@ -361,12 +368,13 @@ def iter_records(file: IO[bytes]) -> Iterator[bytes]:
 def write_chunks(
     directory: Path, kind: str, names: Sequence[bytes], data: Iterable[bytes]
 ) -> tuple[str, int]:
-    """Write chunks to a new file of a bundle; return its name and size in
-    bytes.
+    """Write chunks to a new file of an offline transfer bundle.
 
-    :param kind: ``TABLES`` for manifest segments, ``CHUNKS`` for image data
+    :param kind: ``TABLES`` for pieces of image manifests, ``CHUNKS`` for image
+        data
     :param names: the chunks' content hashes
     :param data: content of each chunk; b'' for a chunk that is damaged locally
+    :returns: the file's name and its size in bytes
     """
     head = b''.join(names)
     name = f'{kind}-{blake3.blake3(head).hexdigest()[:32]}.geo'

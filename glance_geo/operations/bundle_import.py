@@ -46,9 +46,10 @@ _BATCH_SIZE = 1000
 
 @dataclasses.dataclass(frozen=True)
 class ImportTarget:
-    """The node that imports an offline replication bundle.
+    """The node that imports a bundle (images carried on removable media).
 
-    :ivar site_wide: whether all projects of the site share chunks
+    :ivar site_wide: chunks are deduplicated across all projects of the site,
+        instead of within each project
     """
 
     site: str
@@ -313,8 +314,10 @@ def _prepare(
 def plan_import(
     verified: VerifiedBundle, node: ImportTarget
 ) -> BundleImportResult:
-    """Return which images a bundle import would accept, without changing
-    anything.
+    """Predict the result of importing an offline transfer bundle.
+
+    This is a dry run: it reports which images the node would accept, and
+    changes nothing.
     """
     _, selected, rejected = _prepare(verified, node)
     return BundleImportResult(
@@ -332,7 +335,7 @@ def import_bundle(
     progress: ProgressReporter = ignore_progress,
     in_bytes: ProgressReporter = ignore_progress,
 ) -> BundleImportResult:
-    """Import a bundle's image data and metadata into this node.
+    """Import the image data and metadata of an offline transfer bundle.
 
     Safe to run while glance-api and the agent are running. An interrupted
     import resumes when it is run again.
@@ -341,8 +344,8 @@ def import_bundle(
         verifies the bundle's claims about other sites
     :param progress: receives the number of records merged
     :param in_bytes: receives the number of bytes processed
-    :raises PeerMisbehaved: the records are invalid; image data without a
-        record is discarded
+    :raises PeerMisbehaved: the bundle's metadata records are invalid. Imported
+        data of images that have no record is discarded.
     """
     source, selected, rejected = _prepare(verified, node)
     importer = ChunkImporter(

@@ -44,15 +44,15 @@ _ALL = 1 << 62
 
 @dataclasses.dataclass(frozen=True)
 class BundleSummary:
-    """The contents of a created bundle, or an estimate of them.
+    """The actual or estimated contents of an offline transfer bundle.
 
     :ivar site: name of the destination site
-    :ivar records: number of records; None in an estimate
+    :ivar records: number of metadata records; None in an estimate
     :ivar chunk_bytes: size of the chunks in a chunk store; the bundle is
         smaller
     :ivar reused_bytes: part of ``chunk_bytes`` that an earlier run had written
     :ivar unavailable: IDs of the images that are incomplete on this node
-    :ivar omitted: IDs of the images that did not fit on the medium
+    :ivar omitted: IDs of the images that did not fit on the removable medium
     """
 
     site: str
@@ -66,10 +66,14 @@ class BundleSummary:
 
 
 class BundleBuilder:
-    """Creates bundles: directories of the data that another site is missing.
+    """Creates bundles, which carry data to a site without a network link.
+
+    A bundle is a directory with the metadata and image data that the
+    destination site is missing.
 
     :param site: name of this site
-    :param configured_sites: sites that count as members even without a record
+    :param configured_sites: sites from the configuration, which count as
+        cluster members even if they have no metadata record yet
     """
 
     def __init__(
@@ -119,11 +123,13 @@ class BundleBuilder:
         source: ChunkSource,
         progress: ProgressReporter = ignore_progress,
     ) -> dict[str, str]:
-        """Download the planned images that are incomplete on this node.
+        """Download the images that a bundle needs and this node lacks.
 
-        Call ``plan`` again afterwards to include them in the bundle. Safe to
-        run again.
+        Call ``BundleBuilder.plan`` again afterwards to include them in the
+        bundle. Safe to run again.
 
+        :param missing: the planned contents of the bundle
+        :param source: provides the chunks from other nodes
         :returns: image ID -> error message for each download that failed
         """
         failed = {}
@@ -170,8 +176,10 @@ class BundleBuilder:
         return members
 
     def estimate(self, site: str, missing: MissingChunks) -> BundleSummary:
-        """Return the expected size of a bundle for a site, without writing
-        anything.
+        """Estimate the size of an offline transfer bundle without writing it.
+
+        :param site: name of the destination site
+        :param missing: the chunks that the destination site lacks
         """
         return BundleSummary(
             site,
@@ -193,13 +201,16 @@ class BundleBuilder:
         progress: ProgressReporter = ignore_progress,
         in_bytes: ProgressReporter = ignore_progress,
     ) -> BundleSummary:
-        """Write and sign a bundle for a destination site.
+        """Write and sign a bundle: the data that another site is missing.
 
         Safe to run again: files in the directory that are still needed are
         reused.
 
-        :param missing: result of ``plan``
-        :param inventory: the inventory that was passed to ``plan``
+        :param directory: output directory, usually on removable media
+        :param site: name of the destination site
+        :param missing: the chunks that the destination site lacks
+        :param inventory: the destination's list of its data, if ``missing``
+            was computed from one
         :param progress: receives the number of records written
         :param in_bytes: receives the number of bytes verified and written
         :raises ConfigurationInvalid: the directory contains unrelated files,

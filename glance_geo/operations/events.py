@@ -8,7 +8,9 @@ from glance_geo.replication.monitoring.events import Event
 def latest(
     agent: AgentCalls, after: int, limit: int, image: str | None = None
 ) -> tuple[list[Event], bool]:
-    """Return the agent's recent change events, oldest first.
+    """Return recent changes to images, replicas and site reachability.
+
+    The events come from the log of this node's agent, oldest first.
 
     :param after: only return later events, in microseconds since 1970
     :param limit: maximum number of events

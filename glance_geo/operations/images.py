@@ -89,10 +89,12 @@ def list_replicas(
     configured_sites: Iterable[str],
     live: Iterable[Mapping[str, object]] = (),
 ) -> list[ReplicaStatus]:
-    """Return an image's placement and download progress at each member site.
+    """Return an image's placement and download progress at each site.
 
-    :param configured_sites: sites that count as members even without a record
-    :param live: current replica reports from the agent, if available
+    :param configured_sites: sites from the configuration, which are listed
+        even if they have no metadata record yet
+    :param live: up-to-date progress reports of the replicas from this node's
+        agent, if available; they supplement the reports in the metadata
     """
     image_info = read_image_info(image)
     nodes = replica_status.members(

@@ -31,7 +31,9 @@ class StoreNode:
 class PinnedFile:
     """A file that an IPFS node keeps for an image.
 
-    :ivar reason: ``published``, ``replica`` or ``uploaded here``
+    :ivar reason: why the node keeps the file: ``published`` (a geo store
+        offers the image through IPFS), ``replica`` (a copy from another site)
+        or ``uploaded here``
     :ivar pinned: the IPFS node has pinned the complete file
     :ivar unpin_requested: deletion of the file has been requested
     """

@@ -116,14 +116,16 @@ def invite(
 
 
 def accept(text: str, site: str, paths: Sequence[str]) -> Token:
-    """Redeem an invitation token: download this site's keys and install them.
+    """Redeem an invitation token: download and install this site's keys.
 
     A token can be used only once, but the call is safe to repeat after the
     keys are installed.
 
     :param text: the encoded token
     :param site: name of this site
-    :param paths: destination files, in the order of the fields of ``NodeKeys``
+    :param paths: destination files for the CA certificates, the node's
+        certificate, its private key and the keys that sign image locations, in
+        this order
     :returns: the decoded token, which names the inviting site
     :raises ConfigurationInvalid: the token is malformed, expired or for
         another site, or another site's keys are installed

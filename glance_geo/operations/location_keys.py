@@ -81,10 +81,11 @@ def _next_step(status: Mapping[str, Any]) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class KeyFile:
-    """The file of location signing keys after a rotation step.
+    """The file of keys that sign image location URLs, after a key rotation.
 
-    :ivar signs: ID of the signing key
-    :ivar accepted: IDs of all accepted keys, signing key first
+    :ivar signs: ID of the key that signs new locations
+    :ivar accepted: IDs of all keys whose signatures are accepted, signing key
+        first
     :ivar next: instructions for the operator's next step
     """
 
@@ -95,10 +96,10 @@ class KeyFile:
 
 
 def rotate(path: Path) -> KeyFile:
-    """Add a new signing key to a location key file, keeping the old key.
+    """Start a rotation of the keys that sign image location URLs.
 
-    Does nothing if the file already has more than one key, so it is safe to
-    run again.
+    Adds a new signing key to the key file, and keeps the old key. Does nothing
+    if the file already has more than one key, so it is safe to run again.
 
     :raises ConfigurationInvalid: the file cannot be read or written
     """
@@ -112,8 +113,9 @@ def rotate(path: Path) -> KeyFile:
 
 
 def remove(path: Path, key: str) -> KeyFile:
-    """Remove the key with the given ID from a location key file.
+    """Remove a key from the file of keys that sign image location URLs.
 
+    :param key: ID of the key
     :raises ConfigurationInvalid: the key does not exist or is the only one, or
         the file cannot be read or written
     """

@@ -53,7 +53,8 @@ def load(
     Existing namespaces are not modified, so this is safe to run again.
 
     :param data_api: Glance's data API
-    :param documents: namespace definitions, as returned by ``read``
+    :param documents: the parsed contents of Glance's metadata definition JSON
+        files
     """
     step = make_step_counter('namespaces', len(documents), progress)
     created = metadef_files.load(data_api, documents, lambda name: step())

@@ -33,12 +33,15 @@ def find_images(
     extra_images: Collection[str] = (),
     has_inventory: bool = False,
 ) -> tuple[list[ImageInfo], list[ImageInfo]]:
-    """Return the images that a site needs, and those that it has completely.
+    """Determine which images an offline transfer to a site must cover.
 
     :param extra_images: IDs of images that the site needs in addition to those
         that the placement policy requires
-    :param has_inventory: the site has supplied a list of its chunks, so its
-        replica reports are ignored and the second list is empty
+    :param has_inventory: the site has supplied a list of its chunks. The
+        replicas that it reported earlier are then ignored, and the second list
+        is empty.
+    :returns: the images that the site needs, and the images of which it
+        already has a complete replica
     :raises ConfigurationInvalid: an extra image is not allowed at the site, is
         not active, or has no data in a chunk store
     """
@@ -162,11 +165,12 @@ class MissingChunks:
 
     # -- consuming the remaining chunks -----------------------------------
     def finalize(self) -> None:
-        """End the exclusion phase, and merge the chunks of all projects into
-        one set.
+        """Compute the final set of chunks to write to the bundle.
 
-        Each chunk is then written once, even if several projects need it. Safe
-        to call again.
+        Call this after excluding the data that the destination site already
+        has. The chunks, which were tracked per project until now, are merged
+        into one set, so that each is written once. Also sets
+        ``remaining_bytes`` and ``unavailable``. Safe to call again.
         """
         for image, project, manifest in self._partial:
             if manifest in self._by_project[project]:
@@ -196,15 +200,16 @@ class MissingChunks:
 
     @property
     def count(self) -> int:
-        """The number of chunks that remain to be written."""
+        """The number of chunks that remain to be written to the bundle."""
         return len(self._remaining)
 
     def fit(self, free_bytes: int) -> list[str]:
-        """Omit the images that do not fit on the medium, and return their IDs.
+        """Reduce an offline transfer bundle to the images that fit its medium.
 
-        Call this after ``finalize``.
+        ``MissingChunks.finalize`` must have been called.
 
-        :param free_bytes: space available on the medium
+        :param free_bytes: space available on the removable medium
+        :returns: the IDs of the omitted images
         """
         if self.remaining_bytes <= free_bytes:
             return []
@@ -239,12 +244,17 @@ class MissingChunks:
                 yield manifest.entry.image
 
     def contains_all(self, names: Iterable[bytes]) -> bool:
-        """Return True if all of the named chunks remain to be written."""
+        """Return True if the bundle still needs every one of the given chunks.
+
+        :param names: the chunks' content hashes
+        """
         return all(name in self._remaining for name in names)
 
     def mark_written(self, names: Iterable[bytes]) -> int:
-        """Mark chunks as already written, and return their stored size in
-        bytes.
+        """Record that chunks are already in the bundle and need no writing.
+
+        :param names: the chunks' content hashes
+        :returns: the size of those chunks in the chunk store, in bytes
         """
         before = self.remaining_bytes
         for name in names:
@@ -257,15 +267,18 @@ class MissingChunks:
         return stored is not None
 
     def pop_manifest_chunks(self) -> Iterator[ChunkHandle]:
-        """Yield the remaining manifest segments, removing each from the
-        set.
+        """Yield the manifest chunks that remain to be written to the bundle.
+
+        These chunks contain pieces of the images' manifests instead of image
+        data. Each yielded chunk is removed from the set of missing chunks.
         """
         for view, names in self._walk():
             yield from self._pop_all(view, names[:1])
 
     def pop_data_chunks(self) -> Iterator[ChunkHandle]:
-        """Yield the remaining image data chunks, removing each from the
-        set.
+        """Yield the image data chunks that remain to be written to the bundle.
+
+        Each yielded chunk is removed from the set of missing chunks.
         """
         for view, names in self._walk():
             yield from self._pop_all(view, names[1:])

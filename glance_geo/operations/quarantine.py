@@ -224,8 +224,9 @@ def discard(records: RecordStore, id: str) -> QuarantineEntry:
 def reset_metadata(records: RecordStore) -> None:
     """Erase this site's metadata, keeping only the quarantine entries.
 
-    The site gets a new incarnation (writer ID). Unreadable records are moved
-    to the quarantine.
+    Unreadable records are moved to the quarantine first. The site gets a new
+    ID in version vectors, so that its future writes cannot be confused with
+    the erased ones.
     """
     entries = list(list_entries(records))
     records.backend.reset()

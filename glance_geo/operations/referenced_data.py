@@ -32,11 +32,13 @@ _UNKNOWN = '\n(of image {})'
 
 @dataclasses.dataclass(frozen=True)
 class ReferencedData:
-    """The image data that metadata refers to, for rebuilding a chunk store
-    index.
+    """The input from the metadata for rebuilding a chunk store's index.
+
+    It tells the rebuild which of the stored data still belongs to images.
 
     :ivar listed: the image locations whose data may be in the store
-    :ivar has_record: returns True if the record of an image ID could be read
+    :ivar has_record: takes an image ID, and returns True if the metadata has a
+        readable record of that image
     """
 
     listed: Iterable[ListedLocation]
@@ -48,10 +50,12 @@ def list_locations(
 ) -> Iterator[ListedLocation]:
     """Yield every image location whose data may be in a node's chunk store.
 
-    For images whose records are missing or unreadable, the locations are
-    derived from the node's replica reports.
+    The result is used to rebuild the store's index. For images whose records
+    are missing or unreadable, the locations are derived from the replicas that
+    the node has reported in the metadata.
 
-    :param site_wide: all projects of the site share chunks
+    :param site_wide: chunks are deduplicated across all projects of the site,
+        instead of within each project
     """
     readable = set()
     reported = []

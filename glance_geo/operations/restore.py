@@ -39,10 +39,12 @@ class RestoreTarget:
 
     :ivar name: cluster-wide name of the node
     :ivar store: directory of the node's chunk store
-    :ivar owner: owner name that is recorded in the chunk store
+    :ivar owner: identifies the Glance store and node that may use that
+        directory
     :ivar records: opens the node's metadata, creating the database if
         necessary
-    :ivar load_references: returns the image data that the metadata refers to
+    :ivar load_references: returns the image data that the metadata refers to,
+        for rebuilding the chunk store's index
     """
 
     name: str
@@ -60,8 +62,8 @@ class RestoreResult:
     :ivar records: number of records in the backup
     :ivar copied_bytes: size of the pack files that had to be copied
     :ivar images: number of complete or partial images now in the chunk store
-    :ivar incarnation: the site's new writer ID; None if metadata was not
-        restored
+    :ivar incarnation: the new ID that identifies the site's writes in version
+        vectors; None if metadata was not restored
     :ivar needs_catch_up: the site must synchronize with other sites before it
         accepts writes
     :ivar rejected: keys of the invalid records, which were quarantined
@@ -170,8 +172,9 @@ def restore(
 ) -> RestoreResult:
     """Restore a node's metadata and chunk store from a backup.
 
-    The caller must first verify the backup and check ``find_blockers``. Safe
-    to run again, also after an interruption.
+    The caller must first verify the backup's files, and check that nothing
+    prevents the restore, such as newer data on the node (``find_blockers``).
+    Safe to run again, also after an interruption.
 
     :param progress: receives item counts
     :param in_bytes: receives the number of bytes copied

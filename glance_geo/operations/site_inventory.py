@@ -32,7 +32,10 @@ _FORMAT = 'glance_geo holdings 1'
 
 @dataclasses.dataclass(frozen=True)
 class SiteInventory:
-    """An inventory file: the chunks and metadata that a site had at one time.
+    """A file that lists the chunks and metadata that a site had at one time.
+
+    A disconnected site writes this file, so that another site can send it
+    exactly the missing data on removable media.
 
     :ivar vector: version vector of the site's metadata
     """
@@ -74,8 +77,12 @@ def write(
 ) -> tuple[int, int]:
     """Write an inventory file that lists the chunks in this node's store.
 
+    Another site uses the file to send only the missing data on removable
+    media.
+
     :returns: the number of images and the number of chunks listed
-    :raises SiteStale: the site's metadata is stale
+    :raises SiteStale: the site's metadata is out of date, for example after a
+        restore
     :raises DiskFull: there is not enough free space for the file
     """
     if records.stale_reason:

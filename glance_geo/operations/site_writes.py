@@ -62,11 +62,13 @@ def revert_writes(
     since_ms: int = 0,
     progress: ProgressReporter = ignore_progress,
 ) -> list[SiteWrite]:
-    """Revert a site's writes in the records that ``find`` returned.
+    """Undo the metadata writes of a compromised site in several records.
 
     The change replicates to every site and cannot be undone. Safe to run
     again.
 
+    :param writes: previously listed writes of the site; they select the
+        records to process
     :param since_ms: only writes from this time on, in milliseconds since 1970
     :returns: the removed values and their replacements
     """
@@ -109,8 +111,10 @@ def check_site(records: RecordStore, site: str, must_be_retired: bool) -> None:
 def find_in_record(
     record: Record, site: str, since_ms: int = 0
 ) -> list[SiteWrite]:
-    """Return a site's values in one record, and how a revert would change
-    each.
+    """List the values that a site wrote to one metadata record.
+
+    Each entry also states how the value would change if an operator reverted
+    the site's writes, for example after a compromise.
 
     :param since_ms: only writes from this time on, in milliseconds since 1970
     """

@@ -116,14 +116,16 @@ def retire(
 ) -> tuple[Sequence[SoleReplica], Sequence[str]]:
     """Permanently remove a site from the cluster. Safe to run again.
 
-    The remaining sites stop waiting for it to acknowledge writes.
+    The remaining sites stop waiting for it to acknowledge writes. Sites that
+    were trusted only because the removed site had admitted them stay trusted:
+    ``local_site`` vouches for them instead.
 
     :param local_site: name of the site that performs the removal
     :param peer: connects to the site to check for unreplicated writes; None to
         force the removal and accept the loss of data that only the site has
     :param configured: the sites in this site's ``peers`` option
-    :returns: the images that are lost with the site, and the sites that only
-        it vouched for, which ``local_site`` now vouches for
+    :returns: the images that are lost with the site, and the names of the
+        sites that ``local_site`` now vouches for
     :raises Unreachable: the site is unreachable, and may have unreplicated
         writes
     :raises PeerRefused: the site has the only replica of some images
@@ -155,7 +157,8 @@ class AdmissionResult:
     """The result of admitting a site to the cluster.
 
     :ivar state: ``trusted`` for a new site, ``member`` for a retired site that
-        is a member again, or ``admitted`` for one that must first rejoin
+        is a member again, or ``admitted`` for a retired site that must first
+        replace its metadata with a copy from another site
     :ivar rejoin_instructions: steps for the operator; None if none are needed
     """
 
@@ -209,14 +212,19 @@ def join(
     export: str,
     progress: ProgressReporter,
 ) -> int | None:
-    """Initialize a new site's metadata from the inviting site, and trust that
-    site.
+    """Initialize a new site with the metadata of the site that invited it.
 
-    Safe to run again. Raises the same errors as ``bootstrap_from``.
+    The local metadata is replaced with a copy, and the inviting site is
+    recorded as trusted. Safe to run again.
 
-    :param export: file that receives any records that only this site has
+    :param peer: client for the inviting site
+    :param export: new file that receives any records that only this site has
     :returns: the number of records at the inviting site; None if the metadata
-        backend has its own replication
+        backend has its own replication, so that no copy is needed
+    :raises ConfigurationInvalid: the export file already exists
+    :raises Unreachable, PeerRefused: the inviting site did not supply its
+        records
+    :raises DiskFull: there is not enough free space for the copy
     """
     record_count = None
     if not records.replicates:
@@ -227,6 +235,9 @@ def join(
 
 def resume(records: RecordStore) -> str | None:
     """Allow this site to accept writes although its metadata is stale.
+
+    A site whose metadata is out of date, for example after a restore, normally
+    rejects writes until it has caught up with another site.
 
     :returns: why the metadata was considered stale; None if it was not
     """
@@ -246,14 +257,15 @@ def describe_rejoin(records: SiteRecords, site: str) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class SiteBootstrapResult:
-    """The result of replacing a site's metadata with a copy from another site.
+    """The result of replacing a site's metadata with another site's copy.
 
     :ivar records: number of records at the source site
     :ivar differing: number of local records that differed from the source
     :ivar unreadable: keys of the records that the source site cannot read
     :ivar unseen: number of local records that the source site had not seen,
         which were saved to the export file
-    :ivar incarnation: the site's new writer ID
+    :ivar incarnation: the new ID that identifies this site's writes in version
+        vectors
     """
 
     records: int

@@ -236,8 +236,10 @@ def rebuild_index(
 
     The old index is kept in the same directory.
 
-    :param owner: owner name that is recorded in the chunk store
-    :param references: the image data that the metadata refers to
+    :param owner: identifies the Glance store and node that may use the
+        directory
+    :param references: the image locations in the metadata, which show the data
+        that is still in use
     :raises StoreUnusable: another process is using the store
     """
     return rebuild.rebuild(

@@ -80,14 +80,17 @@ def list_images(records: RecordStore, days: float) -> Iterator[TrashedImage]:
 def restore(
     data_api: 'DataAPI', image: str, days: float, is_local: IsLocal
 ) -> Record:
-    """Create a private copy of a deleted image, with a new id.
+    """Restore an image from the trash as a private image with a new ID.
 
-    The new image lists the locations of the deleted one, and its record names
-    the id for which they were issued (``moved_from``). Every node that has the
-    data therefore keeps it for the new image, without further action.
+    No data is copied. The new image takes over the locations of the deleted
+    image, and its record names the ID for which they were issued
+    (``moved_from``). Every node that has the data therefore keeps it for the
+    new image.
 
+    :param image: ID of the deleted image
     :param days: how long images stay in the trash
-    :param is_local: checks this node, whose agent may not have reported yet
+    :param is_local: returns True if this node has all data of an image; needed
+        because the node's agent may not have reported the replica yet
     :returns: the record of the new image
     :raises ConfigurationInvalid: the image is not in the trash, no site has
         its data, or it was restored before

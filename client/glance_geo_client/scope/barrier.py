@@ -54,9 +54,10 @@ class Barrier:
         return any(name in self._sites.failed for name in self._targets)
 
     def advice(self) -> str:
-        """Return a hint with a command that shows the remaining replication.
+        """Return a hint on how the user can follow the pending replication.
 
-        :returns: an empty string if no image was created or updated
+        The hint is a sentence with an ``openstack`` command to run. It is
+        empty if no image was created or updated.
         """
         for image, is_deleted in self._changes.images.items():
             scope, rest = ' & '.join(self._targets), f'show {image}'
@@ -70,8 +71,11 @@ class Barrier:
         return ''
 
     def wait_for_metadata(self) -> None:
-        """Wait until all responding sites have the metadata change, or time
-        out.
+        """Wait until the selected sites have the command's metadata changes.
+
+        Returns at the timeout at the latest. Sites that timed out are then
+        listed in ``pending``. Sites that do not respond are recorded as
+        failed.
         """
         others = [name for name in self._targets if name != self._writer]
         if not others:
@@ -87,8 +91,11 @@ class Barrier:
             )
 
     def wait_for_all(self, everywhere: bool) -> None:
-        """Wait for imports, metadata and image data, retrying unavailable
-        sites.
+        """Wait until the command's writes are fully replicated, or time out.
+
+        Waits for the image imports that the command started, then for the
+        metadata and the image data to reach the selected sites. Unavailable
+        sites are retried.
 
         :param everywhere: wait for the data at every selected site, not only
             at those that the placement policy currently requires

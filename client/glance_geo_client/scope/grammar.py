@@ -41,8 +41,11 @@ class Around:
 
 @dataclasses.dataclass(frozen=True)
 class Group:
-    """Site expressions joined by ``&`` (all), ``|`` (first) or ``%``
-    (spread).
+    """An operator and its operands in a parsed site selection.
+
+    ``a & b`` selects both sites. ``a | b`` selects the first site that is
+    available. ``a % b`` selects both sites, and spreads the data of a new
+    image over them.
     """
 
     operator: str
@@ -157,14 +160,14 @@ def _image_expression(text: str) -> str | None:
 def configured_scope(
     option: str | None, environment: Mapping[str, str]
 ) -> Scope | None:
-    """Parse the site selection from the command line or the environment.
+    """Parse the expression that selects the sites for image commands.
 
-    The order of precedence is ``--os-scope``, ``OS_SCOPE_IMAGE``,
-    ``OS_SCOPE``.
+    The expression (the scope) is taken from ``--os-scope``, or else from the
+    variable ``OS_SCOPE_IMAGE``, or else from ``OS_SCOPE``.
 
-    :param option: the value of ``--os-scope``; an empty string disables the
-        scope
-    :returns: None if no scope applies to image commands
+    :param option: the value of ``--os-scope``; an empty string disables site
+        selection
+    :returns: None if no site selection applies to image commands
     :raises UsageInvalid: the expression is malformed
     """
     for text in (

@@ -34,9 +34,10 @@ _WAIT_SECONDS = 30
 
 @functools.cache
 def scope_environment() -> dict[str, str]:
-    """Remove the ``OS_SCOPE*`` variables from the environment and return them.
+    """Remove the ``OS_SCOPE*`` environment variables and return them.
 
-    Later calls return the same values. The removal is needed because
+    These variables select the sites at which a command runs, and set the
+    timeout. Later calls return the same values. The removal is needed because
     openstacksdk reads every ``OS_*`` variable as a cloud setting. It would
     fail on the braces of JSON, pass "scope" to OpenID Connect, and stop
     defaulting to the only cloud in clouds.yaml.
@@ -64,9 +65,11 @@ def parse_seconds(text: str) -> float:
 
 
 def runner(name: str) -> Any:
-    """Return the function that runs the named command at the selected sites.
+    """Return the function that runs an ``openstack`` command across sites.
 
-    An unknown command is treated as a write, so that it never runs twice.
+    There is one function for downloads, one for reads, which run at every
+    selected site, and one for writes, which run at a single site. An unknown
+    command is treated as a write, so that it never runs twice.
 
     :param name: full command name, such as "image list"
     """
@@ -147,7 +150,10 @@ def _intercept(command: Any) -> None:
 
 @functools.cache
 def install() -> None:
-    """Patch the ``openstack`` shell to honour ``--os-scope``. Idempotent."""
+    """Patch the ``openstack`` shell to run commands at selected sites.
+
+    The user selects the sites with ``--os-scope``. Safe to call again.
+    """
     shell_class: Any = shell.OpenStackShell
     original = shell_class.prepare_to_run_command
 

@@ -22,8 +22,12 @@ def resolve(
     sites: Collection[str],
     expand: Callable[[str | Around], Iterable[str]],
 ) -> Scope:
-    """Replace zones, patterns and ``around()`` terms by the sites they match.
+    """Expand the terms of a site selection into plain site names.
 
+    Zone names, glob patterns and ``around(site, time)`` terms (all sites
+    within a round-trip time) are replaced by the sites that they match.
+
+    :param scope: the parsed ``--os-scope`` expression
     :param sites: names of all known sites
     :param expand: returns the names of the sites (at least one) that match a
         term
@@ -89,17 +93,22 @@ def _operators(scope: Scope) -> set[str]:
 
 
 def select_sites(scope: Scope, failed: Collection[str] = ()) -> list[str]:
-    """Return the names of the sites to contact, in the order of the
-    expression.
+    """Return the sites to contact for a site selection, in its order.
 
-    A failed site is included only if no ``|`` alternative can replace it.
+    For ``a | b``, the first alternative without failed sites is chosen. A
+    failed site is included only if no alternative can replace it.
+
+    :param scope: the parsed ``--os-scope`` expression
+    :param failed: names of the sites that have failed so far
     """
     return _sites(_choose_alternatives(scope, failed))
 
 
 def is_single(scope: Scope) -> bool:
-    """Return True if the expression always selects one site (it has only
-    ``|``).
+    """Return True if a site selection always selects exactly one site.
+
+    This is the case for a single site name, and for failover alternatives such
+    as ``paris | rennes``.
     """
     return _operators(scope) <= {FIRST}
 
@@ -107,8 +116,12 @@ def is_single(scope: Scope) -> bool:
 def placement(scope: Scope, failed: Collection[str] = ()) -> dict[str, str]:
     """Convert a site selection to the placement properties of a new image.
 
-    :returns: ``geo_policy`` and ``geo_sites``, or nothing if one site was
-        named
+    ``a & b`` requests a replica at each site. ``a % b`` spreads the image data
+    over the sites.
+
+    :param failed: names of failed sites, which ``|`` alternatives replace
+    :returns: the image properties ``geo_policy`` and ``geo_sites``; empty if a
+        single site was named
     :raises UsageInvalid: the expression mixes ``&`` and ``%``
     """
     decided = _choose_alternatives(scope, failed)

@@ -299,19 +299,22 @@ class Sites:
 
     @property
     def chosen(self) -> list[str]:
-        """Names of the selected sites, including failed ones without an
-        alternative.
+        """The names of the sites at which the command is to run.
+
+        A failed site is included unless the site selection offers an
+        alternative, as in ``paris | rennes``.
         """
         return selection.select_sites(self.scope, self.failed)
 
     def run_on_selected(self, work: Callable[[Site], Any]) -> dict[str, Any]:
-        """Call ``work`` once for each selected site, in parallel, with
-        failover.
+        """Call ``work`` for each selected site, in parallel, with failover.
 
-        A site that raises is added to ``failed``, and its ``|`` alternative is
-        tried.
+        If ``work`` raises an exception, the site is recorded in ``failed``. If
+        the site selection offers an alternative, as in ``paris | rennes``,
+        that site is tried instead.
 
-        :returns: a mapping from site name to result, in the order of the scope
+        :returns: site name -> result for the successful sites, in the order of
+            the selection
         """
         results: dict[str, Any] = {}
         while names := [

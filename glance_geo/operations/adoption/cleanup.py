@@ -84,8 +84,9 @@ def _find_references(records: RecordStore) -> _References:
 class OldCopyDeleter:
     """Deletes images from the old Glance store once the geo store has them.
 
-    :ivar materialized_in: the site's default ``geo_materialize`` store, whose
-        copies must be kept; '' if there is none
+    :ivar materialized_in: the Glance store in which this site keeps plain
+        copies of images by default (``geo_materialize``); '' if there is none.
+        Copies in that store are not deleted.
     """
 
     records: RecordStore
@@ -99,10 +100,11 @@ class OldCopyDeleter:
         dry_run: bool = False,
         progress: ProgressReporter = ignore_progress,
     ) -> Iterator[Outcome]:
-        """Delete the old copies, and yield one result for each.
+        """Delete images from the old Glance store after their migration.
 
-        Safe to interrupt, to run again, and to run while glance-api is
-        running.
+        A copy is deleted only after the image has been verified in the geo
+        store. One result is yielded for each copy. Safe to interrupt, to run
+        again, and to run while glance-api is running.
 
         :param images: IDs of the images to process; empty for all images
         :param dry_run: only report which copies would be deleted

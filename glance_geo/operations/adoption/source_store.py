@@ -24,7 +24,14 @@ from glance_geo.db.records.record_store import RecordStore
 
 
 class AdoptionState(enum.StrEnum):
-    """The result of adopting one image; see ``doc/source/adopting.rst``."""
+    """The result of migrating one image from an old store to the geo store.
+
+    The successful results are ``COPIED``, ``PRESENT`` (already in the geo
+    store), ``DELETED`` (the old copy or the image was deleted) and ``PLANNED``
+    (dry run). ``MISSING`` and ``DAMAGED`` describe the old copy. ``KEPT``
+    means that the old copy could not be deleted. See
+    ``doc/source/adopting.rst`` for details.
+    """
 
     COPIED = 'copied'
     PRESENT = 'present'
@@ -47,7 +54,9 @@ _SUCCESS_STATES = (
 
 @dataclasses.dataclass(frozen=True)
 class Outcome:
-    """The result for one image in the report of ``glance-geo store adopt``.
+    """The result of migrating one image to the geo store.
+
+    Each instance is a row in the report of ``glance-geo store adopt``.
 
     :ivar image: image ID
     :ivar size: image size in bytes; 0 if unknown
@@ -67,12 +76,14 @@ class Outcome:
 
 
 class NotAdopted(Exception):
-    """One image could not be adopted; processing continues with the next
-    image.
+    """One image could not be migrated from an old store to the geo store.
 
-    The exception is always caught within this package. It is not a
-    ``GeoError``, because those must be reconstructible from a class name and a
-    message alone.
+    The exception is always caught within this package, and the migration
+    continues with the next image. It is not a ``GeoError``, because those must
+    be reconstructible from a class name and a message alone.
+
+    :param state: the result to report for the image
+    :param reason: the explanation for the operator
     """
 
     def __init__(self, state: AdoptionState, reason: str):
@@ -90,7 +101,10 @@ class OldStore(Protocol):
     name: str
 
     def may_have(self, url: str, store: str | None) -> bool:
-        """Return True unless a location belongs to another store of this site.
+        """Return True if an image location may belong to this Glance store.
+
+        The result is False only if the location belongs to another store of
+        this site.
 
         :param url: URL of the image location
         :param store: store name in the location's metadata, if any
@@ -124,7 +138,11 @@ class OldCopy(NamedTuple):
     url: str
 
     def outcome(self, state: AdoptionState, detail: str = '') -> Outcome:
-        """Return a report entry for this image with the given state."""
+        """Return this image's row for the report of a store migration.
+
+        :param detail: the reason for the state, and what the operator should
+            do
+        """
         return Outcome(self.image, self.name, self.size, state, detail)
 
 
@@ -225,12 +243,14 @@ def process_copies(
     label: str,
     progress: ProgressReporter,
 ) -> Iterator[Outcome]:
-    """Apply a function to each image copy, and yield the results.
+    """Run one step of a store migration on each image, and yield results.
 
     A failure of one image becomes its result. If the chunk store is full, all
     remaining images are reported as failed.
 
-    :param copies: the copies to process, smallest first
+    :param copies: the images' locations in the old store, smallest image first
+    :param work: processes one image; its second argument is a callback for the
+        number of bytes processed so far
     :param label: name of the step in progress reports, which count bytes
     """
     total, done = sum(copy.size for copy in copies), 0

@@ -149,7 +149,10 @@ class GeoStore(NamedTuple):
         return stored.manifest, Digest(expected.algorithm, stored.multihash)
 
     def is_complete(self, image_info: ImageInfo) -> bool:
-        """Return True if the index lists every chunk of an image."""
+        """Return True if this node's chunk store has every chunk of an image.
+
+        Only the store's index is consulted; the image data is not verified.
+        """
         counts = (
             self.chunks.view(image_info.names, manifest).chunk_counts()
             for manifest in image_info.manifests
@@ -159,11 +162,12 @@ class GeoStore(NamedTuple):
     def has_valid_copy(
         self, location: GeoLocation, expected: Digest, advance: Advance
     ) -> bool:
-        """Return True if this node stores the complete image with the expected
-        hash.
+        """Return True if this node has an image's data with the expected hash.
 
         Reads all of the data without contacting other nodes. Damaged chunks
-        are quarantined, so that the next ``write`` replaces them.
+        are quarantined, so that storing the image again replaces them.
+
+        :param advance: called with the number of bytes read so far
         """
         image, manifest = location.image, location.manifest
         if not self.chunks.refs.domains([image], manifest):
