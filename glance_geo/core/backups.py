@@ -96,9 +96,12 @@ def is_pack(name: str) -> bool:
 
 
 def has_lost_metadata(before: Backup, vector: Context) -> bool:
-    """Return True if a site lacks some of its own writes that an earlier
-    backup contains.
+    """Return True if a site has lost metadata writes since a backup.
 
+    That is the case if the backup contains writes that the site made itself
+    and no longer has.
+
+    :param before: the earlier backup
     :param vector: the site's current version vector
     """
     incarnations = [

@@ -55,10 +55,13 @@ def replica_set_of(record: Record | None) -> ReplicaSet | None:
 
 
 def replica_demand(values: Mapping[str, Any]) -> ReplicaDemand | None:
-    """Return the storage that an image's placement policy demands from other
-    sites, for quota accounting.
+    """Return the replica storage that an image counts against a quota.
 
-    :param values: the resolved field values of the image's record
+    This is the storage that the image's placement policy demands at sites
+    other than its home site.
+
+    :param values: the fields of the image's metadata record, after conflicts
+        between concurrent writes have been resolved
     :returns: None if the image demands no replicas, is deleted, or has been
         denied by a quota
     """
@@ -164,8 +167,11 @@ class Placement:
 
     @property
     def spread(self) -> ReplicaSet | None:
-        """The sites that each store a shard of the image, or None if the image
-        does not use the spread policy.
+        """The sites across which the image's chunks are distributed.
+
+        Under the ``spread`` placement policy, each of these sites stores only
+        a subset of the chunks. The value is None if the image uses another
+        policy, or if no sites have been selected for this policy yet.
         """
         selection = self.selected_replicas
         if (
@@ -211,14 +217,18 @@ class Placement:
         return max(1, len({*self.selected_replicas.sites}.intersection(sites)))
 
     def is_in_zones(self, site: str) -> bool:
-        """Return True if ``geo_zones`` allows the image's data at a site."""
+        """Return True if a site is in a zone that may store the image.
+
+        A zone is a named group of sites. The image property ``geo_zones``
+        lists the permitted zones.
+        """
         return policy.is_in_zones(self._zones, site, self._zone(site))
 
     def check_upload(self, site: str) -> None:
-        """Check that a site may accept new data for the image.
+        """Check that a site may accept an upload of the image's data.
 
-        :raises PlacementForbidden: the site is outside the image's
-            ``geo_zones``
+        :raises PlacementForbidden: the site is outside the zones (named groups
+            of sites) that the image property ``geo_zones`` permits
         """
         if not self.is_in_zones(site):
             raise errors.PlacementForbidden.public(
@@ -273,10 +283,10 @@ def decide(
     site: str,
     include_prefetch: bool = True,
 ) -> Decision:
-    """Return whether an image's data is currently required and allowed at a
-    site.
+    """Decide whether a site must store, and may store, an image's data.
 
-    :param include_prefetch: take prefetch requests into account; pass False to
-        save a read if only ``allowed`` matters
+    :param include_prefetch: take into account requests to download the image
+        to the site in advance. They can only make the data required, so pass
+        False to save a read if only the result's ``allowed`` matters.
     """
     return Placement(records, image_info, include_prefetch).at(site)

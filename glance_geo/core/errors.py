@@ -226,8 +226,10 @@ class UnknownToPeer(PeerRefused):
 
 
 class VectorNotCached(PeerRefused):
-    """A request refers to an earlier version vector that the other node no
-    longer has in its cache.
+    """A peer no longer has the version vector that a request refers to.
+
+    To save bandwidth, a request can refer to a vector that the peer has cached
+    from an earlier exchange, instead of containing the whole vector.
     """
 
 

@@ -28,15 +28,16 @@ def select_gossip_peers(
     unreachable: Collection[str],
     draw: int,
 ) -> frozenset[str]:
-    """Select a site's gossip peers: its successor on the ring, its nearest
-    sites and random sites.
+    """Select the sites with which ``site`` exchanges metadata by gossip.
+
+    The peers are its successor on a hash ring of the site names, its nearest
+    sites, and some random sites.
 
     :param distances: round-trip time in seconds to each other site, or None if
         it has not been measured
     :param unreachable: sites that have recently failed to respond; one of them
         is selected anyway, to detect that a link has recovered
-    :param draw: number of the current random selection; change it to select
-        other peers
+    :param draw: seed of the random selection; change it to select other peers
     """
     count = degree(len(distances) + 1)
     if len(distances) <= count:

@@ -46,10 +46,11 @@ class TimedReport:
 def read_reports(
     records: RecordReader, image_info: ImageInfo, nodes: Iterable[str]
 ) -> Iterator[TimedReport]:
-    """Yield the replica reports of some nodes for an image's current data,
-    using one read of the records.
+    """Yield the reports of some nodes about their replicas of an image.
 
-    Reports that a replica no longer exists are included.
+    Only reports about the image's current data are returned, including those
+    that say that a replica no longer exists. All reports are fetched in one
+    database read.
 
     :param nodes: names of the nodes
     """
@@ -74,11 +75,14 @@ def has_enough_shards(
     image_info: ImageInfo,
     reports: Iterable[ReplicaReport],
 ) -> bool:
-    """Return True if the reported shards of a spread image together contain
-    all of its data.
+    """Return True if an image's partial replicas add up to the whole image.
 
-    That is the case if fewer sites lack their shard than the number of sites
-    that store each chunk. Returns False for an image that is not spread.
+    Under the ``spread`` placement policy, each selected site stores a subset
+    of the chunks, called its shard. No chunk is missing if the number of sites
+    that lack their shard is less than the number of sites that store each
+    chunk. Returns False for an image with another policy.
+
+    :param reports: the nodes' reports about their replicas of the image
     """
     selection = Placement(records, image_info, include_prefetch=False).spread
     if selection is None or not image_info.manifests:
@@ -108,8 +112,14 @@ def is_complete(
     image_info: ImageInfo,
     reports: Iterable[ReplicaReport],
 ) -> bool:
-    """Return True if replica reports show that all data of an image exists:
-    as one complete replica, or as enough shards of a spread image."""
+    """Return True if all of an image's data exists in the cluster.
+
+    Either one node has a complete replica, or the image's chunks are
+    distributed across sites (the ``spread`` policy) and enough of those sites
+    have their share.
+
+    :param reports: the nodes' reports about their replicas of the image
+    """
     reports = list(reports)
     return any(map(is_complete_replica, reports)) or has_enough_shards(
         records, image_info, reports
@@ -213,11 +223,15 @@ def report_from_page(
     replica: CompleteReplica,
     content: Mapping[str, str],
 ) -> dict[str, Any]:
-    """Convert an entry of a replica index page into the form of an individual
-    replica report.
+    """Build a full replica report from an entry of a replica index page.
 
-    :param owner: name of the reporting node, with the suffix ``FILES`` for its
-        ipfs store
+    A replica index page is a record that compactly lists many complete
+    replicas of one node. The result has the same form as the report that a
+    node publishes for a single replica, so callers can treat both alike.
+
+    :param owner: name of the reporting node, followed by ``IPFS_SUFFIX`` for
+        replicas in its ``ipfs`` store
+    :param replica: the page's entry for the image
     :param content: the report fields that identify the data: its manifest, or
         its CID and store
     """
@@ -238,11 +252,14 @@ def report_from_page(
 def read_page(
     records: RecordReader, image: str, owner: str
 ) -> IndexPage | None:
-    """Return a node's replica index page that would cover an image, or None if
-    there is no such page.
+    """Read the replica index page in which a node would list an image.
 
-    :param owner: name of the node, with the suffix ``FILES`` for its ipfs
-        store
+    A replica index page is a record that compactly lists many complete
+    replicas of one node. Images are assigned to pages by a hash of their ID.
+
+    :param owner: name of the node, followed by ``IPFS_SUFFIX`` for replicas in
+        its ``ipfs`` store
+    :returns: None if the page does not exist
     """
     return replica_index.authoritative_page(
         record
@@ -254,14 +271,17 @@ def read_page(
 def read_report_and_page(
     records: RecordReader, image: str, owner: str
 ) -> tuple[ReplicaReport | None, IndexPage | None]:
-    """Return a node's individual replica report for an image, and its replica
-    index page that would cover the image.
+    """Read both records in which a node may report its replica of an image.
 
-    The report is None if it does not exist or has been compacted into the
-    page.
+    A node first reports a replica in a record of its own. Once the replica is
+    complete, the report is compacted into a replica index page, a record that
+    lists many replicas.
 
-    :param owner: name of the node, with the suffix ``FILES`` for its ipfs
-        store
+    :param owner: name of the node, followed by ``IPFS_SUFFIX`` for replicas in
+        its ``ipfs`` store
+    :returns: (the individual report, the page to which the image is assigned).
+        Each is None if it does not exist; the report is also None if it has
+        been compacted into the page.
     """
     ((_, single, page),) = _read(records, image, [owner])
     if single is None:
@@ -270,14 +290,15 @@ def read_report_and_page(
 
 
 class ReplicaMap:
-    """Maps many images to the sites that store them, according to all replica
-    reports.
+    """Maps many images to the sites that store them.
 
+    The map is built from the reports that nodes publish about their replicas.
     To scale to hundreds of sites and 100,000 images, each image uses one bit
     per node.
 
     :param images: the images to include
-    :param report_records: all replica report records and replica index pages
+    :param report_records: all records that report replicas, both individual
+        reports and the index pages that list many complete replicas of a node
     :param counts: returns True if an individual report is to be included; by
         default, reports about an image's current data are included
     """

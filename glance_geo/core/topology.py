@@ -40,26 +40,35 @@ def incarnation_site(incarnation: str) -> str:
 
 
 def next_incarnation(site: str, order: int) -> str:
-    """Return a new, unique incarnation (writer ID) for a site.
+    """Return a new, unique ID under which a site numbers its writes.
 
-    :param order: the highest sequence number among the site's earlier
-        incarnations
+    Such a writer ID is called an incarnation. A site needs a new one after a
+    restore from backup, for example, so that it does not reuse write numbers.
+
+    :param order: the highest ordinal among the site's earlier incarnations;
+        the new one gets ``order + 1``
     """
     return f'{site}.{order + 1}-{uuid.uuid4().hex[:12]}'
 
 
 @functools.lru_cache(10_000)
 def incarnation_order(incarnation: str) -> int | None:
-    """Return the sequence number of an incarnation (writer ID) within its
-    site, or None if its name contains none.
+    """Return the ordinal of a writer ID among the writer IDs of its site.
+
+    :param incarnation: an ID under which a site numbers its metadata writes,
+        of the form ``<site>.<ordinal>-<random>``
+    :returns: None if the ID contains no ordinal
     """
     order, dash, _ = incarnation.rpartition('.')[2].partition('-')
     return int(order) if dash and _ORDER.fullmatch(order) else None
 
 
 def pruned_key(site: str) -> str:
-    """Return the version vector key that stands for all of a site's pruned
-    incarnations (former writer IDs).
+    """Return the version vector key for all former writer IDs of a site.
+
+    Version vectors have an entry for each ID (incarnation) under which a site
+    has numbered its writes. To keep vectors small, the entries of IDs that are
+    no longer used are replaced by one entry with this key.
     """
     return f'{site}.'
 

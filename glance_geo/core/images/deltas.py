@@ -63,9 +63,11 @@ class SimilarityIndex(Generic[Key]):
         )
 
     def add(self, key: Key, data: Data) -> None:
-        """Add a chunk to the index.
+        """Index a chunk, so that similarity searches can find it.
 
-        :param key: the value that ``find`` returns for this chunk
+        :param key: the caller's identifier for the chunk, which searches
+            return
+        :param data: content of the chunk
         """
         self._keys.append(key)
         for piece_hash in self._hashes(data):
@@ -78,8 +80,10 @@ class SimilarityIndex(Generic[Key]):
                 )
 
     def find(self, data: Data) -> list[Key]:
-        """Return the keys of up to ``BASES`` indexed chunks that are most
-        similar to ``data``, best match first.
+        """Find the indexed chunks that are most similar to ``data``.
+
+        :returns: the keys under which up to two chunks were added, best match
+            first
         """
         matches = Counter[int]()
         for piece_hash in self._hashes(data):
@@ -113,11 +117,12 @@ def encode_delta(data: Data, bases: Sequence[Data]) -> bytes:
 
 
 def decode_delta(delta: bytes, bases: Sequence[Data]) -> bytes:
-    """Reconstruct a chunk from a delta and the bases that ``encode_delta`` was
-    given.
+    """Reconstruct a chunk from a delta against similar chunks.
 
     The caller must verify the result against the chunk's hash.
 
+    :param bases: contents of the chunks against which the delta was encoded,
+        in the same order
     :raises PeerMisbehaved: the delta is malformed, or its content exceeds the
         maximum chunk size
     """

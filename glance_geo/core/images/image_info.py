@@ -25,23 +25,23 @@ from glance_geo.core.records.resolution import resolved_values
 
 @dataclasses.dataclass(frozen=True)
 class ImageInfo:
-    """The facts about an image that are relevant to storing and replicating
-    its data.
+    """The attributes of an image that storage and replication need.
 
     :ivar image: the image's ID
     :ivar home: the site that accepts the image's upload
     :ivar ready: the image is active or deactivated, so its data may be
         replicated
-    :ivar locations: its locations in geo stores
+    :ivar locations: its locations in Glance stores of type ``geo``
     :ivar properties: its properties, including default placement properties
-    :ivar files: its locations in ipfs stores
-    :ivar removed: locations in ipfs stores that have been removed from the
+    :ivar files: its locations in Glance stores of type ``ipfs``
+    :ivar removed: locations in ``ipfs`` stores that have been removed from the
         image
-    :ivar site_local: its locations in site-local stores, such as file or rbd
+    :ivar site_local: its locations in stores that only one site can access,
+        such as ``file`` or ``rbd``
     :ivar has_http_location: an HTTP server provides the data, so no site needs
         to store it
-    :ivar default_origin: describes which placement properties come from a
-        default, and from which; None if none do
+    :ivar default_origin: text that says which placement properties come from a
+        default, and from which default; None if none do
     :ivar quota_denial: the reason why a quota prevents the replication that
         the placement policy requests, or None
     """
@@ -75,8 +75,10 @@ class ImageInfo:
 
     @property
     def listed(self) -> frozenset[tuple[bytes, str]]:
-        """The (manifest name, nonce) of each of the image's locations in geo
-        stores.
+        """Identifies the stored data that the image's locations refer to.
+
+        There is one pair for each location in a ``geo`` store: the hash of the
+        manifest, and the nonce that distinguishes uploads of the same data.
         """
         return frozenset(
             (image_location.manifest, image_location.nonce)
@@ -85,8 +87,10 @@ class ImageInfo:
 
     @property
     def names(self) -> frozenset[str]:
-        """The image's ID and the IDs in its locations. These differ if the
-        image was moved to a new ID after an ID collision.
+        """All image IDs under which the image's data may be stored.
+
+        These are the image's own ID and the IDs in its location URIs. They
+        differ if the image was moved to a new ID after an ID collision.
         """
         return frozenset(
             {
@@ -100,14 +104,22 @@ class ImageInfo:
 
     @property
     def location_image_id(self) -> str:
-        """The image ID that appears in the image's locations, and under which
-        readers request its data.
+        """The image ID under which readers request the image's data.
+
+        This is the ID in the image's location URIs. It differs from the
+        image's own ID only if the image was moved to a new ID after an ID
+        collision.
         """
         return min(self.names - {self.image}, default=self.image)
 
     def matches_report(self, report: Mapping[str, Any]) -> bool:
-        """Return True if a replica report refers to this image and to data
-        that the image currently lists.
+        """Return True if a replica report is about this image's current data.
+
+        The report must name this image, and the manifest or IPFS file of one
+        of the image's current locations.
+
+        :param report: a node's published statement of how much of an image it
+            stores
         """
         return report['image'] == self.image and (
             any(
@@ -123,8 +135,10 @@ class ImageInfo:
 
     @property
     def manifests(self) -> list[bytes]:
-        """The sorted, distinct manifest names of the image's locations in geo
-        stores.
+        """The hashes of the image's manifests, sorted and without duplicates.
+
+        Each of the image's locations in a ``geo`` store refers to one
+        manifest.
         """
         return sorted(
             {image_location.manifest for image_location in self.locations}
@@ -139,11 +153,13 @@ _DELETION_SECONDS = 60
 def read_image_info(
     record: Record, trash_since: int | None = None
 ) -> ImageInfo:
-    """Extract the facts about an image's data from its metadata record.
+    """Read an image's locations, state and placement from its record.
 
-    :param trash_since: a time in microseconds since the Unix epoch. An image
-        that was deleted after this time, concurrently with a change at another
-        site, is in the trash and keeps its locations.
+    :param record: the image's metadata record
+    :param trash_since: start of the trash retention period, in microseconds
+        since the Unix epoch. An image that was deleted after this time,
+        concurrently with a change at another site, is in the trash and keeps
+        its locations. None ignores the trash.
     """
     values = resolved_values(record)
     deletion = values.get('deletion') or {}
@@ -219,8 +235,9 @@ def _files(
 def chunk_project(image_info: ImageInfo, site_wide: bool) -> str:
     """Return the project within which an image's chunks are deduplicated.
 
-    The result is '', the scope that all projects share, if the image is public
-    or ``site_wide`` is set.
+    :param site_wide: deduplicate across all projects of the site
+    :returns: the ID of the project that owns the image, or '' (meaning all
+        projects) if the image is public or ``site_wide`` is set
     """
     return '' if site_wide or image_info.public else image_info.owner or ''
 
@@ -228,8 +245,10 @@ def chunk_project(image_info: ImageInfo, site_wide: bool) -> str:
 def listed_locations(
     images: Iterable[ImageInfo],
 ) -> frozenset[tuple[bytes, str]]:
-    """Return the (manifest name, nonce) of every geo store location of the
-    given images.
+    """Identify the stored data that some images' locations refer to.
+
+    :returns: one pair for each location in a ``geo`` store: the hash of the
+        manifest, and the nonce that distinguishes uploads of the same data
     """
     return frozenset(
         pair for image_info in images for pair in image_info.listed
@@ -239,14 +258,18 @@ def listed_locations(
 def read_images_under_id(
     records: Iterable[Record], trash_since: int
 ) -> tuple[list[ImageInfo], bool]:
-    """Return the ``ImageInfo`` of the images that share one ID, and whether
-    all of them are deleted.
+    """Describe the images that may use the data stored under one image ID.
 
-    An ID without any record does not count as deleted: the metadata is then
-    older than the store, and the record may still arrive from another site.
+    There can be several, because an image that is moved to a new ID after an
+    ID collision keeps its data under the old ID.
 
     :param records: the image records whose locations may refer to the ID
-    :param trash_since: see ``read_image_info``
+    :param trash_since: start of the trash retention period, in microseconds
+        since the Unix epoch; an image that entered the trash later does not
+        count as deleted
+    :returns: (the images, whether all of them are deleted). An ID without any
+        record does not count as deleted, because the record may still arrive
+        from another site.
     """
     images = [read_image_info(record, trash_since) for record in records]
     return images, bool(images) and all(
@@ -278,8 +301,13 @@ def report_id(image: str, node: str) -> str:
 
 
 def live_reports(records: Iterable[Record]) -> list[dict[str, Any]]:
-    """Return the replica reports in some report records, omitting those that
-    describe no data.
+    """Extract the replica reports that describe stored image data.
+
+    A replica report states how much of an image one node stores. Reports whose
+    total chunk count is 0, because the replica was removed or its size is not
+    yet known, are omitted.
+
+    :param records: metadata records that each contain one report
     """
     reports = []
     for record in records:

@@ -150,7 +150,12 @@ def is_remote(uri: str) -> bool:
 
 
 def parse_remote(uri: str) -> RemoteLocation:
-    """Parse a placeholder location URI, for which ``is_remote`` is True."""
+    """Parse the placeholder URI of image data that is at other sites.
+
+    Such a URI replaces locations in stores that this site cannot access, and
+    names the sites and stores that have the data. The caller must have checked
+    the URI with ``is_remote``.
+    """
     scheme, _, rest = uri.partition(_REMOTE_SEPARATOR)
     image, _, query = rest.partition('?')
     return RemoteLocation(

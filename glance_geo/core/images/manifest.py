@@ -65,8 +65,10 @@ class Extent:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class SegmentRef:
-    """An entry of a manifest's root, which refers to one segment (a list of
-    chunks).
+    """A reference to one segment of a manifest.
+
+    A manifest's list of chunks is split into segments, which are stored
+    separately. The top level of the manifest is a list of these references.
 
     :ivar length: number of image bytes that the segment covers
     :ivar size: size of the encoded segment in bytes
@@ -80,8 +82,13 @@ class SegmentRef:
 
 @dataclasses.dataclass(frozen=True)
 class Manifest:
-    """The parsed root of a manifest: the image size in bytes, and the segments
-    that list the image's chunks.
+    """The top level of an image's manifest.
+
+    The image's list of chunks is split into segments, which are stored
+    separately.
+
+    :ivar size: size of the image in bytes
+    :ivar segments: references to the segments, in image order
     """
 
     size: int
@@ -89,8 +96,9 @@ class Manifest:
 
     @property
     def distinct(self) -> Mapping[SegmentRef, int]:
-        """Each distinct segment, in order, with its number of occurrences.
+        """Maps each distinct segment to its number of occurrences, in order.
 
+        A segment is a separately stored section of the manifest's chunk list.
         A manifest can repeat a few segments a million times. Iterate over this
         mapping to examine each segment only once.
         """
@@ -98,8 +106,10 @@ class Manifest:
 
     @property
     def numbers(self) -> Mapping[SegmentRef, int]:
-        """Each distinct segment with the position of its first occurrence,
-        counted from 1.
+        """Maps each distinct segment to its first position in the manifest.
+
+        A segment is a separately stored section of the manifest's chunk list,
+        and can occur more than once. Positions are counted from 1.
         """
         positions: dict[SegmentRef, int] = {}
         for number, ref in enumerate(self.segments, 1):
@@ -113,11 +123,11 @@ class Coverage:
 
     :ivar size: size of the image; 0 if the image is empty or its size is not
         yet known
-    :ivar present: image bytes that are available locally; holes count once the
-        manifest segment that lists them is present
+    :ivar present: image bytes that are available locally; runs of zeros count
+        once the section of the manifest that lists them is present
     :ivar data: total size of the chunks, counting a repeated chunk once per
-        segment
-    :ivar missing: the part of ``data`` that must still be stored
+        section (segment) of the manifest
+    :ivar missing: the number of bytes of ``data`` that must still be stored
     """
 
     size: int = 0
@@ -127,11 +137,12 @@ class Coverage:
 
 
 class ManifestBuilder:
-    """Builds a manifest from an image's chunks and holes, which are added in
-    image order.
+    """Builds a manifest from an image's chunks and runs of zeros.
 
-    ``add`` and ``finish`` yield encoded segments, which the caller must store.
-    ``root`` then returns the encoded root.
+    The entries are added in image order, and are grouped into separately
+    stored sections called segments. ``add`` and ``finish`` yield the encoded
+    segments, which the caller must store. ``root`` then returns the encoded
+    top level of the manifest, which lists the segments.
     """
 
     def __init__(self) -> None:
@@ -141,8 +152,10 @@ class ManifestBuilder:
         self._length = 0
 
     def add(self, extent: Extent) -> Iterator[bytes]:
-        """Append a chunk or hole, and yield the encoded segment if this
-        completes one.
+        """Append a chunk or a run of zeros to the manifest.
+
+        If the entry completes a segment (a separately stored section of the
+        manifest), yield the encoded segment for the caller to store.
         """
         if extent.name is None:
             remaining = extent.length
@@ -164,7 +177,12 @@ class ManifestBuilder:
             yield self._close()
 
     def finish(self) -> Iterator[bytes]:
-        """Yield the last encoded segment, if it has any entries."""
+        """End the manifest, and yield the entries that are still buffered.
+
+        The entries are encoded as one last segment (a separately stored
+        section of the manifest), which the caller must store. Nothing is
+        yielded if no entries remain.
+        """
         if self._count:
             yield self._close()
 
@@ -176,8 +194,11 @@ class ManifestBuilder:
         return data
 
     def root(self) -> bytes:
-        """Return the encoded root of the manifest. Call this after
-        ``finish``.
+        """Return the encoded top level of the manifest.
+
+        The top level contains the image size and the hash of each segment (a
+        separately stored section of the chunk list). Call this method after
+        ``finish`` has yielded the last segment.
         """
         size = sum(ref.length for ref in self._refs)
         return _ROOT_HEAD.pack(_ROOT_MAGIC, size, len(self._refs)) + b''.join(
@@ -187,7 +208,10 @@ class ManifestBuilder:
 
 
 def parse_root(data: bytes) -> Manifest:
-    """Parse the root of a manifest. The caller must have verified its hash.
+    """Parse the top level (root) of a manifest.
+
+    The root contains the image size and refers to the separately stored
+    sections of the chunk list. The caller must have verified its hash.
 
     :raises ManifestInvalid: the root is malformed or inconsistent
     """
@@ -234,10 +258,12 @@ def parse_root(data: bytes) -> Manifest:
 
 
 def parse_segment(ref: SegmentRef, data: bytes) -> list[Extent]:
-    """Parse a manifest segment into its chunks and holes. The caller must have
-    verified its hash.
+    """Parse one section (segment) of a manifest's chunk list.
 
-    :param ref: the root's entry for the segment
+    :param ref: the manifest's reference to the segment, with the expected
+        sizes
+    :param data: the encoded segment, whose hash the caller must have verified
+    :returns: the chunks and runs of zeros, in image order
     :raises ManifestInvalid: the segment is malformed or does not match ``ref``
     """
     if len(data) != ref.size or data[:4] != _SEGMENT_MAGIC:
@@ -275,11 +301,14 @@ def parse_segment(ref: SegmentRef, data: bytes) -> list[Extent]:
 
 
 def parse_names(ref: SegmentRef, data: bytes) -> list[bytes]:
-    """Return only the chunk names in a manifest segment, for garbage
-    collection.
+    """Return the chunk hashes in one section (segment) of a manifest.
 
-    This is five times as fast as ``parse_segment``.
+    Garbage collection needs only the hashes, and extracting them is five times
+    as fast as parsing the segment fully.
 
+    :param ref: the manifest's reference to the segment, with the expected
+        sizes
+    :param data: the encoded segment
     :raises ManifestInvalid: the segment is malformed or does not match ``ref``
     """
     if len(data) != ref.size or data[:4] != _SEGMENT_MAGIC:
@@ -317,8 +346,10 @@ def all_chunks(chunk: bytes) -> bool:
 
 
 def extent_of(piece: Hole | Data) -> Extent:
-    """Return the manifest entry for a hole or a chunk that ``Chunker`` has
-    yielded.
+    """Return the manifest entry for a chunk or a run of zeros.
+
+    :param piece: the content of a chunk, or a ``Hole`` with the number of zero
+        bytes
     """
     if isinstance(piece, Hole):
         return Extent(int(piece), None)
@@ -328,8 +359,14 @@ def extent_of(piece: Hole | Data) -> Extent:
 def segments_in_range(
     segments: tuple[SegmentRef, ...], start: int, stop: int
 ) -> Iterator[tuple[int, SegmentRef]]:
-    """Yield (image offset, segment) for each manifest segment that overlaps
-    the byte range from ``start`` up to ``stop``.
+    """Find the sections of a manifest that cover a byte range of the image.
+
+    :param segments: all sections (segments) of the manifest's chunk list, in
+        order
+    :param start: offset of the first byte of the range
+    :param stop: offset after the last byte of the range
+    :returns: (image offset at which the segment starts, segment) for each
+        segment that overlaps the range
     """
     offset = 0
     for ref in segments:

@@ -69,10 +69,12 @@ def _hole(length: int) -> Iterator[tuple[Link, list[Block]]]:
 
 
 def build_segment(extents: Iterable[Extent]) -> tuple[Link, list[Block]]:
-    """Build the UnixFS file for the chunks and holes of one manifest segment.
+    """Represent a sequence of chunks and zeros as a UnixFS file for IPFS.
 
-    :returns: the link to the file, and the blocks that it needs in addition to
-        the chunks, which are in the chunk store
+    :param extents: the chunks and runs of zeros in one section (segment) of an
+        image's manifest
+    :returns: the link to the file, and the blocks that the file needs in
+        addition to the chunks, which are in the chunk store
     """
     links: list[Link] = []
     blocks: dict[CID, bytes] = {}
@@ -115,11 +117,13 @@ def build_file(links: Sequence[Link]) -> tuple[Link, list[Block]]:
 def build_directory(
     name: bytes, refs: Sequence[SegmentRef], image: Link
 ) -> Block:
-    """Build the IPFS directory block that is pinned for an image. It links to
-    the image's file and to the parts of its manifest.
+    """Build the IPFS directory block that is pinned to publish an image.
 
-    :param name: name (content hash) of the manifest
-    :param refs: the manifest's segments
+    The directory links to the image's file and to its manifest, which other
+    sites need to find the chunks.
+
+    :param name: content hash of the manifest
+    :param refs: the separately stored sections (segments) of the manifest
     :param image: link to the image's UnixFS file
     """
     node = unixfs.directory(

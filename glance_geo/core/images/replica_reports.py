@@ -65,16 +65,25 @@ def is_complete_replica(report: ReplicaReport) -> bool:
 
 
 def is_healthy(report: ReplicaReport) -> bool:
-    """Return True if a replica report shows a complete replica, or a complete
-    shard of a spread image.
+    """Return True if a replica report shows that no chunks are lacking.
+
+    The node must have either the whole image or, if the image's chunks are
+    distributed across sites (the ``spread`` policy), all chunks that are
+    assigned to its site.
     """
     return is_complete_replica(report) or bool(report.get('kept'))
 
 
 def fill_mode(report: ReplicaReport) -> str | None:
-    """Return the ``geo_fill`` mode under which the reporting node is
-    downloading the rest of a partially read image, or None if it is not doing
-    so.
+    """Return the mode in which a node completes a partially read image.
+
+    After a client has read part of an image that placement does not require at
+    the site, the node may download the rest in the background. The image
+    property ``geo_fill`` selects the mode.
+
+    :param report: the node's report about its replica of the image
+    :returns: the ``geo_fill`` value, or None if the report shows no such
+        download
     """
     mode = (report.get('pull') or {}).get('fill')
     return mode if mode in policy.FILLS else None

@@ -39,13 +39,14 @@ class SiteLocalLocation:
 
 
 def site_local_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
-    """Return an image's locations in site-local stores whose data has not been
-    deleted.
+    """Return an image's locations in stores that only one site can access.
 
-    For a deleted image, these are the locations that their sites must still
-    delete.
+    Examples are ``file`` and ``rbd`` stores. Locations whose data has been
+    deleted are omitted, so for a deleted image the result is the data that the
+    sites must still delete.
 
-    :param values: the resolved field values of the image's record
+    :param values: the fields of the image's metadata record, after conflicts
+        between concurrent writes have been resolved
     """
     return sorted(
         (
@@ -72,8 +73,13 @@ def site_local_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
 def pending_deletions(
     record: Record, sites: Collection[str]
 ) -> list[SiteLocalLocation]:
-    """Return the site-local locations of a deleted image whose data one of
-    ``sites`` must still delete.
+    """Return the locations of a deleted image that still need cleanup.
+
+    Data in a store that only one site can access, such as ``file`` or ``rbd``,
+    must be deleted by that site.
+
+    :param record: the deleted image's metadata record
+    :param sites: only locations at these sites are returned
     """
     if record.kind != 'image':
         return []
@@ -87,12 +93,14 @@ def pending_deletions(
 def mark_superseded(
     data: Mapping[str, Any], status: str, now: int
 ) -> dict[str, Any]:
-    """Return a copy of a site-local location's value that is marked as
-    replaced by a location in the geo store.
+    """Mark an image location as replaced by a copy in the ``geo`` store.
 
+    :param data: the location as stored in the image's record; it refers to a
+        store that only one site can access, such as ``file`` or ``rbd``
     :param status: ``pending_delete`` until the old data has been deleted, and
         then ``deleted``
     :param now: current time in microseconds since the Unix epoch
+    :returns: a marked copy of ``data``
     """
     metadata = {**json.loads(data['metadata']), _SUPERSEDED: True}
     return {
@@ -105,8 +113,10 @@ def mark_superseded(
 
 
 def is_superseded(data: Mapping[str, Any]) -> bool:
-    """Return True if a site-local location's value is marked as replaced by a
-    location in the geo store.
+    """Return True if a copy in the ``geo`` store has replaced a location.
+
+    :param data: the location as stored in the image's record; it refers to a
+        store that only one site can access, such as ``file`` or ``rbd``
     """
     return bool(data['removed']) and _SUPERSEDED in json.loads(
         data['metadata']

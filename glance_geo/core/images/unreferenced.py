@@ -19,19 +19,20 @@ def obsolete_references(
     requested: Collection[tuple[Content, str]],
     deleted: bool,
 ) -> list[tuple[Content, str]]:
-    """Return those of a store's references to an image's data that can be
-    removed.
+    """Select the references to an image's data that a store can remove.
 
-    A reference is not removed merely because the record does not list its
-    location: the location may be about to be added, or the record may have
-    been restored from an older backup. In addition, the image must be deleted,
-    or the deletion of the reference must have been requested.
+    A reference is a store entry that protects the data of one upload or
+    downloaded replica from garbage collection. It is obsolete if the image has
+    no location for it, and either the image is deleted or the removal of the
+    reference was requested. A missing location alone is not enough: the
+    location may be about to be added, or the image's record may have been
+    restored from an older backup.
 
-    :param references: (manifest name or CID, nonce) of each reference in the
-        store
-    :param listed: the same for each location in the image's record; a
+    :param references: the store's references, each as (manifest hash or IPFS
+        CID, nonce that identifies the upload)
+    :param listed: the same pair for each location in the image's record; a
         downloaded replica is kept while any location has its content
-    :param requested: the references whose deletion was requested
+    :param requested: the references whose removal was requested
     :param deleted: every image with this ID is permanently deleted
     """
     contents = {content for content, _ in listed}

@@ -32,7 +32,8 @@ class Entry:
 
     :ivar values: one value, or several concurrent values (siblings) that the
         reader must merge
-    :ivar stamp: sequence number of the key's latest numbered put
+    :ivar stamp: sequence number of the latest write to this key for which the
+        caller requested one
     :ivar token: opaque version token; pass it to ``put`` or ``delete`` to
         detect concurrent changes
     """
@@ -91,11 +92,13 @@ class Range:
 
 @dataclasses.dataclass(frozen=True)
 class PutResult:
-    """The result of ``MetadataBackend.put``.
+    """The result of a write to the metadata backend.
 
-    :ivar number: sequence number of the put, or 0 if it was not numbered
+    :ivar number: the sequence number that the backend assigned to the write,
+        or 0 if it assigned none
     :ivar entry: the key's new content if a concurrent writer has added
-        siblings; None if the key holds only the value that was put
+        conflicting values (siblings); None if the key holds only the value
+        that was written
     """
 
     number: int = 0
@@ -108,15 +111,17 @@ Posting = tuple[str, bytes]
 
 @dataclasses.dataclass(frozen=True)
 class Repair:
-    """The changes that make the indexes consistent with one stored entry.
+    """The changes that make the secondary indexes match one stored key.
 
-    A posting is an index entry of the key, as (index name, term).
+    Each index entry (posting) of the key is given as (index name, indexed
+    value).
 
-    :ivar entry: the entry as it was read, or None if the key does not exist
-    :ivar postings: all postings that the key must have
-    :ivar orphans: postings that exist and must be removed
+    :ivar entry: the key's data as it was read, or None if the key does not
+        exist
+    :ivar postings: all index entries that the key must have
+    :ivar orphans: index entries that exist and must be removed
     :ivar missing: those of ``postings`` that must be added
-    :ivar terms: the terms from which ``postings`` was computed
+    :ivar terms: the index terms from which ``postings`` was computed
     """
 
     key: str
@@ -167,23 +172,26 @@ class MetadataBackend(abc.ABC):
     """Path of the database, if it is a single file."""
 
     def generation(self) -> str:
-        """Return an identifier of the database's current history.
+        """Return an identifier that reveals rollbacks of the database.
 
-        The identifier changes after any event that may have undone numbered
-        puts, such as a restore from backup or a failover.
+        The identifier changes after any event that may have undone writes to
+        which the backend had assigned sequence numbers, such as a restore from
+        backup or a failover.
         """
         return ''
 
     def renew_generation(self) -> None:  # noqa: B027, some have none
-        """Change the value of ``generation`` after the database was found to
-        be restored from an older copy.
+        """Record that the database was restored from an older copy.
+
+        This changes the identifier that ``generation()`` returns, which tells
+        other users of the database that writes may have been undone.
         """
 
     def skip(self, number: int) -> None:  # noqa: B027, likewise
-        """Make all later numbered puts use sequence numbers above ``number``.
+        """Advance the backend's write sequence counter past ``number``.
 
-        This prevents the reuse of numbers that were assigned before the
-        database was restored from an older copy. The call is idempotent.
+        This prevents the reuse of sequence numbers that were assigned before
+        the database was restored from an older copy. The call is idempotent.
         """
 
     @abc.abstractmethod
@@ -322,11 +330,12 @@ class MetadataBackend(abc.ABC):
 
     @staticmethod
     def postings_of(terms: Iterable[Term], stamp: int) -> frozenset[Posting]:
-        """Return the (index name, term) pairs under which an entry must be
-        indexed, in the form that ``postings`` yields.
+        """Compute the secondary index entries that a stored key must have.
 
-        :param stamp: the entry's sequence number, which is appended to stamped
-            terms
+        :param terms: the index terms under which the key is listed
+        :param stamp: sequence number of the key's write, which is appended to
+            the terms that have the ``stamped`` flag
+        :returns: (index name, term as stored in the index) pairs
         """
         return frozenset(
             (
@@ -357,8 +366,10 @@ class MetadataBackend(abc.ABC):
 
     @abc.abstractmethod
     def last_number(self) -> int:
-        """Return the sequence number of the latest numbered put that is
-        visible to readers.
+        """Return the highest write sequence number that is visible to readers.
+
+        The backend assigns increasing sequence numbers to the writes that
+        request one.
         """
 
     def wait(self, number: int, timeout: float) -> int:

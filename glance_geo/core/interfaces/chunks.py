@@ -40,10 +40,10 @@ class ChunkSession(Protocol):
     """
 
     def unknown(self, names: Sequence[bytes]) -> list[bytes]:
-        """Return the names of the chunks that the store lacks and that must be
-        written with ``put``.
+        """Return the hashes among ``names`` of chunks that the store lacks.
 
-        The other chunks are protected from garbage collection during the
+        The caller must write those chunks with ``put``. The chunks that are
+        already stored are protected from garbage collection during the
         session.
         """
 
@@ -103,17 +103,20 @@ class ChunkView(Protocol):
         """
 
     def manifest(self) -> Manifest:
-        """Return the root of the image's manifest, which lists the manifest's
-        segments.
+        """Read and parse the top level (root) of the image's manifest.
+
+        The root refers to the separately stored sections (segments) of the
+        chunk list.
 
         :raises ChunkMissing: the root is not stored locally
         :raises ManifestInvalid: the root is malformed or inconsistent
         """
 
     def segment(self, ref: SegmentRef) -> list[Extent]:
-        """Return the chunks and holes that one segment of the image's manifest
-        lists.
+        """Read one section (segment) of the image's manifest.
 
+        :param ref: the manifest's reference to the segment
+        :returns: the chunks and runs of zeros that the segment lists
         :raises ChunkMissing: the segment is not stored locally
         :raises ManifestInvalid: the segment is malformed or inconsistent
         """
@@ -121,12 +124,13 @@ class ChunkView(Protocol):
     def chunk_counts(
         self, chunk_filter: ChunkFilter = ...
     ) -> tuple[int, int, int]:
-        """Count the image's chunks according to the store's index.
+        """Count how many of the image's chunks are stored locally.
 
-        The disk is not examined; ``ChunkCounts.check_consistency`` does that.
+        The counts come from the store's index; the files on disk are not
+        examined.
 
-        :param chunk_filter: selects the data chunks to count; the manifest's
-            own chunks are always counted
+        :param chunk_filter: selects the data chunks to count; the chunks that
+            hold the manifest itself are always counted
         :returns: (chunks present, total chunks, stored bytes of the present
             chunks)
         """
@@ -196,11 +200,13 @@ class ChunkReader(Protocol):
         """
 
     def shareable(self, project: str, limit: int) -> Sequence[StoredReplica]:
-        """Return up to ``limit`` replicas against which a project's data may
-        be deduplicated, most recently read first.
+        """Return local replicas whose chunks a project is allowed to reuse.
 
-        Only replicas that were complete when their chunks were last counted
-        are returned.
+        These are the project's own images and those that all projects share,
+        most recently read first. Only replicas that were complete when their
+        chunks were last counted are returned.
+
+        :param limit: maximum number of replicas
         """
 
     def images_after(self, image: str, limit: int) -> Sequence[str]:
@@ -217,8 +223,8 @@ class ChunkWriter(ChunkReader, Protocol):
     def session(self, project: str, is_replica: bool = ...) -> ChunkSession:
         """Start a write session, which the caller must commit or abort.
 
-        :param project: the project within which chunks are deduplicated; ''
-            for the scope that all projects share
+        :param project: ID of the project within which chunks are deduplicated,
+            or '' to deduplicate across all projects
         :param is_replica: the data comes from other sites, so it must not use
             the space that is reserved for uploads
         :raises StoreFull: no space is left
@@ -230,12 +236,13 @@ class ChunkWriter(ChunkReader, Protocol):
         """
 
     def add_replica(self, image: str, manifest: bytes, project: str) -> str:
-        """Register a replica that is being downloaded, so that garbage
-        collection keeps its chunks.
+        """Register a replica that is being downloaded.
 
-        :param manifest: name (content hash) of the image's manifest
-        :param project: the project within which chunks are deduplicated; ''
-            for the scope that all projects share
+        Garbage collection then keeps the replica's chunks.
+
+        :param manifest: content hash of the image's manifest
+        :param project: ID of the project within which chunks are deduplicated,
+            or '' to deduplicate across all projects
         :returns: the project under which the replica is stored, which may
             differ if it was already registered
         """
@@ -264,10 +271,12 @@ class ChunkCounts(ChunkReader, Protocol):
     def cached_count(
         self, image: str, manifest: bytes
     ) -> tuple[int, int, int] | None:
-        """Return the cached result of ``count`` for an image, or None.
+        """Return the cached chunk counts of a complete local replica.
 
-        A result is available only if the replica was complete and no chunk has
-        been quarantined or recovered since.
+        :param manifest: content hash of the image's manifest
+        :returns: (chunks present, total chunks, stored bytes); None unless the
+            replica was complete when last counted and no chunk has been
+            quarantined or recovered since
         """
 
     def count(
@@ -311,21 +320,25 @@ class ChunkMaintenance(Protocol):
     awaited: int
 
     def take_unchecked(self, limit: int) -> Sequence[str]:
-        """Remove up to ``limit`` image IDs from the queue of images to check
-        against the metadata, and return them.
+        """Dequeue up to ``limit`` IDs of images whose data may be unneeded.
 
-        An image is queued when a reference to its data is added or a deletion
-        is requested.
+        The caller compares these images with the metadata to find data that
+        can be freed. An image is queued when an upload or a replica is
+        registered for it, or when the deletion of its data is requested.
         """
 
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
-        """Remove the references to an image's data that the metadata no longer
-        needs.
+        """Release an image's unneeded data for garbage collection.
 
-        :param listed: (manifest name, nonce) of the locations in the image's
-            records
+        The store keeps a reference for each upload or downloaded replica,
+        which protects its chunks. A reference is removed if the image has no
+        location for it, and either the image is deleted or the removal was
+        requested.
+
+        :param listed: the image's current locations, each as (manifest hash,
+            nonce that identifies the upload)
         :param deleted: every image with this ID is permanently deleted
         :returns: the number of references that were removed
         """

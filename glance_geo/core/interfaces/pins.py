@@ -19,8 +19,9 @@ class PinReference:
     """A reference that keeps a file pinned in IPFS on behalf of an image.
 
     :ivar cid: IPFS content identifier of the file
-    :ivar nonce: nonce of the image location that lists the file, or ``copy``
-        for a replica that was downloaded from another site
+    :ivar nonce: the unique value in the image's location URI that identifies
+        the upload, or ``copy`` for a replica that was downloaded from another
+        site
     """
 
     image: str
@@ -36,10 +37,17 @@ class FilePins(Protocol):
     """
 
     def all(self) -> list[PinReference]:
-        """Return all references that keep files pinned."""
+        """Return an entry for each use of a pinned IPFS file by an image.
+
+        A file stays pinned while at least one such reference to it exists.
+        """
 
     def unpin_requests(self) -> list[PinReference]:
-        """Return the references whose removal has been requested."""
+        """Return the pin references whose removal has been requested.
+
+        A pin reference records that an image uses an IPFS file, and keeps the
+        file pinned.
+        """
 
     def check_space(self, size: int) -> None:
         """Check that the IPFS node has space for a file of ``size`` bytes.
@@ -54,9 +62,10 @@ class FilePins(Protocol):
         stopped: Callable[[], bool] = ...,
         on_progress: Callable[[int], None] = ...,
     ) -> None:
-        """Add a reference and pin its file, blocking until the IPFS node has
-        all of the file.
+        """Pin an image's file, and block until the IPFS node has all of it.
 
+        :param ref: names the image and the file; it is stored, and keeps the
+            file pinned until it is removed
         :param stopped: polled during the download; True aborts it
         :param on_progress: called during the download with the number of bytes
             present so far
@@ -64,16 +73,22 @@ class FilePins(Protocol):
         """
 
     def unpin(self, ref: PinReference) -> None:
-        """Remove a reference, and unpin its file if no other reference
-        remains.
+        """Remove an image's pin reference to an IPFS file.
+
+        The file itself is unpinned if no other reference to it remains.
         """
 
     def clear_unpin_request(self, ref: PinReference) -> None:
-        """Discard the pending request to remove a reference."""
+        """Discard the pending request to unpin an image's IPFS file.
+
+        :param ref: identifies the image and the file
+        """
 
     def repair(self) -> Sequence[str]:
-        """Pin every referenced file that is not pinned, and unpin files
-        without a reference.
+        """Make the IPFS node's pins match the files that images reference.
+
+        Referenced files that are not pinned are pinned again, and files that
+        no image references are unpinned.
 
         :returns: the CIDs of referenced files that could no longer be found
         """

@@ -162,24 +162,27 @@ class RecordReplication(Protocol):
     def newer_page(
         self, than: Mapping[str, int], limit: int, marked: bytes | None = ...
     ) -> RecordPage:
-        """Return one page of the records that contain writes not covered by
-        the version vector ``than``.
+        """Return one page of the records that a peer lacks.
 
+        :param than: the peer's version vector; records with writes that it
+            does not cover are returned
         :param limit: approximate maximum number of records
-        :param marked: position at which to resume among the deletion markers,
-            which precede the records; None omits deletion markers
+        :param marked: cursor into the deletion markers (the compact remains of
+            garbage-collected tombstones), which are returned before the
+            records; None omits the markers
         """
 
     def join_round(
         self, peer_round: Round | None, peer: str = ..., begin: bool = ...
     ) -> Round | None:
-        """Merge a peer's view of the current stability round into the local
-        view, and add this site to the round.
+        """Exchange state with a peer to learn which writes all sites have.
 
-        A stability round determines which writes every site has applied; see
-        ``core.records.stability_rounds``.
+        Sites determine this in stability rounds: a round spreads by gossip,
+        and each site adds its version vector once. This method merges the
+        peer's copy of the round into the local copy, and adds this site's
+        vector.
 
-        :param peer_round: the peer's view, or None if the peer knows of no
+        :param peer_round: the peer's copy, or None if the peer knows of no
             round
         :param peer: name of the peer's site
         :param begin: start a round if none is running and there have been
@@ -191,24 +194,34 @@ class RecordReplication(Protocol):
     def stable_vector(
         self, sites: Collection[str] | None = ...
     ) -> Context | None:
-        """Return the version vector of the writes that every member site has
-        applied.
+        """Return the version vector of the writes that all sites have applied.
 
-        Tombstones covered by this vector can be garbage-collected.
+        Tombstones covered by this vector can be garbage-collected. The vector
+        is computed in gossip rounds, in which each member site reports its own
+        version vector.
 
         :param sites: all member sites; None reads them from the site records
-        :returns: None until a stability round has included every member and
-            this site has applied all writes that were reported in that round
+        :returns: None until a round has included every member and this site
+            has applied all writes that were reported in that round
         """
 
     def awaited_sites(self, sites: Collection[str]) -> Sequence[str]:
-        """Return those of ``sites`` that have not yet reported their version
-        vector in the current stability round.
+        """Return those of ``sites`` whose version vector is still awaited.
+
+        To determine which writes every site has applied, the sites collect
+        their version vectors in gossip rounds (stability rounds). The current
+        round cannot finish until the returned sites have reported.
         """
 
     def reported_vector(self, site: str) -> Context | None:
-        """Return the version vector of a site's own writes, as that site last
-        reported it in a stability round, or None if it never has.
+        """Return the writes that a site last reported having made itself.
+
+        Sites report them in the gossip rounds that determine which writes
+        every site has applied.
+
+        :returns: a version vector of only that site's writes, or None if the
+            site has reported in neither the current round nor the last
+            completed one
         """
 
 
@@ -224,12 +237,14 @@ class RollbackDetection(Protocol):
         """
 
     def replicated_position(self) -> tuple[str, int]:
-        """Return this site's writer ID (incarnation) and the highest write
-        number that other sites are known to have received.
+        """Return how far this site's own writes are known to have replicated.
 
-        A received record with a higher number suggests a local rollback. It
-        must not be merged before the sender's vector has been passed to
-        ``detect_rollback``.
+        A received record with a higher write number suggests that the local
+        database was rolled back. Such a record must not be merged before the
+        sender's version vector has been checked with ``detect_rollback``.
+
+        :returns: (the ID under which this site numbers its writes, the highest
+            write number that other sites are known to have received)
         """
 
     def detect_rollback(
@@ -262,8 +277,10 @@ class RecordAudit(Protocol):
     """
 
     def kind_indexes(self) -> Sequence[str]:
-        """Return the names of the per-kind indexes. Every record is listed in
-        exactly one of them.
+        """Return the names of the indexes that list the records by kind.
+
+        There is one index for each kind of record, such as "image". Every
+        record is listed in exactly one of them.
         """
 
     def list_digests(
@@ -296,11 +313,13 @@ class RecordAudit(Protocol):
         """
 
     def watch(self, touched: Callable[[str], None]) -> None:
-        """Register a callback that receives the key of each record that this
-        process has merged or purged.
+        """Register a callback for records that this process merges or purges.
 
-        Such changes may not appear in ``newer``. Only one callback can be
-        registered.
+        Polling for writes that are newer than a version vector can miss such
+        changes. Only one callback can be registered.
+
+        :param touched: called with the key of each record that was merged from
+            another site or removed from the database
         """
 
 
@@ -312,45 +331,52 @@ class RecordGC(Protocol):
     """
 
     def tombstones(self, before_us: int) -> Iterator[tuple[Record, Any]]:
-        """Yield the candidates for garbage collection, each with its version
-        token.
+        """Yield the records that are candidates for garbage collection.
 
         The candidates are records that were deleted or expired before
-        ``before_us``, and deletion markers that are no longer needed.
+        ``before_us``, and deletion markers (the compact remains of collected
+        tombstones) that are no longer needed.
 
         :param before_us: time in microseconds since the Unix epoch
+        :returns: (record, version token for a conditional write) pairs
         """
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Reduce a tombstone or a deletion marker to the part that is still
-        needed to stop the record from reappearing.
+        """Shrink a deleted record to the data that stops it from reappearing.
 
+        :param record: a tombstone, or the compact marker that has replaced one
         :param token: version token with which the record was read
         :returns: False if nothing can be removed, or if the record has changed
             since it was read
         """
 
     def purge(self, key: str, token: Any) -> bool:
-        """Remove a record without leaving a deletion marker. Writes made since
-        the record was read are kept.
+        """Remove a record from the local database, leaving no tombstone.
+
+        No marker of the deletion remains either. Writes made since the record
+        was read are kept.
 
         :param token: version token with which the record was read
         :returns: False if the backend detected such a write
         """
 
     def drop(self, key: str) -> bool:
-        """Remove the record under a key if ``is_dead`` shows that it is
-        obsolete.
+        """Remove the record under a key if the record is obsolete.
 
-        If the record is not deleted locally, and is not a replica report, it
-        is first quarantined for an operator to inspect.
+        A record is obsolete if a marker shows that it was permanently deleted,
+        or if it is a replica report that is no longer needed. A record that is
+        not deleted locally is first quarantined for an operator to inspect,
+        unless it is a replica report or a placement, which agents recreate.
 
         :returns: True if the record was removed
         """
 
     def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield the deletion markers, which remain of records that all sites
-        have garbage-collected.
+        """Yield the markers of permanently deleted records.
+
+        A deletion marker is a compact entry that replaces a tombstone after
+        all sites have received it, and stops the record from reappearing. An
+        ``Unreadable`` takes the place of a marker that cannot be decoded.
         """
 
     def images_with_field_tombstones(self) -> Iterator[Record]:
@@ -359,8 +385,10 @@ class RecordGC(Protocol):
         """
 
     def is_marked(self, key: str, creation: Creation | None) -> bool:
-        """Return True if a deletion marker shows that a record was permanently
-        removed.
+        """Return True if the record under a key was permanently deleted.
+
+        The evidence is a deletion marker, the compact entry that remains after
+        a tombstone has been garbage-collected.
 
         :param creation: identifies the write that created the record, since a
             key can be reused
@@ -370,40 +398,56 @@ class RecordGC(Protocol):
         """Return True if a record has been deleted or has expired."""
 
     def is_dead(self, record: Record) -> bool:
-        """Return True if local data shows that a record is obsolete.
+        """Return True if a record is obsolete and need not be stored.
 
-        A record is obsolete if it has a deletion marker. A replica report is
-        also obsolete if its image has a deletion marker, or if the report was
-        compacted into a replica index page.
+        A record is obsolete if a local marker shows that it was permanently
+        deleted. A node's report about a replica is also obsolete if the image
+        was permanently deleted, or if the report has been merged into a
+        replica index page (a record that lists many replicas of the node).
         """
 
     def drop_compacted_reports(
         self, page: replica_index.IndexPage
     ) -> set[str]:
-        """Remove the individual replica reports that were most recently
-        compacted into a replica index page.
+        """Remove the replica reports that an index page has made redundant.
+
+        A replica index page is a record that lists many complete replicas of
+        one node, and replaces their individual report records. Only the
+        reports that were most recently merged into ``page`` are removed.
 
         :returns: the IDs of the images whose report remains because it has
             changed since
         """
 
     def save_page_images(self, id: str, images: Mapping[str, bytes]) -> None:
-        """Store in the site's local state which images a replica index page
-        covers, because the page contains only hashes.
+        """Save which images a replica index page lists.
+
+        Such a page is a record that lists many complete replicas of one node,
+        but only as hashes. The image IDs are therefore saved separately, and
+        are not replicated to other sites.
 
         :param id: record ID of the page
-        :param images: maps each image ID to its manifest name
+        :param images: maps each image ID to the hash of its manifest
         """
 
     def load_page_images(self, id: str) -> dict[str, bytes]:
-        """Return the mapping from image ID to manifest name that
-        ``save_page_images`` stored for a page, or an empty mapping if it was
-        lost.
+        """Return the images that a replica index page lists, as saved locally.
+
+        Such a page is a record that lists many complete replicas of one node,
+        but only as hashes, so the site saves the image IDs separately.
+
+        :param id: record ID of the page
+        :returns: the manifest hash for each image ID; empty if the saved list
+            was lost
         """
 
     def may_have_been_purged(self, record: Record) -> bool:
-        """Return True if this site may have had a record earlier and
-        garbage-collected it without leaving a deletion marker.
+        """Return True if garbage collection can explain a record's absence.
+
+        This site may have had the record earlier and removed it without
+        leaving a trace. Its absence then does not indicate missed replication.
+
+        :param record: a record that a peer has and this site lacks
         """
 
 
@@ -448,9 +492,15 @@ class RecordQuarantine(Protocol):
         """
 
     def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
-        """Quarantine the values that were pruned from an oversized record.
+        """Quarantine the values that were removed to shrink an oversized
+        record.
 
-        If there are too many such entries, the oldest are deleted.
+        An operator can inspect them there. If there are too many such entries,
+        the oldest are deleted.
+
+        :param key: key of the record
+        :param reason: description of the problem
+        :param value: the removed values, encoded
         """
 
 
@@ -460,17 +510,22 @@ class LocalState(Protocol):
     """
 
     def get(self, name: str) -> dict[str, Any]:
-        """Return the named document, or an empty dictionary if it is missing
-        or corrupt.
+        """Return a document of site-wide state that is not replicated.
+
+        :param name: name of the document
+        :returns: its content, or an empty dictionary if it is missing or
+            corrupt
         """
 
     def change(
         self, name: str, change: Callable[[dict[str, Any]], dict[str, Any]]
     ) -> dict[str, Any]:
-        """Change the named document atomically and return its new content.
+        """Atomically update a document of non-replicated, site-wide state.
 
+        :param name: name of the document
         :param change: receives the current content and returns the new
             content; it is called again after a concurrent write
+        :returns: the new content
         """
 
 

@@ -42,12 +42,12 @@ class ChunkProvider(Protocol):
 
 
 class Candidate(NamedTuple):
-    """A source that may have an image's data.
+    """A node or other source from which an image may be downloaded.
 
     :ivar node: name of the node, or the provider's label if the source is not
         a node
-    :ivar rank: how much of the image the source has, or None if that is
-        unknown
+    :ivar rank: whether the source is a node of this site, has a complete
+        replica or has a partial one; None if that is unknown
     """
 
     node: str

@@ -25,11 +25,16 @@ Key = TypeVar('Key')
 
 
 def position_of(table: int, index: int) -> tuple[int, int]:
-    """Convert an entry of a manifest table to its bitmap position.
+    """Return the bitmap position that identifies an entry of a manifest.
 
-    :param table: 0 for the root of the manifest, n + 1 for segment n
-    :param index: index of the entry in that table
-    :returns: (number of the 64-entry part, mask with only the entry's bit set)
+    Nodes request chunks by position, which is shorter than a hash. A manifest
+    consists of numbered lists (tables): table 0 lists the sections of the
+    manifest, and table n + 1 lists the chunks of section n.
+
+    :param table: number of the list
+    :param index: index of the entry in that list
+    :returns: (number of the group of 64 entries that contains the entry,
+        64-bit mask with only the entry's bit set)
     """
     return (
         table * _PARTS_PER_TABLE + index // PART_SIZE,
@@ -38,9 +43,12 @@ def position_of(table: int, index: int) -> tuple[int, int]:
 
 
 def table_of(part: int) -> int:
-    """Return the number of the manifest table that contains a 64-entry part.
+    """Return which list of a manifest a group of chunk positions is in.
 
-    Table 0 is the root of the manifest, and table n + 1 is segment n.
+    A manifest consists of numbered lists (tables): table 0 lists the sections
+    of the manifest, and table n + 1 lists the chunks of section n.
+
+    :param part: manifest-wide number of a group of 64 consecutive entries
     """
     return part // _PARTS_PER_TABLE
 
@@ -54,9 +62,11 @@ def iter_bits(mask: int) -> Iterator[int]:
 
 
 def iter_positions(positions: Mapping[int, int]) -> Iterator[tuple[int, int]]:
-    """Split a map of part number to bit mask into single chunk positions.
+    """Yield each chunk position of a bitmap separately.
 
-    :returns: (part number, one-bit mask) pairs in the order of the map, with
+    :param positions: maps the number of each group of 64 manifest entries to a
+        mask with one bit per selected chunk
+    :returns: (group number, one-bit mask) pairs in the order of the map, with
         the lowest bit of each mask first
     """
     for part, mask in positions.items():
@@ -65,11 +75,13 @@ def iter_positions(positions: Mapping[int, int]) -> Iterator[tuple[int, int]]:
 
 
 def table_index(part: int, bit: int) -> int:
-    """Convert a bitmap position to the index of the entry in its manifest
-    table.
+    """Convert a chunk's bitmap position to its index in a manifest list.
 
-    :param part: number of a group of 64 consecutive entries
-    :param bit: mask with only the entry's bit set
+    A manifest consists of several lists (tables) of entries. The result is the
+    index within the list that contains the position.
+
+    :param part: manifest-wide number of a group of 64 consecutive entries
+    :param bit: 64-bit mask with only the entry's bit set
     """
     return part % _PARTS_PER_TABLE * PART_SIZE + bit.bit_length() - 1
 
@@ -116,9 +128,12 @@ def remove(masks: dict[Key, int], key: Key, mask: int) -> None:
 def first_positions(
     positions: Iterable[tuple[int, int]], limit: int
 ) -> ChunkBitmaps:
-    """Return the first ``limit`` chunk positions, or all if there are fewer.
+    """Keep only the first ``limit`` chunks of a set of chunk positions.
 
-    :param positions: (part number, bit mask) pairs, with one bit per chunk
+    :param positions: (number of a group of 64 manifest entries, mask with one
+        bit per selected chunk) pairs
+    :returns: the masks by group number; all chunks if there are fewer than
+        ``limit``
     """
     selected: ChunkBitmaps = {}
     for part, mask in positions:
@@ -133,9 +148,12 @@ def first_positions(
 def last_positions(
     positions: Iterable[tuple[int, int]], limit: int
 ) -> ChunkBitmaps:
-    """Return the last ``limit`` chunk positions, or all if there are fewer.
+    """Keep only the last ``limit`` chunks of a set of chunk positions.
 
-    :param positions: (part number, bit mask) pairs, with one bit per chunk
+    :param positions: (number of a group of 64 manifest entries, mask with one
+        bit per selected chunk) pairs
+    :returns: the masks by group number; all chunks if there are fewer than
+        ``limit``
     """
     selected = dict(positions)
     for position in first_positions(
@@ -146,9 +164,11 @@ def last_positions(
 
 
 def validate_positions(message: object, limit: int) -> ChunkBitmaps:
-    """Validate a set of chunk positions received from a peer, and return it.
+    """Validate and return a set of chunk positions received from a peer.
 
-    :param message: should map part numbers to non-zero 64-bit masks
+    :param message: the decoded value, which should map the number of each
+        group of 64 manifest entries to a non-zero mask with one bit per
+        selected chunk
     :param limit: maximum number of positions (set bits)
     :raises PeerMisbehaved: the value is malformed or exceeds the limit
     """

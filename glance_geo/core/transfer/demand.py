@@ -41,11 +41,12 @@ class ChunkDemand:
             add(self._planned, part, mask)
 
     def cancel(self, part: int, mask: int) -> None:
-        """Remove chunks from the background work. Readers' needs are
-        unaffected.
+        """Cancel the background download of some chunks.
 
-        :param part: number of a group of 64 chunk positions
-        :param mask: one bit for each chunk of that group to remove
+        Chunks that a client needs for a read in progress are still downloaded.
+
+        :param part: number of a group of 64 consecutive chunks in the manifest
+        :param mask: one bit for each chunk of that group to cancel
         """
         remove(self._planned, part, mask)
 
@@ -74,10 +75,12 @@ class ChunkDemand:
         return count(self._readers.get(reader, {}))
 
     def discard(self, part: int, mask: int) -> None:
-        """Remove chunks from all demand, because they arrived or were
-        abandoned.
+        """Stop requesting chunks that have arrived or were abandoned.
 
-        :param part: number of a group of 64 chunk positions
+        The chunks are removed both from the needs of reading clients and from
+        the background download.
+
+        :param part: number of a group of 64 consecutive chunks in the manifest
         :param mask: one bit for each chunk of that group to remove
         """
         for reader, positions in list(self.in_order()):
@@ -87,9 +90,11 @@ class ChunkDemand:
                 self.set_reader_window(reader, {})
 
     def in_order(self) -> Iterator[tuple[str | None, ChunkBitmaps]]:
-        """Yield (reader ID, needed chunk positions) in the order of service.
+        """Yield the missing chunks in the order in which to request them.
 
-        The last pair has the reader ID None and contains the background work.
+        There is one (reader ID, chunk positions) pair for each client that is
+        reading the image, in round-robin order. The last pair has the reader
+        ID None and contains the chunks to download in the background.
         """
         yield from self._readers.items()
         yield None, self._planned
@@ -111,8 +116,10 @@ class ChunkDemand:
         )
 
     def all(self) -> ChunkBitmaps:
-        """Return the positions of all chunks that readers or background work
-        need.
+        """Return the positions of all chunks that must still be downloaded.
+
+        These are the chunks that reading clients need, and those of the
+        background download.
         """
         needed = dict(self._planned)
         for window in self._readers.values():

@@ -40,8 +40,12 @@ class Hedges:
         self._quota = float(HEDGE_QUOTA)
 
     def record_received(self, chunks: int) -> None:
-        """Raise the quota of duplicate requests after ``chunks`` needed chunks
-        arrived.
+        """Earn quota for hedged (duplicate) requests as a download progresses.
+
+        Each received chunk allows another 0.05 late chunks to be requested a
+        second time.
+
+        :param chunks: number of needed chunks that have arrived
         """
         self._quota += HEDGE_QUOTA_FRACTION * chunks
 

@@ -56,22 +56,24 @@ class SourceRank(enum.IntEnum):
 
 
 class Provider:
-    """The state of one source (a node or IPFS) for the download of one image.
+    """The state of one source (a node or IPFS) for the download of an image.
 
     Times are in seconds.
 
-    :ivar announced: chunks that it is reported to have, if its replica is
-        partial
-    :ivar undelivered: announced chunks that it failed to send
+    :ivar announced: chunks that the source is reported to have, if its replica
+        is partial
+    :ivar undelivered: announced chunks that the source failed to send
     :ivar speed: chunks per second on one connection
     :ivar throughput: rate over all connections
-    :ivar first_announced_at: when chunks were first announced for it
-    :ivar last_part: the part (group of 64 chunk positions) requested last
+    :ivar first_announced_at: when chunks were first announced for the source
+    :ivar last_part: number of the group of 64 chunk positions that was
+        requested last
     :ivar requested_at: time of the last request
-    :ivar last_response_at: when any connection last received something from it
-    :ivar failed: its last request failed; it is retried from ``retry_at``, and
-        the same chunks are requested from other providers
-    :ivar on_probation: it has sent no chunk since its last failure
+    :ivar last_response_at: when any connection last received a response from
+        the source
+    :ivar failed: the last request failed; the source is retried from
+        ``retry_at``, and the same chunks are requested from other sources
+    :ivar on_probation: the source has sent no chunk since its last failure
     :ivar unresponsive: a request is open, but nothing arrives
     """
 
@@ -103,20 +105,22 @@ class Provider:
         return not (self.failed or self.unresponsive)
 
     def expected_chunks(self, part: int, now: float) -> int:
-        """Return the mask of chunks that the provider has or is expected to
-        get.
+        """Return the chunks that this download source has or will soon have.
 
-        :param part: number of the group of 64 chunk positions to look up
+        :param part: number of a group of 64 consecutive chunks in the manifest
+        :param now: current time in seconds
+        :returns: a mask with one bit for each such chunk of that group
         """
         if self.rank is SourceRank.PARTIAL:
             return self.announced.get(part, 0)
         return self.available_chunks(part, now)
 
     def available_chunks(self, part: int, now: float) -> int:
-        """Return the mask of chunks that can be requested from the provider
-        now.
+        """Return the chunks that can be requested from this source now.
 
-        :param part: number of the group of 64 chunk positions to look up
+        :param part: number of a group of 64 consecutive chunks in the manifest
+        :param now: current time in seconds
+        :returns: a mask with one bit for each such chunk of that group
         """
         while self._expiries and self._expiries[0][0] <= now:
             _, *position = heapq.heappop(self._expiries)
@@ -271,15 +275,16 @@ def find_overdue_chunks(
     seconds: float,
     now: float,
 ) -> tuple[ChunkBitmaps, Sequence[str]]:
-    """Find the chunks that slow, partial replicas would deliver too late.
+    """Find chunks that peers with partial replicas would deliver too late.
 
-    Each chunk is assumed to come from the fastest provider that has it.
+    The caller can request these chunks from a complete replica instead. Each
+    chunk is assumed to come from the fastest peer that has it.
 
     :param needed: positions of the chunks that have to be downloaded
-    :param members: providers that are still downloading the image themselves
+    :param members: the peers, which are still downloading the image themselves
     :param seconds: time within which all chunks should arrive
-    :returns: (the chunks that the latest provider would deliver after that
-        time, the names of that provider and all slower ones, which a new
+    :returns: (the chunks that the peer which finishes last would deliver after
+        that time, the names of that peer and all slower ones, which a new
         request should bypass)
     """
     ranked = sorted(
@@ -364,8 +369,11 @@ class Providers:
         return optimum if is_alone else min(optimum, _SHARED_CONNECTIONS)
 
     def register(self, name: str, rank: SourceRank) -> None:
-        """Register a provider of the image, or raise the rank of a known
-        provider.
+        """Add a download source for the image, or upgrade a known source.
+
+        :param rank: preference class of the source: same site, complete
+            replica or partial replica. A known source keeps the better of its
+            old and new rank.
         """
         provider = self._providers.get(name)
         if provider is None:
@@ -418,9 +426,10 @@ class Providers:
                 yield provider
 
     def refresh_shared(self) -> None:
-        """Recompute ``shared``, the chunks available from partial replicas.
+        """Recompute which chunks are available from partial replicas.
 
-        Call this when a provider fails, recovers or turns out to lack chunks.
+        The result is stored in the attribute ``shared``. Call this when a
+        download source fails, recovers or turns out to lack chunks.
         """
         self.shared = {}
         for provider in self.members():
@@ -430,14 +439,14 @@ class Providers:
     def preferred_chunks(
         self, provider: Provider, part: int, now: float
     ) -> int:
-        """Return the mask of chunks for which ``provider`` is a preferred
-        source.
+        """Return the chunks for which ``provider`` is a preferred source.
 
-        Chunks that a node of this site can send are excluded for remote
-        providers. Chunks that a partial replica can send are excluded for
-        complete replicas.
+        Nodes of this site are preferred to remote sources, and partial
+        replicas are preferred to complete ones. Chunks that a preferred source
+        can send are excluded.
 
-        :param part: number of the group of 64 chunk positions to look up
+        :param part: number of a group of 64 consecutive chunks in the manifest
+        :returns: a mask with one bit for each such chunk of that group
         """
         mask = provider.available_chunks(part, now)
         if provider.rank is SourceRank.COMPLETE:

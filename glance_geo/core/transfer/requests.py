@@ -31,23 +31,26 @@ class DeltaBase(Protocol):
     def manifest(self) -> bytes: ...
 
     def read(self, table: int, index: int) -> bytes:
-        """Return the data of the base image's chunk at a position in its
-        manifest.
+        """Read a chunk of the local image against which deltas are encoded.
 
-        :param table: 0 for the root of the manifest, n + 1 for segment n
-        :param index: index of the chunk in that table
+        :param table: the manifest list that contains the chunk: 0 for the
+            top-level list of manifest sections, n + 1 for the chunk list of
+            section n
+        :param index: index of the chunk in that list
         :raises ChunkMissing: the chunk is no longer stored on this node
         :raises IndexError: the manifest has no such position
         """
 
 
 class SwarmInfo(NamedTuple):
-    """A provider's report about other nodes that are downloading the same
-    image.
+    """A peer's report about other nodes that download the same image.
 
-    :ivar sent: (node, part, mask) for chunks that the provider sent to other
-        nodes, where the mask selects from a part (group of 64 chunk positions)
-    :ivar seen: cursor into the provider's log of sent chunks, to pass with the
+    The requester uses the report to fetch chunks from those nodes too.
+
+    :ivar sent: the chunks that the peer sent to other nodes, each entry as
+        (node name, number of a group of 64 manifest entries, mask with one bit
+        per sent chunk)
+    :ivar seen: cursor into the peer's log of sent chunks, to pass with the
         next request
     """
 
@@ -57,21 +60,21 @@ class SwarmInfo(NamedTuple):
 
 @dataclasses.dataclass(frozen=True)
 class PositionedNames(Sequence[bytes]):
-    """A list of requested chunk names, with their manifest positions and
-    options.
+    """The hashes of the chunks to download, with options for the request.
 
-    A provider may treat this as a plain sequence of names, or use the more
-    compact positions.
+    A download source (provider) may treat this object as a plain sequence of
+    hashes, or use the more compact manifest positions.
 
-    :ivar positions: the same chunks as bitmaps, in the order of the names
+    :ivar positions: positions of the same chunks in the manifest, as 64-bit
+        masks by group number, in the order of the hashes
     :ivar limit: maximum number of these chunks to send
     :ivar excluded_nodes: nodes to which the provider must not refer the
         requester
-    :ivar once: refer the requester to other nodes for chunks already sent to
-        them
-    :ivar seen: the last ``SwarmInfo.seen``, or None to request no swarm report
-    :ivar on_swarm_info: called with the provider's swarm report, if it sends
-        one
+    :ivar once: the provider should not send chunks that it has already sent to
+        other nodes, but refer the requester to those nodes
+    :ivar seen: cursor from the provider's last report about other nodes that
+        download the image, or None to request no such report
+    :ivar on_swarm_info: called with that report, if the provider sends one
     :ivar bases: returns similar images that both ends have, best first, for
         delta compression
     :ivar on_throttled: called if the requester's bandwidth limit does not
@@ -103,16 +106,17 @@ class PositionedNames(Sequence[bytes]):
 
 @dataclasses.dataclass(frozen=True)
 class FirstRequest:
-    """A request for everything that is needed to start reading a byte range.
+    """A request to a peer for the data needed to start reading an image.
 
-    One response carries the manifest root, the segment that covers ``start``,
-    and the first chunks of the range.
+    To save round trips, one response carries the top level of the manifest,
+    the section of the manifest that covers ``start``, and the first chunks of
+    the byte range.
 
     :ivar start: offset of the first byte of the range
     :ivar stop: offset after the last byte of the range
     :ivar limit: maximum number of chunks to send
     :ivar on_swarm_size: called with the number of other nodes that are
-        fetching the image, if the provider reports it
+        fetching the image, if the peer reports it
     """
 
     image: str

@@ -61,10 +61,10 @@ _READ_AHEAD_MAX = 8192
 
 
 class Schedule:
-    """Assigns the missing chunks of one image to requests to its providers.
+    """Decides which chunks of an image to request from which source.
 
     :param rng: random generator, seeded differently on each node so that nodes
-        start at different positions
+        start at different positions in the image
     :ivar demand: the chunks that still have to be downloaded
     :ivar providers: the sources from which they can be requested
     """

@@ -25,11 +25,11 @@ _MAX_LOG_ENTRIES = 32768
 
 
 class SentChunks(NamedTuple):
-    """A log entry: chunks that were sent to a node, or that this node
-    received.
+    """A log entry that says which chunks of an image a node has been sent.
 
-    :ivar part: number of a group of 64 chunk positions in the manifest
-    :ivar mask: one bit for each of the chunks in that group
+    :ivar node: the recipient, which may be this node itself
+    :ivar part: number of a group of 64 consecutive chunks in the manifest
+    :ivar mask: one bit for each sent chunk of that group
     """
 
     node: str
@@ -71,8 +71,11 @@ class SeedingLog:
         )
 
     def register_request(self, node: str, now: float) -> int:
-        """Record a request from ``node``, and return how many other nodes are
-        fetching.
+        """Record that a node has requested chunks of this image.
+
+        :param now: current time in seconds
+        :returns: the number of other nodes that requested chunks in the last
+            10 seconds
         """
         self._requested_at[node] = now
         return self.count_other_nodes(node, now)
@@ -138,9 +141,11 @@ class SeedingLog:
             del self._log[: len(self._log) // 2]
 
     def cancel_allocation(self, node: str, part: int, mask: int) -> None:
-        """Record that chunks allocated to ``node`` were not sent after all.
+        """Record that chunks chosen for sending to a node were not sent.
 
-        :param part: number of a group of 64 chunk positions
+        Other peers are then no longer referred to that node for these chunks.
+
+        :param part: number of a group of 64 consecutive chunks in the manifest
         :param mask: one bit for each unsent chunk of that group
         """
         remove(self._sent.get(part, {}), node, mask)

@@ -32,10 +32,13 @@ _OVERDUE_FRACTION = 0.25
 
 
 def is_overdue(request: ChunkRequest, speed: float, now: float) -> bool:
-    """Return True if a request has run for over 5 s at under a quarter of
+    """Return True if a chunk request is slow enough to repeat elsewhere.
+
+    That is the case if it has run for over 5 seconds at under a quarter of
     ``speed``.
 
     :param speed: chunks per second expected from another connection
+    :param now: current time in seconds
     """
     elapsed = now - request.started_at
     return (
@@ -109,10 +112,13 @@ class Stragglers:
         ]
 
     def reserved_for_faster(self, provider: Provider, part: int) -> int:
-        """Return the mask of chunks to leave to providers much faster than
-        this one.
+        """Return the chunks that should not be requested from a slow source.
 
-        :param part: number of the group of 64 chunk positions to look up
+        These are the chunks that a much faster source can send instead.
+
+        :param provider: the download source that may be slow
+        :param part: number of a group of 64 consecutive chunks in the manifest
+        :returns: a mask with one bit for each such chunk of that group
         """
         mask = 0
         if provider.name in self._long:

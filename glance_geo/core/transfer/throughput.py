@@ -14,11 +14,12 @@ _STEP_SECONDS = 0.1
 
 
 class Throughput:
-    """Measures the download rate of one image from one provider, in chunks/s.
+    """Measures the download rate of one image from one source.
 
-    :ivar peak: the highest rate since the last long request, or 0 if the
-        provider has not been tried. The peak is used because a short request
-        may spend most of its time on the round trip.
+    :ivar peak: the highest rate in chunks per second since the last request
+        that took over 5 seconds, or 0 if the source has not been tried. The
+        peak is used because a short request may spend most of its time on the
+        round trip.
     """
 
     def __init__(self) -> None:

@@ -82,7 +82,10 @@ class _Bucket:
 
 
 class Ticket:
-    """Represents one transfer in its repeated requests for bandwidth.
+    """A transfer's handle for requesting bandwidth from the rate limiter.
+
+    The transfer presents the same ticket with each request, and thereby keeps
+    its position in the queue.
 
     :param rates: names of the bandwidth limits that apply to the transfer
     :param image: ID of the image that is transferred
