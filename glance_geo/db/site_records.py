@@ -21,9 +21,18 @@ def open_records(
 ) -> RecordStore:
     """Open the metadata backend at a URL and return the site's record store.
 
-    This function does not import Glance. The parameters are those of
-    ``glance_geo.db.api.load``.
+    This function does not import Glance.
 
+    :param site: name of the local site, to which all writes are attributed
+    :param node: name of the local node; single-node backends reject a second
+        node
+    :param node_agent: client of this node's agent, which is notified of writes
+        and can forbid them at a retired site
+    :param fence_dir: tmpfs directory for the file that detects database
+        rollbacks
+    :param has_peers: whether this site replicates metadata with other sites
+    :param limits: size limits for user writes; None selects the defaults
+    :param options: passed to the backend
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
     backend = open_backend(url, node=node, **options)

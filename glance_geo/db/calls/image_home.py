@@ -79,13 +79,14 @@ class HomeClaims:
         return home, (values.get('data') or {}).get('status')
 
     def check(self, record: Record) -> None:
-        """Check that a queued image's home (the site that may accept its data)
-        is not another site.
+        """Require that no other site is the home site of a queued image.
 
-        Call this method from a change function passed to ``update``, which
-        then claims the image and retries.
+        Only the home site may accept the image's data. Call this method from a
+        change function passed to ``HomeClaims.update``, which catches the
+        exception, asks the home site to hand the image over, and retries.
 
-        :raises _HomeElsewhere: another site must first hand the image over
+        :raises _HomeElsewhere: the image is queued and its home is another
+            site
         """
         home, status = self._remote_home(record)
         if status == 'queued':

@@ -21,11 +21,13 @@ _ABSENT = object()
 
 
 class ImageSnapshot:
-    """An image's values as one caller last read or saved them: the base of a
-    three-way merge.
+    """An image's values as one request last read or saved them.
 
-    If the snapshot lacks a part of the image (None), a save overwrites that
-    part completely, as Glance's SQL data API does.
+    Glance saves all values of an image at once. Comparing them with this
+    snapshot reveals which values the request changed, so that concurrent
+    changes are not overwritten (a three-way merge). If the snapshot lacks the
+    properties, locations or tags, a save overwrites them completely, as
+    Glance's SQL data API does.
     """
 
     def __init__(self, image_id: str):
@@ -101,10 +103,12 @@ class ImageSnapshot:
         }
 
     def merged_locations(self, to_save: list, stored: list) -> list:
-        """Return the stored image locations with the caller's changes since
-        its read applied.
+        """Merge the caller's location changes into an image's stored
+        locations.
 
-        If the read is unknown, ``to_save`` is returned unchanged.
+        The changes are the differences between ``to_save`` and the locations
+        that the caller read earlier, so concurrent changes are preserved. If
+        the snapshot lacks those locations, ``to_save`` is returned unchanged.
 
         :param to_save: all locations that the caller is saving
         :param stored: the locations that are stored now
@@ -128,10 +132,11 @@ class ImageSnapshot:
         ]
 
     def merged_tags(self, to_save: list[str], stored: list[str]) -> list[str]:
-        """Return the stored image tags with the caller's additions and
-        removals since its read applied.
+        """Merge the caller's tag changes into an image's stored tags.
 
-        If the read is unknown, ``to_save`` is returned unchanged.
+        The changes are the differences between ``to_save`` and the tags that
+        the caller read earlier, so concurrent changes are preserved. If the
+        snapshot lacks those tags, ``to_save`` is returned unchanged.
 
         :param to_save: all tags that the caller is saving
         :param stored: the tags that are stored now
@@ -195,10 +200,13 @@ def _matching_or_empty(
 def snapshot_for_save(
     image_id: str, values: Mapping[str, Any]
 ) -> ImageSnapshot:
-    """Return the snapshot of the read on which an image save is based; an
-    empty snapshot if none is attached.
+    """Return an image's values as the caller read them before this save.
 
-    :param values: the values that Glance passed to ``image_update``
+    The save uses this snapshot to write only the values that the caller
+    changed. The snapshot is empty if ``values`` carries none for this image.
+
+    :param values: the values that Glance passed to ``image_update``; the
+        snapshot is attached to their ``created_at`` object
     """
     return _matching_or_empty(
         image_id, getattr(values.get('created_at'), 'snapshot', None)
@@ -206,10 +214,13 @@ def snapshot_for_save(
 
 
 def remember_save(snapshot: ImageSnapshot | None) -> None:
-    """Remember the snapshot of the image that was just saved, for the tag
-    update or deletion that Glance calls next.
+    """Remember the values of a just-saved image for Glance's next call.
 
-    :param snapshot: None clears the remembered snapshot
+    Glance updates an image's tags, or deletes the image, in a separate data
+    API call directly after the save. A context variable passes the snapshot to
+    that call.
+
+    :param snapshot: the image's values as saved; None clears the variable
     """
     _just_saved.set(snapshot)
 
@@ -221,19 +232,23 @@ def _take(variable: contextvars.ContextVar, image_id: str) -> ImageSnapshot:
 
 
 def pop_last_read(image_id: str) -> ImageSnapshot:
-    """Return the snapshot of the image read that preceded this tag read, and
-    clear it from the context.
+    """Return and forget the snapshot of this request's last image read.
 
-    Returns an empty snapshot if the preceding read was not for this image.
+    Glance reads an image's tags in a separate call directly after the image.
+    That call adds the tags to the snapshot (the values as read), so that a
+    later save can detect the caller's changes. The snapshot is empty if the
+    last read was not for this image.
     """
     return _take(_just_read, image_id)
 
 
 def pop_last_save(image_id: str) -> ImageSnapshot:
-    """Return the snapshot of the image save that preceded this tag update, and
-    clear it from the context.
+    """Return and forget the snapshot of this request's last image save.
 
-    Returns an empty snapshot if the preceding save was not for this image.
+    Glance saves an image's tags in a separate call directly after the image.
+    That call uses the snapshot (the values that the caller last read or saved)
+    to write only the changed tags. The snapshot is empty if the last save was
+    not for this image.
     """
     return _take(_just_saved, image_id)
 

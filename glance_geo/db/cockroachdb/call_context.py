@@ -35,15 +35,22 @@ class CallContext:
 
 
 def current() -> CallContext:
-    """Return this thread's call context, or the defaults outside a data API
-    call.
+    """Return the transaction settings of this thread's data API call.
+
+    The database connection uses them to decide, for example, whether a read
+    needs a transaction. Outside a Glance data API call, the defaults are
+    returned.
     """
     return getattr(_local, 'context', None) or CallContext()
 
 
 @contextmanager
 def within(context: CallContext) -> Iterator[CallContext]:
-    """Make ``context`` this thread's call context within a ``with`` block."""
+    """Apply a data API call's transaction settings within a ``with`` block.
+
+    The settings affect the SQL statements of the current thread only. The
+    previous settings are restored afterwards.
+    """
     outer = getattr(_local, 'context', None)
     _local.context = context
     try:

@@ -40,18 +40,33 @@ def new_marker() -> str:
 
 
 def insert_marker_sql(marker: str) -> str:
-    """Return the SQL statement that inserts a transaction's commit marker."""
+    """Return the SQL statement that inserts a transaction's commit marker.
+
+    If the response to COMMIT is lost, this row proves that the transaction
+    committed.
+
+    :param marker: a UUID that identifies the transaction
+    """
     return f"INSERT INTO {TABLE} (id) VALUES ('{marker}')"
 
 
 def delete_markers_sql(markers: Sequence[str]) -> str:
-    """Return the SQL statement that deletes the given commit markers."""
+    """Return the SQL statement that deletes commit markers after use.
+
+    A commit marker is a row that a transaction inserts, so that its outcome
+    can be determined if the response to COMMIT is lost.
+
+    :param markers: UUIDs of the rows to delete
+    """
     listed = ', '.join(f"'{marker}'" for marker in markers)
     return f'DELETE FROM {TABLE} WHERE id IN ({listed})'
 
 
 def prepare(execute: Callable[[str], Any]) -> bool:
     """Create the commit marker table, or delete old markers if it exists.
+
+    A commit marker is a row that a transaction inserts, so that its outcome
+    can be determined if the response to COMMIT is lost.
 
     :param execute: runs one SQL statement outside a transaction and returns
         its first row
@@ -91,12 +106,15 @@ def prepare(execute: Callable[[str], Any]) -> bool:
 def was_committed(
     dsn: str, marker: str, deadline: float, connect: Any = psycopg2.connect
 ) -> bool | None:
-    """Determine whether the transaction with a commit marker has committed.
+    """Determine whether a transaction committed, after a lost response.
 
     An uncommitted transaction is prevented from committing later, so the
     result is final. Idempotent.
 
+    :param marker: UUID of the marker row that the transaction inserted with
+        its COMMIT
     :param deadline: ``time.monotonic()`` value at which to stop retrying
+    :param connect: opens a new database connection to ``dsn``
     :returns: None if no database node responded before the deadline
     """
     while True:

@@ -220,14 +220,17 @@ class CockroachDBConnection(extensions.connection):
         )
 
     def before(self, word: str) -> str:
-        """Prepare for a statement and return the SQL (BEGIN or '') to send
-        before it.
+        """Return the SQL to prepend to the next statement: BEGIN or ''.
+
+        Sending BEGIN with a transaction's first statement saves a round trip.
+        Before a schema change, this method commits any open transaction and
+        disables the timeouts.
 
         :param word: the statement's first keyword, in upper case
-        :raises NeedsTransaction: a call that started without a transaction
-            needs one
-        :raises Committed: the call has committed, and the retry wrapper reads
-            its result
+        :raises NeedsTransaction: the current Glance data API call was expected
+            to be a single SELECT, and must be retried in a transaction
+        :raises Committed: the data API call has already committed its write,
+            and its result is read separately
         """
         if word in _SCHEMA:
             # Run each schema change separately. In a transaction, CockroachDB

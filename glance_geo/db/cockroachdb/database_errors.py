@@ -19,8 +19,10 @@ class NeedsTransaction(exception.DBError):
 
 
 class Committed(exception.DBError):
-    """Signals that a call has committed and only its result remains to be
-    read.
+    """Ends a Glance data API call early, once its write has committed.
+
+    This is not a failure: the code that retries database calls catches it and
+    reads the call's result separately, without repeating the write.
     """
 
 

@@ -224,8 +224,13 @@ def _new_locations(
 
 
 def has_adopted_replica(record: Record, site: str) -> bool:
-    """Return True if a migration added this site's local location to an image
-    that already existed with the same data.
+    """Return True if a migration added a site's copy to an existing image.
+
+    This happens when the Glance database of ``site`` is migrated, and another
+    site has already migrated an image with the same ID and data. The image
+    then gains a location in the local store of ``site``.
+
+    :param record: the image's record
     """
     return any(
         LOCATIONS.field(name)

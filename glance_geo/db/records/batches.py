@@ -25,7 +25,12 @@ _BATCH = 200
 
 
 class RecordPages(StabilityTracker):
-    """Record store layer that returns records and their digests in pages."""
+    """Record store layer that serves records to other sites in pages.
+
+    It returns changed records for replication and record hashes for
+    anti-entropy. Paging bounds the cost of a request and lets a peer resume an
+    interrupted sync.
+    """
 
     def __init__(
         self, backend: MetadataBackend, site: str, fence_dir: str | None = None
@@ -38,7 +43,7 @@ class RecordPages(StabilityTracker):
         """Yield the records with writes that the version vector ``than``
         lacks.
 
-        Records are yielded once each, by incarnation and in write order. A
+        Records are yielded once each, grouped by writer and in write order. A
         record that cannot be decoded is reported as ``Unreadable``, once for
         each of its newer writes.
         """
@@ -93,8 +98,9 @@ class RecordPages(StabilityTracker):
 
         :param than: the peer's version vector
         :param limit: approximate maximum number of records
-        :param marked: position at which to resume among the deletion markers,
-            which are sent first; None to send no markers
+        :param marked: cursor into the deletion markers (the stubs left by
+            garbage-collected tombstones), which are sent first; ``b''`` starts
+            at the first marker, and None sends no markers
         """
         # Read the vector before the records. A concurrent write is then sent
         # twice, whereas the opposite order would skip it.
@@ -204,13 +210,15 @@ class RecordPages(StabilityTracker):
     def list_digests(
         self, index: str, after: bytes, until: bytes | None, limit: int
     ) -> tuple[list[RecordDigest], bytes | None]:
-        """Read a range of an index and return a digest of each record in it.
+        """Return a hash of each record in part of an index, for anti-entropy.
 
-        :param after: index position after which the range starts
-        :param until: last position of the range; None for the end of the index
+        :param index: name of the secondary index to scan
+        :param after: sort key after which the scan starts; ``b''`` for the
+            beginning
+        :param until: last sort key to include; None for the end of the index
         :param limit: maximum number of records to read
-        :returns: the digests and the last position examined, which is
-            ``until`` if the range is exhausted
+        :returns: the hashes, and the last sort key examined, which is
+            ``until`` if the scan is complete
         """
         scan_args = (
             index,

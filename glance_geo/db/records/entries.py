@@ -96,14 +96,13 @@ class RecordEntries:
         return record
 
     def read(self, key: str, entry: Entry) -> Record:
-        """Decode a backend entry, and require that all of the record is
-        readable.
+        """Decode a backend entry into a record that this release fully
+        supports.
 
-        Unlike ``state``, this rejects a record with parts from a newer
-        release.
-
-        :raises RecordCorrupt, RecordTooNew: with the record's key in the
-            message
+        :param key: the key under which ``entry`` is stored; included in error
+            messages
+        :raises RecordCorrupt: the entry cannot be decoded
+        :raises RecordTooNew: any part of the record needs a newer release
         """
         try:
             record = self.state(key, entry)
@@ -129,8 +128,8 @@ class RecordEntries:
     def get(self, kind: str, id: str) -> Record | None:
         """Return a record by kind and ID, even if it is a tombstone.
 
-        :returns: None if the record is absent or only its deletion marker
-            remains
+        :returns: None if the record is absent or its tombstone has been
+            garbage-collected
         :raises RecordCorrupt, RecordTooNew: the record cannot be decoded
         """
         key = key_of(kind, id)
@@ -150,11 +149,13 @@ class RecordEntries:
             return {}
 
     def is_marked(self, key: str, creation: Creation | None) -> bool:
-        """Return True if the entry at ``key`` proves that a record was
-        deleted.
+        """Return True if a deletion marker shows that a record was deleted.
 
-        :param creation: identifies the record among those that have used the
-            key
+        A deletion marker is the stub left at ``key`` by a garbage-collected
+        tombstone. It stops replication from resurrecting the record.
+
+        :param creation: identifies the write that created the record, because
+            several records can use the same key over time
         """
         entry = self.backend.get(key)
         try:
@@ -219,10 +220,10 @@ class RecordEntries:
     def readable(
         self, entries: Iterable[tuple[str, Entry]]
     ) -> Iterator[Record]:
-        """Decode (key, entry) pairs and yield the records.
+        """Decode (key, backend entry) pairs and yield the records.
 
-        Deletion markers are skipped. Unreadable records are logged and
-        skipped.
+        Unreadable records are logged and skipped. The stubs left by
+        garbage-collected tombstones are also skipped.
         """
         for key, entry in entries:
             try:
@@ -244,8 +245,10 @@ class RecordEntries:
     def find_by_prefix(
         self, index: str, prefix: bytes
     ) -> list[tuple[Entry, Record]]:
-        """Return (entry, record) for each index term that starts with
-        ``prefix``.
+        """Look up the records whose value in an index starts with ``prefix``.
+
+        :param index: name of the secondary index
+        :returns: (raw backend entry, decoded record) for each readable match
         """
         return [
             (entry, record)
@@ -259,7 +262,8 @@ class RecordEntries:
         """Yield the records at ``keys``, including tombstones.
 
         A record that cannot be decoded is yielded as ``Unreadable``. Absent
-        keys and keys of site-local state are skipped.
+        keys are skipped, as are ``local/`` keys, which hold a site's
+        unreplicated data.
         """
         return self._states(
             [key for key in keys if not key.startswith('local/')]
@@ -352,10 +356,11 @@ class RecordEntries:
 
     # -- images -----------------------------------------------------------
     def images_of(self, id: str) -> Sequence[Record]:
-        """Return the image records whose locations may contain an image ID.
+        """Return the image records that may use data stored under an image ID.
 
-        These are the image with that ID, and any images that received a new ID
-        after an ID collision but keep locations issued under the old one.
+        These are the image with that ID, and any images that were given a new
+        ID because two sites created the same ID concurrently. Such images keep
+        the locations that were issued under the old ID.
 
         :raises RecordCorrupt, RecordTooNew: a record cannot be decoded, so the
             caller must not delete any image data that it might reference
@@ -380,9 +385,10 @@ class RecordEntries:
         ]
 
     def is_displaced(self, id: str) -> bool:
-        """Return True if a local image lost ``id`` in an ID collision.
+        """Return True if an image that had this ID was given a new one.
 
-        The image that kept the ID may not have been replicated here yet.
+        When two sites create images with the same ID concurrently, only one
+        image keeps the ID. That image may not have been replicated here yet.
         Always False if the backend itself replicates records.
         """
         prefix = index_terms.ordered(id)

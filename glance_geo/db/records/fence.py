@@ -110,13 +110,17 @@ def _parse(text: bytes) -> tuple[str, int]:
 
 
 class Fence:
-    """Tracks a database's highest write sequence number to detect rollbacks.
+    """Detects a database rollback, such as a restore from backup.
+
+    The highest write sequence number is kept in files outside the database. A
+    database with a lower last number has been rolled back.
 
     :param data_location: identifies the database; None if it cannot be rolled
         back
-    :param sidecar_path: path of a persistent fence file next to the database
-        file
-    :param directory: tmpfs directory for the fence file of the current boot
+    :param sidecar_path: path of a file next to the database file, which keeps
+        the number across reboots
+    :param directory: tmpfs directory for a second file, which a disk restore
+        does not affect
     """
 
     def __init__(
@@ -150,9 +154,10 @@ class Fence:
             )
 
     def is_of_this_boot(self) -> bool:
-        """Return True if the fence was written since the host last booted.
+        """Return True if the rollback detection file dates from this boot.
 
-        Always True for a database that cannot be rolled back.
+        Otherwise the disk may have been restored unnoticed while the host was
+        down. Always True for a database that cannot be rolled back.
         """
         if not self._needed:
             return True
@@ -165,8 +170,10 @@ class Fence:
             return False
 
     def number(self) -> int:
-        """Return the highest recorded sequence number, or 0 if there is
-        none.
+        """Return the highest write sequence number saved outside the database.
+
+        A database with a lower last number has been rolled back. Returns 0 if
+        no number was saved.
         """
         highest = 0
         for file in self._files:
@@ -175,11 +182,11 @@ class Fence:
         return highest
 
     def note(self, number: int) -> None:
-        """Record the sequence number of a durable write. I/O errors are
-        logged.
+        """Save a durable write's sequence number, to detect a later rollback.
 
-        The recorded number never decreases. A restored database continues
-        above it, so that a second restore of the same backup is also detected.
+        The number is kept in files outside the database and never decreases. A
+        restored database continues above it, so that a second restore of the
+        same backup is also detected. I/O errors are logged.
         """
         failed = ''
         for file in self._files:

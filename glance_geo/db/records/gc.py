@@ -58,9 +58,13 @@ class RecordCollector(RecordPages):
     def is_dead(self, record: Record) -> bool:
         """Return True if local metadata proves that a record is obsolete.
 
-        The proof is the record's own deletion marker, the marker of the image
-        that a replica report or placement refers to, or a replica index page
-        that includes the report.
+        A record is obsolete in these cases:
+
+        - It was deleted, and its tombstone was garbage-collected.
+        - It is a placement or a node's replica report for such a deleted
+          image.
+        - It reports replicas that a newer summary record (a replica index
+          page) already includes.
         """
         if self.is_marked(record.key, record.creation):
             return True
@@ -129,11 +133,12 @@ class RecordCollector(RecordPages):
     def drop_compacted_reports(
         self, page: replica_index.IndexPage
     ) -> set[str]:
-        """Delete the replica reports that were last compacted into an index
-        page.
+        """Delete the per-image replica reports that a summary has replaced.
 
+        :param page: a record that summarizes many of one node's replicas; only
+            the reports from its latest compaction are deleted
         :returns: IDs of the images whose report was kept because it has
-            changed since
+            changed since the compaction
         """
         images = {
             f'holding/{image}.{page.owner}': image
@@ -150,7 +155,11 @@ class RecordCollector(RecordPages):
         return remaining
 
     def save_page_images(self, id: str, images: Mapping[str, bytes]) -> None:
-        """Store locally which images a replica index page covers.
+        """Save the list of images in a replica index page, at this site only.
+
+        A replica index page is a record that summarizes many of a node's
+        replicas, and identifies their images only by hashes. A rebuild of the
+        node's chunk index needs the full IDs.
 
         :param id: ID of the page's record
         :param images: manifest ID by image ID
@@ -158,17 +167,21 @@ class RecordCollector(RecordPages):
         self.local_state.change(f'{PAGE}/{id}', lambda present: dict(images))
 
     def load_page_images(self, id: str) -> dict[str, bytes]:
-        """Return the manifest IDs by image ID that ``save_page_images``
-        stored.
+        """Return the locally saved list of images in a replica index page.
+
+        A replica index page is a record that summarizes many of a node's
+        replicas, and identifies their images only by hashes.
+
+        :param id: ID of the page's record
+        :returns: manifest ID by image ID; empty if no list was saved
         """
         return self.local_state.get(f'{PAGE}/{id}')
 
     def may_have_been_purged(self, record: Record) -> bool:
-        """Return True if garbage collection may have deleted a record without
-        leaving a marker.
+        """Return True if garbage collection may have erased a record entirely.
 
-        The local absence of such a record does not indicate missed
-        replication.
+        If a peer has such a record and this site has no trace of it, the
+        difference does not indicate missed replication.
         """
         if record.is_marker:
             return _is_past(lifetimes.final_expiry(record))
@@ -181,11 +194,11 @@ class RecordCollector(RecordPages):
         )
 
     def tombstones(self, before_us: int) -> Iterator[tuple[Record, Any]]:
-        """Yield (record, compare-and-set token) for garbage collection
-        candidates.
+        """Yield (record, compare-and-set token) for records to
+        garbage-collect.
 
-        Candidates are deleted records, expired tasks and expired deletion
-        markers.
+        The candidates are deleted records, expired tasks and expired deletion
+        markers (the stubs left by tombstones that were collected earlier).
 
         :param before_us: cutoff for deletion or expiry, in microseconds since
             1970
@@ -203,7 +216,8 @@ class RecordCollector(RecordPages):
                 self._note_unreadable(key, str(error))
 
     def purge(self, key: str, token: Any) -> bool:
-        """Delete a record from the backend without leaving a deletion marker.
+        """Erase a record from the backend, leaving no tombstone or other
+        trace.
 
         :param token: compare-and-set token from reading the record
         :returns: False if the record has changed since it was read
@@ -216,8 +230,11 @@ class RecordCollector(RecordPages):
         return True
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Replace a tombstone by a deletion marker, or delete it if no marker
-        is needed.
+        """Garbage-collect a tombstone, and return True on success.
+
+        If replication must never resurrect the record, a small stub (a
+        deletion marker) replaces the tombstone. Otherwise the tombstone is
+        erased.
 
         :param token: compare-and-set token from reading the record
         :returns: False if the record is still needed, or has changed since it
@@ -245,12 +262,14 @@ class RecordCollector(RecordPages):
         return True
 
     def drop(self, key: str) -> bool:
-        """Delete the record at ``key`` if a deletion marker proves it
-        obsolete.
+        """Erase the record at ``key`` if local metadata proves it obsolete.
 
-        A live record is quarantined first.
+        An example is the placement of an image that was deleted and
+        garbage-collected. A record that is not deleted or expired is
+        quarantined first, unless it is a placement or a replica report, which
+        agents recreate.
 
-        :returns: whether the record was deleted
+        :returns: whether the record was erased
         """
         entry = self.backend.get(key)
         if entry is None:
@@ -284,13 +303,15 @@ class RecordCollector(RecordPages):
         return index_check.check(self)
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the index terms that a backend entry should have.
+        """Return the secondary index values that should list a stored entry.
 
-        Terms include the record's size before the backend assigned its
-        sequence number, so they are computed from the record in that form.
+        The index check compares them with the actual index. They include the
+        record's size before the backend assigned its sequence number, so they
+        are computed from the record in that form.
 
-        :returns: None if the entry is unreadable, has siblings, is from a
-            newer release, or is another site's local state
+        :returns: None if they cannot be determined: the entry is unreadable,
+            has concurrent values, is from a newer release, or is another
+            site's unreplicated data
         """
         if key.startswith('local/'):
             return self._quarantine.terms(key, entry)

@@ -10,10 +10,11 @@ _FORCED_PREFIX = '!'
 
 @dataclasses.dataclass(frozen=True)
 class Identity:
-    """A site's current incarnation (writer name) and its catch-up state.
+    """A site's current ID in version vectors, and whether it may write.
 
-    :ivar generation: the database generation for which the incarnation is
-        valid; a restore or failover starts a new generation
+    :ivar incarnation: the ID under which the site numbers its writes
+    :ivar generation: the database generation for which that ID is valid; a
+        restore or failover starts a new generation
     :ivar stale_reason: why the site must catch up with its peers before it
         writes; empty if it is up to date
     :ivar writes_forced: an operator has allowed writes before the catch-up
@@ -26,7 +27,11 @@ class Identity:
 
     @classmethod
     def decode(cls, value: bytes) -> Identity:
-        """Parse the stored form; raise ValueError if it is malformed."""
+        """Parse a site's stored writer ID and catch-up state.
+
+        :param value: space-separated fields in UTF-8
+        :raises ValueError: the value is malformed
+        """
         parts = (*value.decode().split(' ', 2), '')
         incarnation, generation, stale_reason = parts[:3]
         return cls(
@@ -37,7 +42,10 @@ class Identity:
         )
 
     def encode(self) -> bytes:
-        """Return the stored form: space-separated fields in UTF-8."""
+        """Serialize the site's writer ID and catch-up state for storage.
+
+        The result consists of space-separated fields in UTF-8.
+        """
         mark = _FORCED_PREFIX if self.writes_forced else ''
         return (
             f'{self.incarnation} {self.generation} {mark}{self.stale_reason}'

@@ -15,10 +15,13 @@ from glance_geo.core.records.record import PENDING, Record
 
 @dataclasses.dataclass(frozen=True)
 class WriteName:
-    """The incarnation (writer name) and sequence number for a single write.
+    """Identifies one metadata write in version vectors.
 
-    :ivar generation: the database generation in which the write is valid; None
-        if the backend has no generations
+    :ivar incarnation: the ID under which the writing site or process numbers
+        its writes
+    :ivar generation: the database generation (an ID that changes after a
+        restore or failover) in which the write is valid; None if the backend
+        has no generations
     :ivar counter: the sequence number, or ``PENDING`` if the backend assigns
         it
     """
@@ -29,17 +32,22 @@ class WriteName:
 
 
 def fresh_incarnation(site: str) -> str:
-    """Return a random incarnation (writer name) for use by a single
-    process.
+    """Return a new ID under which one process numbers its metadata writes.
+
+    The ID (an incarnation) is a key in version vectors, and has the form
+    ``<site>.<random hex digits>``.
     """
     return f'{site}.{uuid.uuid4().hex[:12]}'
 
 
 def decode(entry: Entry) -> Sequence[Record]:
-    """Decode and merge all concurrent values of a backend entry.
+    """Decode a backend entry and merge its concurrent values into records.
 
-    :returns: the record that keeps the key, followed by any records that lost
-        the key in a collision
+    Values that were created independently under the same key, such as two
+    images with the same ID, are separate records. Only one of them keeps the
+    key.
+
+    :returns: the record that keeps the key, followed by any others
     :raises RecordCorrupt, RecordTooNew: a value cannot be decoded
     """
     if not entry.values:

@@ -32,13 +32,19 @@ _MAX_LOGGED_KEYS = 20
 
 
 class Indexed(Protocol):
-    """A record store whose index can be checked against indexed entries."""
+    """Protocol for a record store whose secondary indexes can be verified.
+
+    The store exposes its backend, and computes the index values that each
+    stored entry should have.
+    """
 
     backend: MetadataBackend
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the index terms that an entry should have; None if
-        unknown.
+        """Return the secondary index values that should list a stored entry.
+
+        Returns None if they cannot be determined; the index check then skips
+        the entry.
         """
 
 

@@ -120,7 +120,10 @@ def live_index(kind: str) -> str:
 
 
 def until(at_us: int) -> bytes:
-    """Return the index term prefix for deletion markers that expire at a time.
+    """Encode an expiry time as the prefix of a sort key in an index.
+
+    Garbage collection scans this index for expired deletion markers, the stubs
+    left by collected tombstones.
 
     :param at_us: microseconds since 1970
     """
@@ -128,7 +131,7 @@ def until(at_us: int) -> bytes:
 
 
 def of(record: Record, numbered: bool = True) -> Iterator[Term]:
-    """Yield every term under which a record is indexed.
+    """Yield every secondary index entry (index and sort key) of a record.
 
     :param numbered: if True, index the record by the sequence numbers of its
         writes, for replication; if False, by the time of its last change
@@ -160,10 +163,13 @@ def _of_project(record: Record) -> Iterator[Term]:
 
 
 def best_effort_terms(record: Record, numbered: bool = True) -> list[Term]:
-    """Return a record's index terms, tolerating malformed fields.
+    """Return a record's secondary index entries, even if it is malformed.
 
-    For a malformed record, log an error and return only the terms that
+    For a malformed record, log an error and return only the entries that
     replication needs, so that the record can still be written and repaired.
+
+    :param numbered: if True, index the record by the sequence numbers of its
+        writes; if False, by the time of its last change
     """
     try:
         return list(of(record, numbered))
@@ -177,15 +183,19 @@ def best_effort_terms(record: Record, numbered: bool = True) -> list[Term]:
 
 
 def size_in(term: bytes) -> int:
-    """Return the record size in bytes from a term of a project's index."""
+    """Return a record's size in bytes from its per-project index entry.
+
+    :param term: the record's sort key in that index, which ends with the size
+        as eight hexadecimal digits
+    """
     return int(term[-8:], 16)
 
 
 def deletion_time(record: Record) -> int | None:
     """Return the deletion time of a record in microseconds since 1970.
 
-    :returns: None for a live record, and 0 for a deletion marker, which does
-        not store the time
+    :returns: None for a live record, and 0 for the stub left by a
+        garbage-collected tombstone, which does not store the time
     """
     if record.is_marker:
         return 0
@@ -224,7 +234,14 @@ def deletion_time(record: Record) -> int | None:
 
 
 def minimal_terms(record: Record, numbered: bool) -> Iterator[Term]:
-    """Yield the index terms that do not depend on a record's field values."""
+    """Yield the secondary index entries needed to replicate a record.
+
+    They do not depend on field values, so they can be computed even for a
+    malformed record.
+
+    :param numbered: if True, index the record by the sequence numbers of its
+        writes; if False, by the time of its last change
+    """
     if record.is_marker and numbered:
         # Markers are numerous, so their terms are short. The index of their
         # kind omits them.
@@ -257,7 +274,14 @@ def minimal_terms(record: Record, numbered: bool) -> Iterator[Term]:
 
 
 def has(record: Record, indexes: Collection[str], term: bytes) -> bool:
-    """Return True if a record has ``term`` in any of the named indexes."""
+    """Return True if one of ``indexes`` should list a record at ``term``.
+
+    The answer is computed from the record's content, so it reveals outdated
+    index entries.
+
+    :param indexes: names of secondary indexes
+    :param term: a sort key in those indexes
+    """
     return any(
         candidate.value == term and candidate.index in indexes
         for candidate in of(record, numbered=False)

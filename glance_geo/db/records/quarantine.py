@@ -54,7 +54,10 @@ def _is_awaited(document: Mapping[str, Any]) -> bool:
 
 
 class QuarantineStore:
-    """Stores rejected, corrupt and removed records in a site's local state."""
+    """Keeps rejected, corrupt and removed records for operators to inspect.
+
+    The entries are stored at one site and are not replicated.
+    """
 
     def __init__(
         self, backend: MetadataBackend, site: str, local_state: LocalStateStore
@@ -123,8 +126,12 @@ class QuarantineStore:
         return True
 
     def terms(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the index terms that an entry of local state should have.
+        """Return the secondary index values that should list a ``local/`` key.
 
+        Such keys hold a site's unreplicated data. Among them, only quarantine
+        entries that have not been discarded are indexed.
+
+        :param entry: the backend entry that is stored at ``key``
         :returns: None if the entry is unreadable or belongs to another site
         """
         name = key.removeprefix(self._local_state.key(''))

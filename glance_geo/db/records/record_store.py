@@ -73,7 +73,9 @@ class RecordStore(RecordCollector):
 
     @property
     def has_change_feed(self) -> bool:
-        """Whether other nodes share the backend and ``wait`` reports their
+        """Whether this node can block until another node writes metadata.
+
+        True if several nodes share the backend and the backend announces new
         writes.
         """
         return {Trait.SHARED, Trait.CHANGE_FEED} <= self.backend.traits

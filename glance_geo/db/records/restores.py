@@ -61,10 +61,11 @@ class RollbackDetector(RecordVectors):
         super().__init__(backend, site, fence_dir)
 
     def renew_incarnation(self) -> str:
-        """Start a new incarnation (writer name) for this site and return it.
+        """Give this site a new ID in version vectors, and return the ID.
 
-        This is required after a restore, when the next sequence numbers of the
-        current incarnation may already have been used.
+        The site numbers its writes under this ID (its incarnation). A new ID
+        is required after a restore, when the next sequence numbers of the
+        current ID may already have been used.
         """
         if isinstance(self._writer, writers.NumberingWriter):
             self._writer.renew()
@@ -104,10 +105,10 @@ class RollbackDetector(RecordVectors):
         """Return a context manager within which a backup of this site is
         loaded.
 
-        The site starts a new incarnation and rejects local writes until the
-        backup is loaded. If other sites may have newer data, writes stay
-        blocked until the site has caught up. An interrupted restore can be run
-        again.
+        The site takes a new ID in version vectors, so that it reuses no
+        sequence numbers, and rejects local writes until the backup is loaded.
+        If other sites may have newer data, writes stay blocked until the site
+        has caught up. An interrupted restore can be run again.
 
         :param seen: the backup's version vector
         :param reason: shown to operators while writes are blocked
@@ -122,14 +123,15 @@ class RollbackDetector(RecordVectors):
             self._writer.mark_caught_up()
 
     def replicated_position(self) -> tuple[str, int]:
-        """Return the current incarnation and its last sequence number known to
-        be replicated.
+        """Return how far this site's own writes are known to be replicated.
 
-        Numbers up to this one were certainly issued only once. Call
-        ``detect_rollback`` before merging a record with a higher number: if a
-        number was reused, one write would appear to supersede the other.
+        Sequence numbers up to the returned one were certainly issued only
+        once. A higher number may have been reused after a restore, so that one
+        write would appear to supersede another. Check for a rollback with
+        ``detect_rollback`` before merging a record with such a number.
 
-        :returns: ('', 0) if the backend does not number writes or replicates
+        :returns: the site's current ID in version vectors and the sequence
+            number; ('', 0) if the backend does not number writes or replicates
             by itself
         """
         if not self.numbered or self.replicates:
@@ -207,15 +209,16 @@ class RollbackDetector(RecordVectors):
     def detect_rollback(
         self, seen: Mapping[str, int], peer: str, relayed: bool = False
     ) -> bool:
-        """Detect a rollback by comparing a peer's version vector with the
-        local one.
+        """Detect a rollback of the local database from a peer's version
+        vector.
 
         If the peer has seen writes of this site that are missing locally,
-        sequence numbers may have been reused. The site then starts a new
-        incarnation, renumbers the affected writes, and blocks local writes
+        sequence numbers may have been reused. The site then takes a new ID in
+        version vectors, renumbers the affected writes, and blocks local writes
         until it has caught up.
 
         :param seen: the peer's version vector
+        :param peer: name of the peer site
         :param relayed: the peer forwards the vector from other sites,
             unverified
         :returns: True if writes were renumbered, which invalidates version

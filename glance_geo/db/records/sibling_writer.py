@@ -62,9 +62,9 @@ class SiblingWriter:
 
     A version vector is exact only if each writer sees its own earlier writes
     of a record, which quorums do not guarantee while nodes are down. Each
-    process therefore has its own incarnation (writer name), serializes writes
-    per key, and caches the records that it wrote. When the cache is full, it
-    starts a new incarnation.
+    process therefore has its own ID in version vectors, serializes writes per
+    key, and caches the records that it wrote. When the cache is full, the
+    process takes a new ID.
     """
 
     numbered = False
@@ -79,17 +79,24 @@ class SiblingWriter:
         self._states = forks.PerProcess(lambda: _ProcessState(site))
 
     def refresh(self) -> None:
-        """Start a new incarnation for this process."""
+        """Give this process a new ID in version vectors for its further
+        writes.
+
+        This also resets the process's sequence number and its cache of written
+        records.
+        """
         self._states.get().rename()
 
     def check(self) -> None:
-        """Do nothing: a self-replicating backend never needs writes to be
-        blocked.
+        """Do nothing: this writer never has to block writes.
+
+        Other writers raise an error here while a restored site catches up with
+        its peers. A backend that replicates by itself needs no such check.
         """
 
     @property
     def incarnation(self) -> str:
-        """The name under which this process numbers its writes."""
+        """The ID in version vectors under which this process numbers writes."""
         return self._states.get().name
 
     @contextmanager
@@ -102,8 +109,14 @@ class SiblingWriter:
             yield
 
     def seen(self, key: str, record: Record | None) -> Record | None:
-        """Merge this process's cached write of ``key`` into a possibly stale
+        """Merge this process's last write of ``key`` into a possibly stale
         read.
+
+        This ensures that the process reads its own writes.
+
+        :param record: the record as read from the backend; None if it was
+            absent
+        :returns: the merged record; None if it was neither read nor cached
         """
         cached = self._states.get().written.get(key)
         if cached is None:
@@ -115,7 +128,10 @@ class SiblingWriter:
         return merge(record, cached)
 
     def name(self) -> WriteName:
-        """Allocate the incarnation and sequence number for the next write."""
+        """Allocate the version vector entry that identifies the next write.
+
+        The result holds this process's writer ID and its next sequence number.
+        """
         return self._states.get().next(self.remember)
 
     def put(
@@ -123,7 +139,10 @@ class SiblingWriter:
     ) -> Record:
         """Store a record and return it merged with any concurrent values.
 
+        :param after: the new version of the record
         :param entry: the backend entry on which the write is based, or None
+        :param name: the write's writer ID and sequence number; unused, because
+            ``after`` already contains them
         """
         # Cache the record first, because a failed put may still have been
         # stored.

@@ -41,19 +41,24 @@ _BEYOND_MAXIMUM = 10_000
 
 
 class StabilityTracker(RollbackDetector):
-    """Record store layer that runs stability rounds.
+    """Record store layer that determines which writes all sites have.
 
-    In a round, every site reports its version vector, which establishes the
-    writes that all sites have.
+    In a stability round, every site reports its version vector. Tombstones
+    that all reports cover can then be garbage-collected.
     """
 
     def join_round(
         self, peer_round: Round | None, peer: str = '', begin: bool = False
     ) -> Round | None:
-        """Merge a peer's view of the current stability round and add this
-        site's report.
+        """Add this site's version vector to the current stability round.
 
-        :param peer_round: the peer's view, or None if it knows of no round
+        A stability round collects the version vectors of all sites, to
+        determine which writes they all have. The reports that a peer has
+        collected are merged as well.
+
+        :param peer_round: the peer's copy of the round, or None if it knows of
+            none
+        :param peer: name of the peer site
         :param begin: start a round if none is running and there were writes
             since the last one
         :returns: the updated round, or None if none is running
@@ -103,8 +108,11 @@ class StabilityTracker(RollbackDetector):
             return set()
 
     def awaited_sites(self, sites: Collection[str]) -> list[str]:
-        """Return which of ``sites`` have not reported in the current stability
-        round.
+        """Return those of ``sites`` that have yet to report a version vector.
+
+        Only the current stability round counts. Such a round collects the
+        version vectors of all sites, to determine which writes they all have.
+        If no round is running, all of ``sites`` are returned.
         """
         current_round = self.round(_CURRENT)
         return sorted(
@@ -115,8 +123,11 @@ class StabilityTracker(RollbackDetector):
     def reported_vector(self, site: str) -> Context | None:
         """Return the version vector of a site's own writes, as last reported.
 
-        :returns: None if the site is in neither the current nor the last
-            completed stability round
+        Sites report in stability rounds, which collect all sites' version
+        vectors to determine the writes that they all have.
+
+        :returns: None if the site has reported in neither the current nor the
+            last completed round
         """
         rounds = [
             stability_round

@@ -56,18 +56,21 @@ class RecordVectors(RecordEntries):
 
     @property
     def incarnation(self) -> str:
-        """The writer name under which this site currently numbers its
-        writes.
+        """The ID in version vectors under which this site numbers its writes.
+
+        The ID changes, for example, after a restore, so that no sequence
+        number is reused.
         """
         return self._writer.incarnation
 
     # -- the local vector --
     def vector(self) -> Context:
-        """Return this site's version vector: the last gapless write per
-        incarnation.
+        """Return this site's version vector, which tells which writes it has.
 
-        On a backend that does not number writes, the vector holds only the
-        current time, from which a later poll for changes can resume.
+        The vector maps each writer ID to the sequence number up to which all
+        of that writer's writes are present here. On a backend that does not
+        number writes, the vector holds only the current time, from which a
+        later poll for changes can resume.
         """
         if not self.numbered:
             return {CHANGED: wall_ms()}
@@ -82,8 +85,10 @@ class RecordVectors(RecordEntries):
         return Vector({**self.local_state.get('vector'), name: own})
 
     def advance(self, seen: Mapping[str, int]) -> None:
-        """Record that all writes covered by the version vector ``seen`` are
-        merged.
+        """Advance this site's version vector to include the vector ``seen``.
+
+        Call this method only after all writes that ``seen`` covers have been
+        merged locally.
         """
 
         def join(present: Context) -> Context:
@@ -117,10 +122,12 @@ class RecordVectors(RecordEntries):
             )
 
     def expanded_vector(self) -> Context:
-        """Return the version vector with a separate entry for each pruned
-        incarnation.
+        """Return this site's version vector, including obsolete writer IDs.
 
-        An empty or retired site needs this longer form to sync.
+        A site takes a new writer ID after a restore, for example. The normal
+        vector collapses a site's old IDs into one entry, whereas this form
+        also lists the last sequence number of each. An empty or retired site
+        needs this longer form to sync.
         """
         return Vector(
             {**self.local_state.get(_PRUNED_DOCUMENT), **self.vector()}
@@ -161,7 +168,10 @@ class RecordVectors(RecordEntries):
 
     # -- other sites --
     def round(self, slot: str) -> Round | None:
-        """Return a stability round from local state, or None if there is none.
+        """Return this site's stored copy of a stability round, or None.
+
+        A stability round collects the version vectors of all sites, to
+        determine which writes they all have.
 
         :param slot: ``going`` for the current round, ``done`` for the last
             completed one
@@ -176,12 +186,14 @@ class RecordVectors(RecordEntries):
     def stable_vector(
         self, sites: Collection[str] | None = None
     ) -> Context | None:
-        """Return the version vector of the writes that every member site has
-        applied.
+        """Return the version vector of the writes that all member sites have.
+
+        Tombstones that this vector covers can be garbage-collected.
 
         :param sites: the member sites; None to read them from the site records
-        :returns: None until a stability round has included every member and
-            this site has applied all writes that were reported in that round
+        :returns: None until every member has reported its version vector in
+            the same round of reports, and this site has applied all the
+            reported writes
         """
         return stability_rounds.stable_vector(
             self.round('done'),
@@ -193,8 +205,9 @@ class RecordVectors(RecordEntries):
     def sites(self) -> Iterator[Record]:
         """Yield the records of all sites.
 
-        A site that is missing from the index is still included if it reported
-        in the last completed stability round.
+        A damaged index must not hide a site, so every site that took part in
+        the last completed exchange of version vectors is also looked up by
+        name.
 
         :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """

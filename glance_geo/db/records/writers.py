@@ -33,13 +33,15 @@ _BATCH = 200
 class NumberingWriter:
     """Writes records to a backend that assigns sequence numbers.
 
-    All processes of the site share one incarnation (writer name), which is
-    stored with the database's generation. A restore or failover starts a new
-    incarnation, because the next sequence numbers may already have been used.
+    All processes of the site number their writes under one shared ID in
+    version vectors, called an incarnation. A restore or failover of the
+    database starts a new incarnation, because the next sequence numbers may
+    already have been used.
 
-    :param on_ended: called with the name and last number of an incarnation
-        that ends
-    :param fence: detects a rollback of the database
+    :param on_ended: called with the ID and last sequence number of an
+        incarnation that ends
+    :param fence: keeps the highest sequence number outside the database, to
+        detect a rollback
     :param needs_catch_up: called after a rollback; returns whether other sites
         may have the lost writes
     """
@@ -89,21 +91,29 @@ class NumberingWriter:
 
     @property
     def incarnation(self) -> str:
-        """The writer name under which the site currently numbers its
-        writes.
+        """The ID in version vectors under which the site numbers its writes.
+
+        The ID changes, for example, after a restore, so that no sequence
+        number is reused.
         """
         return self._identity.incarnation
 
     @property
     def identity(self) -> Identity:
-        """The site's incarnation and catch-up state, as of the last
-        ``refresh``.
+        """The site's ID in version vectors, and whether its writes are
+        blocked.
+
+        Writes are blocked while a restored site catches up with its peers. The
+        value is cached, and is not read from the backend on each access.
         """
         return self._identity
 
     def refresh(self) -> None:
-        """Reload the site's incarnation, or start a new one after a restore or
-        failover.
+        """Reload the site's writer ID (its key in version vectors).
+
+        If the database was restored or has failed over, a new ID is created,
+        because the next sequence numbers of the old ID may already have been
+        used.
 
         :raises BackendUnavailable: too many concurrent writes
         """
@@ -197,11 +207,14 @@ class NumberingWriter:
         return True
 
     def renew(self, stale_reason: str = '', after: int = 0) -> None:
-        """Start a new incarnation (writer name) for all further writes.
+        """Give the site a new ID in version vectors for all further writes.
+
+        This prevents the reuse of sequence numbers after a restore.
 
         :param stale_reason: if not empty, block writes with this reason until
             the site has caught up with a peer
-        :param after: the new incarnation's ordinal must be higher than this
+        :param after: a site's successive IDs contain an increasing ordinal;
+            the new ordinal must be higher than this value
         """
         self._order = max(self._order, after)
         if stale_reason:
@@ -263,8 +276,12 @@ class NumberingWriter:
         return record
 
     def name(self) -> WriteName:
-        """Return the incarnation and database generation for the next
-        write.
+        """Return the writer ID and database generation for the next write.
+
+        The writer ID is the site's key in version vectors. The generation
+        changes after a restore or failover, so the backend can reject a write
+        that was prepared earlier. The backend assigns the sequence number
+        later.
         """
         identity = self._identity
         return WriteName(identity.incarnation, identity.generation)
@@ -290,12 +307,13 @@ class NumberingWriter:
     def put(
         self, after: Record, entry: Entry | None, name: WriteName
     ) -> Record:
-        """Store a record and return it with the write's sequence number filled
-        in.
+        """Store a record, and return it with the write's sequence number set.
 
+        :param after: the new version of the record
         :param entry: the backend entry on which the write is based, or None
-        :param name: the incarnation and database generation for which the
-            write was prepared
+        :param name: the site's ID in version vectors and the database
+            generation (which changes after a restore or failover) for which
+            the write was prepared
         :raises StaleToken: the record or the generation has changed; read the
             record again and retry
         """
@@ -325,14 +343,15 @@ class NumberingWriter:
         self.renumber(incarnation, above)
 
     def renumber(self, incarnation: str, above: int) -> None:
-        """Move writes whose sequence numbers may have been reused to the
-        current incarnation.
+        """Renumber the writes that may have reused numbers after a rollback.
 
-        Peers consider those numbers seen. Without renumbering, they would
-        ignore the new writes and treat missing ones as deletions.
+        The writes get new sequence numbers under the site's current ID in
+        version vectors. Peers consider the old numbers seen, so they would
+        otherwise ignore the new writes and treat missing ones as deletions.
 
-        :param incarnation: the former incarnation (writer name) of the writes
-        :param above: the last number that is known to be unique
+        :param incarnation: the site's former ID, under which the writes were
+            made
+        :param above: the last sequence number that is known to be unique
         """
         start = b'%016x' % (above + 1)
         index = index_terms.SEEN + incarnation
@@ -392,10 +411,13 @@ def create_writer(
     needs_catch_up: Callable[[], bool] = lambda: False,
     directory: str | None = None,
 ) -> Writer:
-    """Create the writer that assigns sequence numbers for a metadata backend.
+    """Create the object that numbers and stores a site's record writes.
 
-    :param on_ended: called with the name and last number of an incarnation
-        (writer name) that ends
+    The implementation depends on whether the backend assigns sequence numbers
+    or keeps concurrent values.
+
+    :param on_ended: called with the site's old ID in version vectors and its
+        last sequence number when the site takes a new ID, as after a restore
     :param needs_catch_up: called after a rollback; returns whether other sites
         may have the lost writes
     :param directory: tmpfs directory for the file that detects database

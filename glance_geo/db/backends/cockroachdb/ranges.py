@@ -37,9 +37,11 @@ def _range(number: int, index_range: Range) -> Any:
 
 
 def positions(ranges: Sequence[Range]) -> Any:
-    """Return a subquery that selects (place, term, key) from all index ranges.
+    """Return one SQL subquery that scans several secondary index ranges.
 
-    ``place`` is the position in ``ranges`` of the range that a row belongs to.
+    Each row has the columns ``place`` (the position of the row's range in
+    ``ranges``), ``term`` (the indexed value) and ``key`` (the key of the
+    metadata entry).
     """
     return sa.union_all(
         *(
@@ -50,8 +52,13 @@ def positions(ranges: Sequence[Range]) -> Any:
 
 
 def by_range(ranges: Sequence[Range], rows: Iterable[Any]) -> list[list[Any]]:
-    """Split the rows of a ``positions`` query into one sorted list per
-    range.
+    """Split the result of a multi-range index scan into one list per range.
+
+    Each list is sorted by indexed value and key, in its range's direction.
+
+    :param ranges: the secondary index ranges that were scanned
+    :param rows: SQL rows with the columns ``place`` (the position of the row's
+        range in ``ranges``), ``term`` (the indexed value) and ``key``
     """
     groups: list[list[Any]] = [[] for _ in ranges]
     for row in rows:

@@ -26,10 +26,16 @@ def put(
     numbered: bool,
     generation: str | None,
 ) -> PutResult:
-    """Store an entry and update its index terms; see ``MetadataBackend.put``.
+    """Store a value and update its indexes, in the caller's transaction.
 
-    :raises StaleToken: the entry changed after ``token`` was read, or the
-        database's generation differs because it was restored
+    :param token: the revision that the key had when it was read; None if the
+        key must not exist
+    :param terms: the secondary index values under which to list the key
+    :param numbered: assign the database's next sequence number to the write
+    :param generation: the expected database generation, an ID that changes
+        after a restore; None skips this check
+    :returns: a result with the sequence number, which is 0 unless ``numbered``
+    :raises StaleToken: the revision or the generation does not match
     """
     row = _locked(connection, key)
     if (row.revision if row else None) != token:
@@ -120,10 +126,12 @@ def delete(connection: sa.Connection, key: str, token: Any) -> None:
 
 
 def repair_terms(connection: sa.Connection, repair: Repair) -> bool:
-    """Add an entry's missing index terms and remove its orphaned ones.
+    """Repair the secondary index rows of one metadata entry.
 
-    :returns: False, without changes, if the entry was modified after
-        ``repair`` was computed
+    :param repair: the entry as it was read, with the missing index rows to add
+        and the orphaned rows to remove
+    :returns: False, without changes, if the entry was modified after it was
+        read
     """
     row = _locked(connection, repair.key)
     if (row.revision if row else None) != (

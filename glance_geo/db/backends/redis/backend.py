@@ -248,11 +248,13 @@ class RedisBackend(MetadataBackend):
         return self._runner.run(scripts.LAST)
 
     def wait(self, number: int, timeout: float) -> int:
-        """Wait up to ``timeout`` seconds for a write numbered above
-        ``number``, and return the latest number.
+        """Wait for a new write, and return the latest write sequence number.
 
         Uses pub/sub, and also polls, because Redis drops messages when a
         connection breaks.
+
+        :param number: return as soon as a write has a higher sequence number
+        :param timeout: maximum wait in seconds
         """
         deadline = time.monotonic() + timeout
         last = self.last_number()

@@ -21,13 +21,16 @@ _CHECK_DIGITS = 16
 
 
 def member_of(term: bytes, key: str, stamped: bool = False) -> list[Any]:
-    """Encode (term, key) as a sorted-set member, returned as [head, tail].
-
-    If ``stamped``, the server inserts the write's sequence number between head
-    and tail. Otherwise head is the entire member.
+    """Encode a secondary index entry as a member of a Redis sorted set.
 
     Members sort by (term, key): a single zero byte ends the term, and a zero
     byte inside the term is followed by 0xff, which no key contains.
+
+    :param term: the indexed value
+    :param key: the key of the metadata entry that is indexed
+    :param stamped: the server appends the write's sequence number to the term
+    :returns: [head, tail]. If ``stamped``, the server inserts the number
+        between them; otherwise head is the entire member.
     """
     head = term.replace(b'\0', b'\0\xff')
     tail = b'\0' + key.encode(errors='surrogateescape')
@@ -35,9 +38,9 @@ def member_of(term: bytes, key: str, stamped: bool = False) -> list[Any]:
 
 
 def split(member: bytes) -> tuple[bytes, str]:
-    """Decode a sorted-set member into (term, key).
+    """Decode an index's sorted-set member into (indexed value, entry key).
 
-    A corrupt member yields a position that matches no entry.
+    A corrupt member raises no error; its result matches no metadata entry.
     """
     head, _, key = member.rpartition(b'\0')
     return (
@@ -56,10 +59,13 @@ def _check(key: str, stamp: bytes, value: bytes) -> bytes:
 
 
 def entry_of(key: str, fields: list[Any]) -> Entry:
-    """Build an entry from the Redis hash fields (value, stamp, token,
-    checksum).
+    """Build a metadata entry from the Redis hash that stores ``key``.
 
-    A corrupt entry gets the value ``UNREADABLE``.
+    If a field is missing or the checksum is wrong, the entry gets the
+    placeholder value ``UNREADABLE``.
+
+    :param fields: the hash's value, write sequence number, compare-and-set
+        token and checksum, in that order
     """
     value, stamp, token, check = fields
     if (
@@ -73,12 +79,13 @@ def entry_of(key: str, fields: list[Any]) -> Entry:
 
 
 def range_arguments(base: str, range: Range) -> list[Any]:
-    """Return the five Lua script arguments that describe an index range.
+    """Return the five Lua script arguments for a secondary index scan.
 
-    They are the index key, the lower bound, the upper bound, a reverse flag
-    and a limit (-1 for none).
+    They are the index's Redis key, the lower bound, the upper bound, a reverse
+    flag and a limit (-1 for none).
 
-    :param base: the key prefix, in braces
+    :param base: the prefix of all Redis keys, as a hash tag in braces
+    :param range: the index to scan, with the bounds, direction and limit
     """
     low = (
         b'-'

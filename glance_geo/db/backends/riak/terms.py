@@ -27,9 +27,14 @@ def _downwards(term: bytes) -> str:
 
 
 def position(index: str, term: bytes, down: bool = False) -> str:
-    """Encode a term of the named index as a Riak secondary index value.
+    """Encode an index name and a sort key as a Riak secondary index value.
 
-    :param down: use the encoding for descending scans
+    All of the backend's indexes share the same Riak index fields, so the value
+    starts with the index name.
+
+    :param term: the sort key within the index
+    :param down: invert the sort order, because Riak scans only in ascending
+        order
     """
     if down:
         return f'{index}\x01{_downwards(term)}{_END_DOWN}'
@@ -37,8 +42,10 @@ def position(index: str, term: bytes, down: bool = False) -> str:
 
 
 def term_of(index: str, value: str, down: bool) -> bytes:
-    """Decode a Riak secondary index value into its term; the inverse of
-    ``position``.
+    """Extract the sort key (term) from a Riak secondary index value.
+
+    :param index: the index name with which ``value`` starts
+    :param down: ``value`` is in the inverted encoding for descending scans
     """
     text = value[len(index) + 1 : -1]
     return bytes((257 - ord(c)) if down else (ord(c) - 2) for c in text)
@@ -47,10 +54,12 @@ def term_of(index: str, value: str, down: bool) -> bytes:
 def bounds(
     index: str, start: bytes | None, stop: bytes | None, down: bool
 ) -> tuple[str, str]:
-    """Return the inclusive Riak index bounds for the terms ``start <= term <
-    stop``.
+    """Return the inclusive bounds for a Riak secondary index range query.
 
-    None means unbounded. ``down`` selects the encoding for descending scans.
+    The query selects the sort keys of ``index`` from ``start`` (inclusive) to
+    ``stop`` (exclusive). None means unbounded.
+
+    :param down: use the inverted encoding for descending scans
     """
     prefix = f'{index}\x01'
     if down:
@@ -66,9 +75,9 @@ def bounds(
 
 
 def fields(terms: Iterable[Term]) -> set[tuple[str, str]]:
-    """Return the Riak secondary index entries, as (field, value), for index
-    terms.
+    """Return the Riak secondary index (field, value) pairs for an object.
 
+    :param terms: the index names and sort keys under which to list the object
     :raises ValueError: a term needs a write sequence number, which Riak lacks
     """
     entries = set()

@@ -33,10 +33,17 @@ CREATE TABLE IF NOT EXISTS done (
 
 
 class Put(NamedTuple):
-    """The arguments of one ``MetadataBackend.put`` call, in serializable form.
+    """One conditional write of a key to SQLite, in serializable form.
 
-    :ivar terms: index terms as (index, value, whether to append the put's
-        sequence number)
+    A waiting writer can therefore pass the write to another process for a
+    group commit.
+
+    :ivar token: the revision that the key must have; None if it must not exist
+    :ivar terms: secondary index entries, as (index, value, whether to append
+        the write's sequence number)
+    :ivar numbered: assign the database's next sequence number to the write
+    :ivar generation: the expected database generation, an ID that changes
+        after a restore; None skips this check
     """
 
     key: str
@@ -56,7 +63,16 @@ class Put(NamedTuple):
         numbered: bool,
         generation: str | None,
     ) -> 'Put':
-        """Build a ``Put`` from the arguments of ``MetadataBackend.put``."""
+        """Build the serializable form of a conditional write to ``key``.
+
+        :param token: the revision that the key must have; None if it must not
+            exist
+        :param terms: the secondary index values under which to list the key
+        :param numbered: assign the database's next sequence number to the
+            write
+        :param generation: the expected database generation, an ID that changes
+            after a restore; None skips this check
+        """
         return cls(
             key,
             value,
@@ -67,11 +83,11 @@ class Put(NamedTuple):
         )
 
     def apply(self, connection: sqlite3.Connection) -> int:
-        """Write the entry and its index terms in the caller's transaction.
+        """Write the value and its index rows in the caller's transaction.
 
-        :returns: the put's sequence number (0 if it is not numbered), or
-            ``STALE`` if the token or generation does not match and nothing was
-            changed
+        :returns: the write's sequence number (0 if none was requested), or
+            ``STALE``, without changes, if the key was modified or the database
+            was restored after the write was prepared
         """
         row = connection.execute(
             'SELECT revision, terms FROM entries WHERE key = ?', (self.key,)
@@ -148,11 +164,11 @@ class GroupCommitter:
         self._pending = PendingWriteQueue(f'{path}-queue')
 
     def commit(self, put: Put) -> int:
-        """Commit a put, and wait until it is on stable storage.
+        """Commit a conditional write, and wait until it is on stable storage.
 
-        :returns: the put's sequence number (0 if it is not numbered), or
-            ``STALE`` if the token or generation does not match and nothing was
-            changed
+        :returns: the write's sequence number (0 if none was requested), or
+            ``STALE``, without changes, if the key was modified or the database
+            was restored after the write was prepared
         :raises sqlite3.Error: the write failed
         """
         published: list[PendingWrite] = []

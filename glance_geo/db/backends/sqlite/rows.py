@@ -26,15 +26,21 @@ def _sum(key: str, value: bytes, stamp: int) -> bytes:
 def encode_terms(
     key: str, value: bytes, stamp: int, terms: Iterable[tuple[str, bytes]]
 ) -> bytes:
-    """Return the value of an entry's ``terms`` column: a checksum of the
-    entry, followed by its (index, term) pairs.
+    """Encode the ``terms`` column of a metadata entry's SQLite row.
+
+    The column holds a checksum of ``key``, ``value`` and ``stamp``, which
+    detects corruption, followed by the list of the entry's index rows.
+
+    :param stamp: sequence number of the write
+    :param terms: the (index name, indexed value) pairs that list the entry
     """
     return _sum(key, value, stamp) + msgpack.packb(sorted(terms))
 
 
 def terms(packed: Any) -> set[tuple[str, bytes]]:
-    """Decode an entry's ``terms`` column into a set of (index, term).
+    """Return the (index name, indexed value) pairs that list an entry.
 
+    :param packed: the ``terms`` column of the metadata entry's SQLite row
     :raises ValueError: the column is corrupt
     """
     try:
@@ -48,11 +54,14 @@ def terms(packed: Any) -> set[tuple[str, bytes]]:
 
 
 def entry(key: str, value: Any, stamp: Any, revision: Any, head: Any) -> Entry:
-    """Build an entry from a database row, verifying its checksum.
+    """Build a metadata entry from an SQLite row, verifying its checksum.
 
-    A corrupt row yields an entry with the value ``UNREADABLE``.
+    A corrupt row yields an entry with the placeholder value ``UNREADABLE``.
 
-    :param head: the first ``SUM_BYTES`` bytes of the row's ``terms`` column
+    :param stamp: sequence number of the write that stored the row
+    :param revision: becomes the entry's compare-and-set token
+    :param head: the stored checksum, which is the first ``SUM_BYTES`` bytes of
+        the row's ``terms`` column
     """
     intact = (
         isinstance(value, bytes)
