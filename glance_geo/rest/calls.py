@@ -153,8 +153,12 @@ class Call:
         return str(self.query.get('marker', ''))
 
     def link(self, marker: str | None) -> str | None:
-        """Return the URL path of the page after ``marker``, or None if it is
-        None.
+        """Build the ``next`` link of a paginated API response.
+
+        :param marker: identifies the last item of the current page; None if
+            there are no more pages
+        :returns: this request's path and query with the new marker, or None if
+            there are no more pages
         """
         if marker is None:
             return None

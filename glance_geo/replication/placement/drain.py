@@ -211,9 +211,11 @@ class DrainController:
         return pause
 
     def run_once(self) -> float:
-        """Run one handoff pass over the images and update ``progress``.
+        """Advance the copying of this site's images to other sites.
 
-        Safe to call repeatedly.
+        Makes one pass over the images, so that the site can eventually be
+        switched off, and records the result in ``progress``. Safe to call
+        repeatedly.
 
         :returns: seconds to wait before the next pass
         """
@@ -274,7 +276,11 @@ class DrainController:
 
     @property
     def is_draining(self) -> bool:
-        """Whether any node of this site has started a drain."""
+        """Whether this site is being drained before it is switched off.
+
+        A drain copies the site's images to other sites. Any node of the site
+        may have started it.
+        """
         return membership.leaving(self._records.get('site', self._site))
 
     def status(self) -> dict[str, Any] | None:

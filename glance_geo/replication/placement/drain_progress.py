@@ -43,7 +43,11 @@ class DrainProgress:
 
     @classmethod
     def for_images(cls, images: Iterable[ImageInfo]) -> 'DrainProgress':
-        """Return the initial progress, with none of ``images`` handed off."""
+        """Return the initial progress of copying images to other sites.
+
+        :param images: the images that must be safe elsewhere before this site
+            is switched off; all of them start as not yet copied
+        """
         remaining = {
             image_info.image: image_info.size or 0 for image_info in images
         }

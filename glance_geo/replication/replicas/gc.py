@@ -182,8 +182,10 @@ class ChunkGarbageCollector:
                     self._incomplete(image_info, manifest)
 
     def recheck_replicas(self) -> None:
-        """Refresh all local replica reports, and pull incomplete replicas
-        again.
+        """Find incomplete local replicas, and have them downloaded again.
+
+        Also updates this node's reports to other sites on how much of each
+        image it stores.
         """
         for image_info, manifest in self._inventory.refresh_reports():
             self._incomplete(image_info, manifest)

@@ -96,8 +96,13 @@ class ReplicaInventory:
         self._touched.add((image, manifest))
 
     def record_source(self, manifest: bytes, source: str) -> None:
-        """Remember which source sent a manifest's latest chunks, for its
-        report.
+        """Remember where an image's latest chunks were downloaded from.
+
+        The source is included when this node reports the state of its replica
+        to other sites.
+
+        :param manifest: hash of the image's manifest
+        :param source: label of the sender, such as ``site paris``
         """
         self._sources.pop(manifest, None)
         self._sources[manifest] = source.removeprefix('site ')
@@ -114,9 +119,11 @@ class ReplicaInventory:
         )
 
     def current_reports(self, image: str) -> list[dict[str, Any]]:
-        """Return a current replica report for each manifest of an image.
+        """Describe how much of an image this node stores right now.
 
-        The reports are not written to the record store.
+        :returns: one report of chunk counts and download state for each
+            manifest of the image. The reports are not written to the record
+            store.
         """
         record = self._records.get('image', image)
         image_info = None if record is None else read_image_info(record)
@@ -270,8 +277,10 @@ class ReplicaInventory:
         return False
 
     def report_touched(self) -> None:
-        """Publish reports for the replicas that changed since the last
-        call.
+        """Tell other sites about local replicas that have changed.
+
+        Publishes how much of the image this node stores, for each replica that
+        changed since the last call.
         """
         touched, self._touched = self._touched, set()
         for image, manifest in touched:
@@ -287,10 +296,11 @@ class ReplicaInventory:
         self._reporter.flush()
 
     def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:
-        """Refresh all replica reports; yield (image, manifest) of incomplete
-        ones.
+        """Update this node's published reports of how much it stores.
 
         Only replicas that may have changed are recounted.
+
+        :returns: (image, manifest hash) of each replica that is incomplete
         """
         # A new replica can be damaged before its first report.
         self._reported |= {_packed(*replica) for replica in set(self._touched)}
@@ -339,7 +349,10 @@ class ReplicaInventory:
         self.damaged[image] = text
 
     def report_evicted(self, image: str) -> None:
-        """Withdraw the reports of all images that used an evicted replica.
+        """Tell other sites that this node has evicted a replica.
+
+        Withdraws the report that the node stores the data, for every image
+        that used the replica.
 
         :param image: the image ID under which the replica was stored
         """

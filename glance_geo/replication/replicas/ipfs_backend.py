@@ -95,8 +95,10 @@ class IPFSBackend:
             controller.reconcile_soon()
 
     def reconcile(self) -> None:
-        """Remove unreferenced IPFS pins now, and schedule a full
-        reconciliation.
+        """Bring the data in IPFS in line with the image metadata.
+
+        Pins that no image needs are removed now. A full check of the pinned
+        image files and the published chunks follows in the background.
         """
         if self._pins is not None:
             self._pins.reconcile()
@@ -174,9 +176,10 @@ class IPFSBackend:
         return {} if self._pins is None else self._pins.attempts.states()
 
     def current_reports(self, image: str) -> list[dict[str, Any]]:
-        """Return the current replica report of an image that is being pinned.
+        """Describe the progress of pinning an image in IPFS at this site.
 
-        The list is empty if the image has no unfinished pin.
+        :returns: a list with one report of the replica's state and the pin
+            attempt; empty if the image has no unfinished pin
         """
         return [] if self._pins is None else self._pins.current_reports(image)
 

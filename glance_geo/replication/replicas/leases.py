@@ -32,7 +32,10 @@ reason for a refusal.
 
 
 class LeaseRequest(NamedTuple):
-    """A replica that one other node must commit to keep.
+    """A request that another node commit to keeping an image's replica.
+
+    The commitment (a lease) makes it safe to give up the local replica. A
+    lease from one node is enough.
 
     :ivar nodes: the nodes that have a complete replica and can grant the lease
     """

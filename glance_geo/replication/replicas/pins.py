@@ -330,9 +330,10 @@ class PinBackend(ImageController):
         self._reporter.publish(report)
 
     def current_reports(self, image: str) -> list[dict[str, Any]]:
-        """Return the current replica report of an image that is being pinned.
+        """Describe the progress of pinning an image in IPFS at this site.
 
-        The list is empty if the image has no unfinished pin.
+        :returns: a list with one report of the replica's state and the pin
+            attempt; empty if the image has no unfinished pin
         """
         record = self._records.get(
             'holding', report_id(image, self._node) + IPFS_SUFFIX
@@ -390,8 +391,9 @@ class PinBackend(ImageController):
         self._queue.retry_now()
 
     def reconcile_soon(self) -> None:
-        """Schedule a background reconciliation of all pins with the
-        metadata.
+        """Schedule a background check of IPFS pins against image metadata.
+
+        The check removes obsolete pins and restores missing ones.
         """
         self._queue.put('', None)
 

@@ -54,10 +54,11 @@ class LocalProgress:
         self._speed = 0
 
     def current_reports(self, image: str) -> list[dict[str, Any]]:
-        """Return this node's current replica reports for an image.
+        """Describe how much of an image this node stores or has downloaded.
 
-        Reports of the chunk store include live transfer statistics under the
-        key ``movement``.
+        :returns: a report for each replica in the chunk store, and for an
+            unfinished IPFS pin. Those of the chunk store include live transfer
+            statistics under the key ``movement``.
         """
         return [
             *map(

@@ -67,14 +67,14 @@ class ReplicaPublisher(ImageController):
         self._queue.put(image, None)
 
     def retry_now(self) -> None:
-        """Retry failed publications soon, without waiting for their
-        backoff.
-        """
+        """Retry publishing images to IPFS soon, skipping the failure backoff."""
         self._queue.retry_now()
 
     def reconcile_soon(self) -> None:
-        """Schedule a background check of all publications against the
-        metadata.
+        """Schedule a background check of the images published to IPFS.
+
+        The check compares the published images with the image metadata, and
+        corrects any differences.
         """
         self._queue.put('', None)
 
@@ -152,7 +152,9 @@ class ReplicaPublisher(ImageController):
             self._published.add((image_info.image, manifest))
 
     def state(self) -> dict[str, Any]:
-        """Return the number of publications and the errors of unpublished
-        images.
+        """Return the status of publishing images to IPFS.
+
+        :returns: the number of published (image, manifest) pairs under
+            ``published``, and image ID -> error message under ``unpublished``
         """
         return {'published': self.count, 'unpublished': dict(self.failed)}

@@ -167,8 +167,10 @@ class Puller:
         )
 
     def dismiss(self, image: str) -> None:
-        """Cancel and forget the pull of an image that is complete or not
-        required.
+        """Cancel and forget an image download that is no longer needed.
+
+        Call this when the image is complete, or no longer required at this
+        site.
         """
         for manifest, pulled in list(self._pulled.items()):
             if pulled == image:
@@ -180,16 +182,25 @@ class Puller:
 
     # -- change notifications ---------------------------------------------
     def record_progress(self, manifest: bytes) -> None:
-        """Mark a manifest's running pull as progressing, because chunks
-        arrived.
+        """Set an image download's state to "pulling" when chunks arrive.
+
+        Does nothing unless the image is being downloaded.
+
+        :param manifest: hash of the image's manifest
         """
         image = self._pulled.get(manifest)
         if image is not None:
             self.attempts.record_progress(image)
 
     def report_changed(self, report: ReplicaReport | None) -> None:
-        """Retry a failed or waiting pull when another node's report may
-        unblock it.
+        """Retry an image download when another node may now supply the data.
+
+        A failed download is retried if the other node has chunks of the image.
+        A download that waits for another node of this site is retried once the
+        reporting node has finished.
+
+        :param report: a node's new or changed statement of how much of an
+            image it stores; None (a removed report) is ignored
         """
         image = report.get('image') if report else None
         if (

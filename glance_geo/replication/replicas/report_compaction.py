@@ -37,13 +37,15 @@ _PAGES_PER_RUN = 32
 
 
 class ReportCompactor:
-    """Merges a node's per-image replica reports into compact index pages.
+    """Merges a node's replica reports to reduce the number of records.
 
-    A page is one record that lists the replicas of all images whose ID prefix
-    matches. Not thread-safe: only the image watcher's thread may use it.
+    A replica report is a record that tells all sites how much of one image a
+    node stores. Reports are merged into pages: single records that list the
+    replicas of all images with a given ID prefix. Not thread-safe: only the
+    image watcher's thread may use it.
 
     :param node: name of this node. If empty, no pages are written, and only
-        the reports that other nodes have compacted are dropped.
+        the reports that other nodes have merged are dropped.
     """
 
     def __init__(self, records: SiteRecords, node: str):

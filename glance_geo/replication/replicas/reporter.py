@@ -63,11 +63,14 @@ class ReplicaReporter:
         return report_id(image, self._owner)
 
     def publish(self, report: dict[str, Any]) -> None:
-        """Write a replica report to the record store, if it changed
-        significantly.
+        """Tell all sites how much of an image this node stores.
 
-        Progress updates and state changes are rate-limited. A deferred report
-        is written by a later ``flush``.
+        The report is written to the replicated record store only if it changed
+        significantly. Progress updates and state changes are rate-limited. A
+        deferred report is written by a later ``flush``.
+
+        :param report: the image ID, chunk counts and download state of the
+            replica
         """
         image = report['image']
         before, since = self._deferred.pop(image, None), time.monotonic()
@@ -146,8 +149,10 @@ class ReplicaReporter:
         )
 
     def flush(self) -> None:
-        """Write the deferred replica reports that the rate limit now
-        allows.
+        """Publish the replica updates that a rate limit had deferred.
+
+        Each update tells all sites how much of an image this node stores.
+        Updates that the limit still does not allow remain deferred.
         """
         for urgency, report, _ in list(self._deferred.values()):
             if self._limiter.has_token(_RESERVED_TOKENS[urgency]):

@@ -167,8 +167,10 @@ class ReplicaService:
         )
 
     def start(self) -> None:
-        """Start the IPFS probes, the image watcher and its controllers'
-        workers.
+        """Start the background threads that manage this node's image data.
+
+        They probe the health of IPFS nodes, watch for metadata changes, and
+        act on those changes, for example by downloading images.
         """
         self.ipfs.start()
         self.watcher.start()

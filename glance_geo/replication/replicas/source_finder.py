@@ -242,11 +242,13 @@ class SourceFinder:
         manifest: bytes,
         copy_by: Callable[[str], str | None],
     ) -> None:
-        """Raise an error if other pulls saturate the links to all known
-        sources.
+        """Defer an image download if the links to all its sources are busy.
 
-        :param copy_by: returns the ID of the image whose pull saturates the
-            link to a site, or None
+        A link is busy if the download of another image uses up its bandwidth
+        limit.
+
+        :param copy_by: given a site name, returns the ID of the image whose
+            download saturates the link to that site, or None
         :raises FetchDeferred: the message names the image to wait for
         """
         rank = self._rank(image_info, manifest)

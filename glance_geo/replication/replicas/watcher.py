@@ -95,7 +95,11 @@ class ImageWatcher:
 
     @property
     def workers(self) -> Sequence[Worker]:
-        """The workers of all controllers, followed by the watcher's own."""
+        """The background workers that act on and detect record changes.
+
+        Those of the components that this watcher notifies come first, followed
+        by the watcher's own.
+        """
         return [
             *(
                 worker
@@ -142,7 +146,10 @@ class ImageWatcher:
         return _DUE_SECONDS
 
     def run_once(self) -> int:
-        """Notify the controllers of all records changed since the last call.
+        """Notify the registered components of newly changed records.
+
+        Covers the image, site, placement and replica records that changed
+        since the last call.
 
         :returns: the number of image records processed
         """

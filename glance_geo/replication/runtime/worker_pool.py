@@ -50,11 +50,11 @@ class WorkerPool:
         return PooledWorker(self, name, run_once)
 
     def schedule(self, worker: 'PooledWorker', seconds: float) -> None:
-        """Schedule a worker to run in ``seconds``, unless it is already due
-        earlier.
+        """Schedule a worker to run in ``seconds``, unless it is due earlier.
 
-        A worker whose ``may_hang`` flag has changed is always rescheduled,
-        because it belongs in the other queue.
+        The pool has a separate queue for workers that may block for a long
+        time. A worker whose ``may_hang`` flag has changed is therefore always
+        rescheduled, to move it to the right queue.
         """
         due_at = time.monotonic() + seconds
         with self._changed:

@@ -80,7 +80,10 @@ class SimilarImage(NamedTuple):
 
 
 class DeltaBaseFinder:
-    """Finds similar local images to use as delta bases. Thread-safe.
+    """Finds local images that resemble an image being downloaded.
+
+    A sender that also has such an image (a delta base) can save bandwidth by
+    sending chunks as differences from it. Thread-safe.
 
     Both callbacks take an image ID and a manifest hash, and raise
     ``ImageDataUnavailable`` if the image no longer exists.
@@ -191,13 +194,15 @@ def _names(view: ChunkView) -> Iterator[list[bytes]]:
 
 
 class DeltaBaseSelector:
-    """Provides the delta bases for one image download. Thread-safe.
+    """Chooses reference images for the delta compression of one download.
 
-    The search runs in a background thread, and is repeated with backoff until
-    it has a result.
+    A reference image (delta base) is a similar local image. A sender that also
+    has it can send chunks as differences from it. The search for such images
+    runs in a background thread, and is repeated with backoff until it has a
+    result. Thread-safe.
 
     :param find: searches for similar local images
-    :param open: opens a local replica as a delta base
+    :param open: opens a local replica as a reference image
     """
 
     def __init__(

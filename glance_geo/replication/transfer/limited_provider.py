@@ -75,9 +75,11 @@ class LimitedProvider:
     def first_request(
         self, request: FirstRequest
     ) -> Iterator[Iterator[bytes]]:
-        """Request a manifest and its first chunks, within the bandwidth
-        limits.
+        """Start reading an image in one round trip, within bandwidth limits.
 
+        :param request: identifies the image and the byte range to read
+        :returns: a context manager that yields the pieces of the manifest that
+            the read needs first, followed by the first chunks
         :raises UnknownToPeer: the wrapped provider does not support this
             request
         """

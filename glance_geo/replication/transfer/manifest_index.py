@@ -79,16 +79,20 @@ class ManifestTable:
         return map(self.__getitem__, range(len(self)))
 
     def index_at(self, start: int) -> int:
-        """Return the index of the last entry that starts at or before byte
-        ``start``.
+        """Find the manifest entry at which a read of the image must begin.
 
-        The result is 0 if there is no such entry.
+        :param start: byte offset in the image
+        :returns: the index of the last entry that starts at or before that
+            offset; 0 if there is none
         """
         return max(0, bisect.bisect_right(self.starts, start) - 1)
 
     def between(self, start: int, stop: int) -> range:
-        """Return the indexes of the entries needed to read bytes ``start`` to
-        ``stop``.
+        """Find the manifest entries that cover a byte range of the image.
+
+        :param start: offset of the first byte
+        :param stop: offset after the last byte
+        :returns: the indexes of those entries in this list
         """
         return range(
             self.index_at(start), bisect.bisect_left(self.starts, stop)

@@ -53,9 +53,11 @@ class MeasuredProvider:
     def first_request(
         self, request: FirstRequest
     ) -> Iterator['_CountedFrames']:
-        """Request a manifest and its first chunks, counting the received
-        bytes.
+        """Start reading an image in one round trip, counting received bytes.
 
+        :param request: identifies the image and the byte range to read
+        :returns: a context manager that yields the pieces of the manifest that
+            the read needs first, followed by the first chunks
         :raises UnknownToPeer: the wrapped provider does not support this
             request
         """

@@ -112,6 +112,7 @@ class RateLimiter:
     def try_acquire(self, ticket: Ticket, nbytes: int) -> tuple[int, float]:
         """Request bandwidth for a transfer without blocking.
 
+        :param ticket: identifies the transfer, its peer site and its priority
         :returns: (bytes granted, 0), or (0, seconds until the caller should
             retry)
         """
@@ -222,9 +223,13 @@ class RateLimiter:
             self._waited[ticket.priority] += seconds
 
     def record_bytes(self, ticket: Ticket, size: int, granted: int) -> None:
-        """Count transferred bytes, and charge or refund their difference from
-        the grant.
+        """Account for the bytes that a transfer actually sent or received.
 
+        The bytes are added to the statistics. Bandwidth is granted in advance,
+        so any excess is charged to the bandwidth limits, and any unused amount
+        is refunded.
+
+        :param ticket: identifies the transfer, its peer site and its priority
         :param size: bytes actually transferred
         :param granted: bytes that the limiter had granted for them
         """
@@ -250,8 +255,12 @@ class RateLimiter:
                 self._failures[site, reason] += 1
 
     def release(self, ticket: Ticket) -> None:
-        """Release a finished transfer's ticket, and refund its uncollected
-        bandwidth.
+        """Remove a finished transfer from the rate limiter.
+
+        Bandwidth that was set aside for the transfer, but not yet taken by it,
+        becomes available to other transfers.
+
+        :param ticket: the handle with which the transfer requested bandwidth
         """
         with self._lock:
             self._buckets.release(ticket)

@@ -63,10 +63,11 @@ class ReadStats:
                 self._seconds[priority] += self._clock() - started_at
 
     def record_report(self, datagram: bytes) -> bool:
-        """Add a read report from glance-api to the counts of local and missing
-        chunks.
+        """Add one image read by glance-api to the read statistics.
 
-        :returns: False if the datagram is not a read report
+        :param datagram: a message from glance-api with the number of chunks
+            that were already on this node, and the number that were missing
+        :returns: False if the datagram is not such a message
         """
         if len(datagram) != _REPORT.size or not datagram.startswith(_MARK):
             return False

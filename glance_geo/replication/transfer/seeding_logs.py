@@ -15,10 +15,10 @@ _MAX_LOGS = 64
 
 
 class SeedingLogs:
-    """Records which chunks were sent to which peers, for the last 64 requested
-    images.
+    """Records which chunks of each image were sent to which peers.
 
-    Thread-safe.
+    This lets the node refer peers that download the same image to each other.
+    Covers the last 64 requested images. Thread-safe.
 
     :param node: the name of this node
     """
@@ -54,7 +54,9 @@ class SeedingLogs:
         Does nothing unless a peer has recently requested chunks of the
         manifest.
 
-        :param positions: the chunks' positions in the manifest, as bit masks
+        :param positions: the received chunks. Maps the number of a group of 64
+            consecutive manifest entries to a bit mask that selects entries of
+            the group.
         """
         with self._lock:
             seeding_log = self._logs.get(manifest)

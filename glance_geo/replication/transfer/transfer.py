@@ -222,10 +222,12 @@ class Transfer:
     def request_chunks(
         self, waiter: Waiter, positions: ChunkPositions
     ) -> None:
-        """Schedule the download of chunks for a registered waiter, at its
-        priority.
+        """Schedule the download of chunks that a caller is waiting for.
 
-        :param positions: the manifest position of each chunk by name, in order
+        :param waiter: represents the caller and sets the priority; must
+            already be registered with this transfer
+        :param positions: chunk hash -> position of the chunk in the manifest,
+            in the order in which the chunks are needed
         """
         needed = self._enter(positions, self._storing)
         if waiter.is_reader:
@@ -242,12 +244,13 @@ class Transfer:
             self._causes.clear()
 
     def read_ahead_due(self, reader: str, start: int) -> int:
-        """Return how many chunks to consider for read-ahead for a reader.
+        """Return how many chunks to download ahead of a reading client.
 
         :param reader: identifies the client's read
-        :param start: the reader's current byte offset in the image
-        :returns: 0 if enough chunks are already scheduled, or if the reader
-            has not advanced far enough since the last read-ahead
+        :param start: the client's current byte offset in the image
+        :returns: the target number of chunks; 0 if enough are already
+            scheduled, or if the client has not advanced far enough since the
+            last read-ahead
         """
         if start < self._next_scan_at.get(reader, 0):
             return 0
@@ -303,8 +306,9 @@ class Transfer:
         )
 
     def remove_waiter(self, waiter: Waiter) -> None:
-        """Unregister a waiter, and cancel the chunks that no other waiter
-        needs.
+        """Unregister a caller that has stopped waiting for chunks.
+
+        Its outstanding chunks are cancelled unless another caller needs them.
         """
         self._waiters.pop(waiter, None)
         self.schedule.demand.set_reader_window(str(id(waiter)), {})
@@ -325,11 +329,13 @@ class Transfer:
         self._storing.add(name)
 
     def mark_stored(self, names: Collection[bytes]) -> ChunkBitmaps:
-        """Record that chunks are durable, whichever transfer fetched them;
-        notify waiters.
+        """Record that chunks are on disk, and notify the callers awaiting
+        them.
 
-        :returns: the manifest positions of those chunks that this transfer
-            needed
+        :param names: hashes of the chunks, which another image's download may
+            have fetched
+        :returns: the manifest positions, as bit masks, of those chunks that
+            this download needed
         """
         self._storing.difference_update(names)
         if len(self._stored) > _MAX_RECENTLY_STORED:
@@ -345,10 +351,10 @@ class Transfer:
         return positions
 
     def fail(self, error: Exception) -> None:
-        """Abort the transfer, for example on a full disk, and fail all its
-        waiters.
+        """Abort this image download, for example because the disk is full.
 
-        Later callers have to create a new transfer.
+        All callers that are waiting for chunks receive ``error``. Later
+        callers have to create a new transfer.
         """
         self._failure = error
         for waiter in self._waiters:
@@ -361,9 +367,7 @@ class Transfer:
 
     @property
     def is_idle(self) -> bool:
-        """True if the transfer has no waiters and no chunks left to
-        download.
-        """
+        """True if no caller awaits chunks and none are left to download."""
         return not self._waiters and not self.schedule.demand
 
     # -- requests ---------------------------------------------------------

@@ -143,11 +143,13 @@ class ChunkBatchWriter:
                 raise
 
     def unknown(self, project: str, names: Sequence[bytes]) -> list[bytes]:
-        """Return the chunk names that a project does not store yet.
+        """Return the hashes in ``names`` whose chunks still need to be stored.
 
-        The other chunks are reused, which protects them from garbage
-        collection.
+        The other chunks are already in the store. They are marked as reused,
+        which protects them from garbage collection.
 
+        :param project: the project within which the chunks are stored and
+            deduplicated
         :raises StoreFull, StoreUnusable: the store cannot be written
         """
         with self._writing:
