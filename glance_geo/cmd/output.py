@@ -38,12 +38,13 @@ def format_count(count: int, noun: str) -> str:
 
 
 class Column(NamedTuple):
-    """A column of a list, or a field of a single result.
+    """Describes how a command prints one column or field of its result.
 
     :ivar heading: the name in a table
-    :ivar key: the name in all other output formats
+    :ivar key: the name in all other output formats, such as JSON
     :ivar formatter: returns the table text of a value
-    :ivar is_detail: a table omits the column unless ``-c`` selects it
+    :ivar is_detail: a table omits the column unless the ``-c`` option selects
+        it
     """
 
     heading: str
@@ -57,10 +58,11 @@ def _to_key(heading: str) -> str:
 
 
 def to_columns(columns: Iterable[Column | str]) -> list[Column]:
-    """Replace each plain heading with a ``Column``.
+    """Convert the output columns of a command to ``Column`` objects.
 
-    The key of such a column is the heading in lower case, with underscores
-    instead of spaces.
+    A string is used as the column's table heading. Its key, the name in other
+    formats such as JSON, is the heading in lower case, with underscores
+    instead of spaces. ``Column`` objects are returned unchanged.
     """
     return [
         Column(column, _to_key(column)) if isinstance(column, str) else column
@@ -254,7 +256,13 @@ class Lister(_ResultCommand, lister.Lister):
         columns: Sequence[Column | str],
         rows: Iterable[Sequence[Any]],
     ) -> str:
-        """Return the command's output for some rows instead of printing it."""
+        """Format rows as the command would print them, and return the text.
+
+        :param parsed_args: the command-line options, which select the output
+            format
+        :param columns: the column definitions or plain headings
+        :param rows: the raw values of each row, in the order of ``columns``
+        """
         stdout, self.app.stdout = self.app.stdout, io.StringIO()
         try:
             self.produce_output(parsed_args, columns, rows)

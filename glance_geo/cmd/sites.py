@@ -181,7 +181,12 @@ class SiteResume(output.ShowOne):
 
 
 def add_export_argument(parser):
-    """Add ``--export``, the file for records that only this site has."""
+    """Add the ``--export`` option to a command that replaces metadata.
+
+    The option names a file in which the command saves the records that only
+    this site has, before it replaces the site's metadata with a copy from
+    another site.
+    """
     parser.add_argument(
         '--export',
         metavar='FILE',

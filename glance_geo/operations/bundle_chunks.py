@@ -52,7 +52,11 @@ class ImportCandidate:
 
     @property
     def key(self) -> tuple[str, bytes]:
-        """The (image ID, manifest ID) of the replica in the chunk store."""
+        """The key that identifies the image's data in the chunk store.
+
+        The key is (image ID under which the data is stored, hash of the
+        image's manifest).
+        """
         return self.location_image_id, self.entry.manifest
 
 

@@ -128,7 +128,10 @@ def write_atomically(path: Path, pieces: Iterable[bytes]) -> None:
 
 
 def open_file(path: Path) -> IO[bytes]:
-    """Open a file of a bundle for reading, without following a symbolic link.
+    """Safely open a file of an offline transfer bundle for reading.
+
+    A bundle is a directory on an untrusted removable medium, so symbolic links
+    and special files are rejected.
 
     :raises BundleInvalid: the file is missing, unreadable or not a regular
         file
@@ -172,10 +175,14 @@ def read_blocks(file: IO[bytes]) -> Iterator[bytes]:
 
 # -- signed table of contents -------------------------------------------------
 def sign(directory: Path, bundle: Bundle, signer: Signer) -> None:
-    """Complete a bundle by writing its signed table of contents.
+    """Complete an offline transfer bundle by writing its signed contents.
 
-    A directory without this file is not a valid bundle.
+    A bundle is a directory that carries data to another site on removable
+    media. It is valid only after this function has written its signed table of
+    contents.
 
+    :param bundle: the table of contents
+    :param signer: signs with this site's key
     :raises ConfigurationInvalid: the site's key cannot sign, or the bundle
         lists too many images
     """
@@ -183,8 +190,13 @@ def sign(directory: Path, bundle: Bundle, signer: Signer) -> None:
 
 
 def encode_signed(bundle: Bundle, signer: Signer) -> bytes:
-    """Serialize a bundle's table of contents, and sign it with the site's key.
+    """Serialize and sign an offline transfer bundle's table of contents.
 
+    A bundle is a directory that carries data to another site on removable
+    media.
+
+    :param bundle: the table of contents
+    :param signer: signs with this site's key
     :raises ConfigurationInvalid: the site's key cannot sign, or the bundle
         lists too many images
     """
@@ -218,9 +230,11 @@ def encode_signed(bundle: Bundle, signer: Signer) -> bytes:
 
 
 def read(directory: Path, signer: Signer) -> tuple[Bundle, Certificate]:
-    """Read and verify a bundle's table of contents.
+    """Read and verify an offline transfer bundle's table of contents.
 
-    :param signer: this site's signer, which knows the trusted CAs
+    :param directory: the bundle, which another site wrote to a removable
+        medium
+    :param signer: verifies the signature against the CAs that this site trusts
     :returns: the table of contents, and the certificate of the site that
         signed it
     :raises BundleInvalid: the bundle is missing, incomplete or damaged
@@ -326,13 +340,15 @@ def write_records(directory: Path, encoded: Iterable[bytes]) -> bytes:
 
 
 def read_records(directory: Path, digest: bytes) -> IO[bytes]:
-    """Copy a bundle's records to a temporary file, verify the copy and return
-    it.
+    """Return a verified copy of an offline transfer bundle's metadata.
 
-    The copy is needed because an untrusted medium could return different data
-    on a second read.
+    The bundle's file of metadata records is copied to a temporary file,
+    because an untrusted medium could return different data on a second read.
 
-    :param digest: expected BLAKE3 hash, from the signed table of contents
+    :param directory: the bundle, which another site wrote to a removable
+        medium
+    :param digest: expected BLAKE3 hash, from the bundle's signed table of
+        contents
     :raises BundleInvalid: the file is unreadable or does not match the hash
     :raises DiskFull: the directory for temporary files is full
     """
@@ -355,8 +371,9 @@ def read_records(directory: Path, digest: bytes) -> IO[bytes]:
 
 
 def iter_records(file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the encoded records of a bundle's records file, from its start.
+    """Yield the serialized metadata records of an offline transfer bundle.
 
+    :param file: the bundle's metadata file, which is read from its start
     :raises Unreachable: the file is truncated
     :raises PeerMisbehaved: the file is damaged
     """
@@ -388,7 +405,10 @@ def write_chunks(
 
 
 class ChunkFile:
-    """Reads one chunk file of a bundle. Use it as a context manager.
+    """Reads one file of chunks from an offline transfer bundle.
+
+    A bundle is a directory that carries data to another site on removable
+    media. Use the reader as a context manager.
 
     :ivar names: content hashes of the chunks in the file
     :raises BundleInvalid: the file is missing, or its header is invalid
@@ -435,10 +455,10 @@ class ChunkFile:
             ) from error
 
     def chunks(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield (name, data) for each chunk, after verifying its hash.
+        """Yield (content hash, verified data) for each chunk in the file.
 
-        Chunks that were damaged at the source site are skipped. The file can
-        be iterated only once.
+        Chunks that were damaged at the site that wrote the file are skipped.
+        The file can be iterated only once.
 
         :raises BundleInvalid: the rest of the file is damaged or unreadable
         """

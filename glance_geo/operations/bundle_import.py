@@ -60,7 +60,10 @@ class ImportTarget:
 
 @dataclasses.dataclass(frozen=True)
 class BundleImportResult:
-    """The result of importing a bundle, or the prediction of a dry run.
+    """The actual or predicted result of importing a bundle.
+
+    A bundle is a directory that carries metadata and image data between sites
+    on removable media. A dry run returns a prediction.
 
     :ivar source_site: the site that created the bundle
     :ivar made: creation time of the bundle, formatted for display
@@ -89,11 +92,16 @@ class BundleImportResult:
 
 @dataclasses.dataclass(frozen=True)
 class VerifiedBundle:
-    """A bundle whose signature and destination have been verified for import.
+    """An offline transfer bundle that this site may import.
 
+    A bundle is a directory that carries metadata and image data between sites
+    on removable media. Its signature and destination site have been verified.
+
+    :ivar bundle: the bundle's table of contents
     :ivar source_site: the site that created the bundle
-    :ivar records: verified copy of the records file; None if the bundle has no
-        records because the metadata backend replicates them
+    :ivar records: verified copy of the bundle's metadata file; None if the
+        bundle has no metadata records because the metadata backend replicates
+        them
     """
 
     directory: Path
@@ -108,10 +116,15 @@ def open_bundle(
     signer: Signer,
     check: Callable[[Certificate], object],
 ) -> VerifiedBundle:
-    """Open the bundle in a directory, and verify that this site may import it.
+    """Open an offline transfer bundle, and verify that it may be imported.
 
-    :param check: raises an error unless the certificate belongs to a member
-        site
+    :param directory: the bundle, which another site wrote to a removable
+        medium
+    :param node: the importing node, whose site must be the bundle's
+        destination
+    :param signer: verifies the bundle's signature against the trusted CAs
+    :param check: raises an error unless the signing certificate belongs to a
+        member site
     :raises BundleInvalid: the bundle is missing, damaged or for another site
     :raises PeerRefused, SiteRetired: the source site is not a member
     :raises SiteStale: this site's metadata is stale

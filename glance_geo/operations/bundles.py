@@ -94,13 +94,14 @@ class BundleBuilder:
         extra_images: Collection[str] = (),
         inventory: SiteInventory | None = None,
     ) -> MissingChunks:
-        """Determine which chunks the destination site of a bundle is missing.
+        """Determine which chunks an offline transfer to a site must carry.
 
         :param site: name of the destination site
         :param extra_images: IDs of images to include in addition to those that
             the placement policy requires there
         :param inventory: the destination's list of its chunks; None to rely on
-            its latest replica reports
+            the replicas that the destination last reported in the metadata
+        :returns: the chunks that the destination is missing
         :raises ConfigurationInvalid: the site is unknown, or an extra image is
             not allowed there
         :raises SiteRetired: the destination site was retired
@@ -123,12 +124,15 @@ class BundleBuilder:
         source: ChunkSource,
         progress: ProgressReporter = ignore_progress,
     ) -> dict[str, str]:
-        """Download the images that a bundle needs and this node lacks.
+        """Download images to this node so that it can export them offline.
 
-        Call ``BundleBuilder.plan`` again afterwards to include them in the
-        bundle. Safe to run again.
+        A bundle, the directory that carries data to another site on removable
+        media, can contain only data that this node has. Call
+        ``BundleBuilder.plan`` again afterwards to include the downloaded
+        images. Safe to run again.
 
-        :param missing: the planned contents of the bundle
+        :param missing: the planned contents of the bundle, which name the
+            images that are incomplete on this node
         :param source: provides the chunks from other nodes
         :returns: image ID -> error message for each download that failed
         """

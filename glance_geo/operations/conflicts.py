@@ -115,8 +115,12 @@ def resolve(
     field: str,
     resolution: KeepValue | SetValue,
 ) -> None:
-    """Resolve a conflict with a write that replicates to every site.
+    """Choose the value of a field that several sites wrote concurrently.
 
+    The choice is a new write that replicates to every site.
+
+    :param kind: type of the record, such as ``image``
+    :param id: ID of the record
     :param field: field name as users see it
     :param resolution: the value to keep or to set
     :raises ConfigurationInvalid: the record, the conflict or the chosen value

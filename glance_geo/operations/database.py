@@ -65,9 +65,14 @@ def plan(
 
 
 def apply(engine: Any, steps: Sequence[Step]) -> list[Step]:
-    """Execute the steps that need no CockroachDB licence, and return them.
+    """Run SQL statements that distribute a database across regions.
 
-    Safe to run again.
+    Statements that need a CockroachDB licence are skipped. Safe to run again.
+
+    :param engine: SQLAlchemy engine of the CockroachDB database
+    :param steps: the planned statements, each marked with whether it needs a
+        licence
+    :returns: the steps that were executed
     """
     free = [step for step in steps if not step.licensed]
     for step in free:

@@ -153,12 +153,14 @@ def get_status(
     record: Record,
     configured_sites: Iterable[str],
 ) -> ImageReplicationStatus:
-    """Return the replication status at all sites of the image in a record.
+    """Return the state of an image's replica at every site.
 
-    If the agent is unreachable, the result is based on the stored replica
-    reports.
+    The agent supplies live download progress. If the agent is unreachable, the
+    result is based on the progress that the nodes last stored in the metadata.
 
-    :param configured_sites: sites that count as members even without a record
+    :param record: the image's metadata record
+    :param configured_sites: sites from the configuration, which count as
+        cluster members even if they have no metadata record yet
     """
     live, unreachable_sites, agent_error, missing = [], set(), None, None
     try:

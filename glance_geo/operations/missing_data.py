@@ -81,11 +81,13 @@ class _PlannedManifest:
 
 
 class MissingChunks:
-    """The chunks that remain to be written to a bundle for another site.
+    """The chunks that remain to be written to an offline transfer bundle.
 
-    The set starts with all local chunks of the images. Call the ``exclude_*``
-    methods for the data that the site has, then ``finalize``, and then consume
-    the chunks with ``pop_manifest_chunks`` and ``pop_data_chunks``.
+    A bundle is a directory that carries data to another site on removable
+    media. The set starts with all local chunks of ``images``. Call the
+    ``exclude_*`` methods for the data that the destination site has, then
+    ``finalize``, and then consume the chunks with ``pop_manifest_chunks`` and
+    ``pop_data_chunks``.
 
     :ivar remaining_bytes: stored size of the remaining chunks; set by
         ``finalize``
@@ -132,10 +134,12 @@ class MissingChunks:
 
     # -- excluding the data that the site has -----------------------------
     def exclude_images(self, complete_images: Iterable[ImageInfo]) -> None:
-        """Exclude the chunks of images that the destination site has
-        completely.
+        """Omit the chunks of some images from an offline transfer to a site.
 
-        An image has no effect if its manifest is not available on this node.
+        An image is ignored if its manifest is not available on this node.
+
+        :param complete_images: the images of which the destination site
+            already has a complete replica
         """
         for image_info in complete_images if self._by_project else ():
             project = chunk_project(image_info, site_wide=False)
@@ -148,8 +152,10 @@ class MissingChunks:
                     self._exclude(project, names)
 
     def exclude_inventory(self, inventory: SiteInventory) -> None:
-        """Exclude the chunks that the destination site lists in its inventory
-        file.
+        """Omit from an offline transfer the chunks that its destination has.
+
+        :param inventory: the file in which the destination site listed its
+            chunks
         """
         for project, names in inventory.chunks():
             self._exclude(project, names)
@@ -165,12 +171,14 @@ class MissingChunks:
 
     # -- consuming the remaining chunks -----------------------------------
     def finalize(self) -> None:
-        """Compute the final set of chunks to write to the bundle.
+        """Compute the final set of chunks for an offline transfer to a site.
 
         Call this after excluding the data that the destination site already
         has. The chunks, which were tracked per project until now, are merged
         into one set, so that each is written once. Also sets
-        ``remaining_bytes`` and ``unavailable``. Safe to call again.
+        ``remaining_bytes`` (their stored size) and ``unavailable`` (the images
+        that are complete neither at the destination nor on this node). Safe to
+        call again.
         """
         for image, project, manifest in self._partial:
             if manifest in self._by_project[project]:
@@ -190,17 +198,16 @@ class MissingChunks:
 
     @property
     def images(self) -> list[BundleImage]:
-        """The images to list in the bundle, including those with no missing
-        chunks.
+        """The images to list in an offline transfer's table of contents.
 
-        The destination may have all chunks of an image without having a
-        replica of it.
+        Images with no missing chunks are included, because the destination
+        site may have all chunks of an image without having a replica of it.
         """
         return [manifest.entry for manifest in self._manifests]
 
     @property
     def count(self) -> int:
-        """The number of chunks that remain to be written to the bundle."""
+        """The number of chunks still to be written for an offline transfer."""
         return len(self._remaining)
 
     def fit(self, free_bytes: int) -> list[str]:
@@ -233,8 +240,13 @@ class MissingChunks:
         return omitted
 
     def find_images_using(self, names: Set[bytes]) -> Iterator[str]:
-        """Yield the IDs of the bundle's images that use any of the named
-        chunks.
+        """Find the images of an offline transfer that use any of some chunks.
+
+        An image whose manifest cannot be read completely also counts as a
+        match.
+
+        :param names: the chunks' content hashes
+        :returns: an iterator over the image IDs
         """
         for manifest in self._manifests if names else ():
             if any(
@@ -244,14 +256,16 @@ class MissingChunks:
                 yield manifest.entry.image
 
     def contains_all(self, names: Iterable[bytes]) -> bool:
-        """Return True if the bundle still needs every one of the given chunks.
+        """Return True if an offline transfer still needs all the given chunks.
 
         :param names: the chunks' content hashes
         """
         return all(name in self._remaining for name in names)
 
     def mark_written(self, names: Iterable[bytes]) -> int:
-        """Record that chunks are already in the bundle and need no writing.
+        """Record that chunks of an offline transfer are already on the medium.
+
+        The chunks are removed from the set that remains to be written.
 
         :param names: the chunks' content hashes
         :returns: the size of those chunks in the chunk store, in bytes
@@ -267,18 +281,20 @@ class MissingChunks:
         return stored is not None
 
     def pop_manifest_chunks(self) -> Iterator[ChunkHandle]:
-        """Yield the manifest chunks that remain to be written to the bundle.
+        """Yield the manifest chunks that an offline transfer still needs.
 
         These chunks contain pieces of the images' manifests instead of image
-        data. Each yielded chunk is removed from the set of missing chunks.
+        data. Each yielded chunk is removed from the set that remains to be
+        written to the removable medium.
         """
         for view, names in self._walk():
             yield from self._pop_all(view, names[:1])
 
     def pop_data_chunks(self) -> Iterator[ChunkHandle]:
-        """Yield the image data chunks that remain to be written to the bundle.
+        """Yield the image data chunks that an offline transfer still needs.
 
-        Each yielded chunk is removed from the set of missing chunks.
+        Each yielded chunk is removed from the set that remains to be written
+        to the removable medium.
         """
         for view, names in self._walk():
             yield from self._pop_all(view, names[1:])

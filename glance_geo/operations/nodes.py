@@ -44,10 +44,9 @@ def list_nodes(agent: AgentCalls) -> list[NodeStatus]:
 def remove(
     records: RecordStore, agent: AgentCalls, node: str, force: bool
 ) -> Sequence[SoleReplica]:
-    """Permanently remove a node from this site, and withdraw its replica
-    reports.
+    """Permanently remove a stopped node from this site.
 
-    Safe to run again.
+    The metadata then no longer lists the node's replicas. Safe to run again.
 
     :param force: proceed even if the node may have the only replica of an
         image

@@ -45,9 +45,10 @@ class SiteInventory:
     path: Path
 
     def chunks(self) -> Iterator[tuple[str, list[bytes]]]:
-        """Yield the inventory in batches of (project ID, chunk names).
+        """Yield the chunks that the site had when it wrote this file.
 
-        The project ID is '' for chunks that all projects share.
+        Each item is a batch of (project ID, content hashes of chunks). The
+        project ID is '' for chunks that all projects share.
 
         :raises BundleInvalid: the file is damaged
         """
@@ -117,9 +118,13 @@ def write(
 
 
 def read(path: Path, site: str) -> SiteInventory:
-    """Open an inventory file that ``glance-geo bundle inventory`` wrote.
+    """Open a file in which another site has listed its chunks.
 
-    :param site: the site that the inventory must describe
+    ``glance-geo bundle inventory`` writes the file at a disconnected site, so
+    that an offline transfer to that site can omit the data that is already
+    there.
+
+    :param site: the site that the file must describe
     :raises BundleInvalid: the file is not a valid inventory of that site
     """
     head = next(_frames(path, 0), None)

@@ -59,7 +59,9 @@ class ReadWindow(NamedTuple):
 
     @property
     def names(self) -> list[bytes]:
-        """The hashes of the chunks that this window needs."""
+        """The hashes of the chunks needed to read this byte range of the
+        image.
+        """
         return [extent.name for extent, _, _ in self.pieces if extent.name]
 
 

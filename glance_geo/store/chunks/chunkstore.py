@@ -76,11 +76,12 @@ class ChunkStore(StoreState):
 
     # -- references -------------------------------------------------------
     def add_replica(self, image: str, manifest: bytes, project: str) -> str:
-        """Add a reference for a replica that is being downloaded to this node.
+        """Protect a replica from garbage collection as its download starts.
 
-        The reference protects the replica's chunks from garbage collection. An
-        existing reference is left unchanged.
+        The image is recorded in the store's index as a user of its chunks. An
+        existing record is left unchanged.
 
+        :param manifest: hash of the image's manifest
         :param project: project to deduplicate with; '' for the data that all
             projects share
         :returns: the project under which the replica is stored, which may come
@@ -261,10 +262,10 @@ class ChunkStore(StoreState):
         return counts
 
     def damage_count(self) -> int:
-        """Return a counter that changes whenever a chunk is quarantined or
-        restored.
+        """Return a counter for detecting that cached chunk counts are stale.
 
-        The result is negative if the index has lost the counter.
+        The counter changes whenever a chunk is quarantined or restored. The
+        result is negative if the store's index has lost the counter.
         """
         return self.damaged.changes()
 
@@ -341,7 +342,9 @@ class ChunkStore(StoreState):
     def session(
         self, project: str = '', is_replica: bool = False
     ) -> WriteSession:
-        """Start a write session, which the caller must commit or abort.
+        """Start writing chunks to the store, and return the writer.
+
+        The caller must commit or abort the returned session.
 
         :param project: project to deduplicate with; '' for the data that all
             projects share

@@ -74,13 +74,15 @@ def check_packs_indexed(
 
 
 def reconcile(store: StoreState, thorough: bool = False) -> bool:
-    """Update the index to match the pack files, and return True if it changed.
+    """Update a chunk store's index to match its pack files.
 
     Quarantines chunks in missing or truncated packs, and recovers images that
-    the index has lost. The caller must hold the store's maintenance lock.
+    the index has lost. The caller must hold the store's maintenance lock,
+    which excludes garbage collection and compaction.
 
-    :param thorough: also scan the entire index for invalid chunk locations and
-        lost references
+    :param thorough: also scan the entire index for invalid chunk locations,
+        and for missing records of which images the store must keep
+    :returns: True if the index changed
     :raises StoreUnusable: the directory has packs that the index does not list
     """
     sizes = store.directory.pack_sizes()

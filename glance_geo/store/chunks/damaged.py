@@ -173,10 +173,10 @@ class DamagedChunks:
             )
 
     def changes(self) -> int:
-        """Return a counter that changes whenever a chunk is quarantined or
-        restored.
+        """Return a counter for detecting that cached chunk counts are stale.
 
-        The result is -1 if the index has lost the counter.
+        The counter changes whenever a chunk is quarantined or restored. The
+        result is -1 if the store's index has lost the counter.
         """
         rows = self._index.query("SELECT value FROM meta WHERE key = 'damage'")
         return rows[0][0] if rows and isinstance(rows[0][0], int) else -1

@@ -199,8 +199,11 @@ class StoreDirectory:
             return 0
 
     def free_bytes(self) -> int:
-        """Return the free disk space in bytes minus a 32 MiB reserve; may be
-        negative.
+        """Return the disk space that is available for new data, in bytes.
+
+        The result excludes 32 MiB that stay free so that images can still be
+        deleted when the store is full. It is negative if less than that is
+        free.
         """
         stats = os.statvfs(self.path)
         return stats.f_bavail * stats.f_frsize - RESERVE

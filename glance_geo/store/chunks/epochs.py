@@ -16,11 +16,13 @@ from glance_geo.store.chunks.index import ChunkIndex
 
 
 class Epochs:
-    """Tracks the running write sessions of a chunk store and their start
-    epochs.
+    """Protects the chunks of running writes from garbage collection.
 
-    An epoch is a logical timestamp. Garbage collection keeps every chunk that
-    was stamped at or after the start of the oldest running session.
+    Each upload or download into the chunk store registers as a write session
+    and receives an epoch, which is a logical timestamp. The session stamps the
+    chunks that it writes or reuses with that epoch. Garbage collection keeps
+    every chunk that was stamped at or after the start of the oldest running
+    session.
     """
 
     def __init__(self, index: ChunkIndex):
@@ -51,9 +53,12 @@ class Epochs:
             return epoch
 
     def end(self, session: str) -> None:
-        """Unregister a write session that has finished successfully.
+        """Unregister a write to the chunk store that has succeeded.
 
-        :raises StoreUnusable: the session is no longer registered
+        Garbage collection then no longer keeps chunks on behalf of this write.
+
+        :param session: id of the upload or download that wrote the chunks
+        :raises StoreUnusable: the write is no longer registered
         """
         with self._index.transaction(durable=False) as connection:
             self.end_in_transaction(connection, session)
@@ -80,11 +85,14 @@ class Epochs:
     def end_in_transaction(
         self, connection: sqlite3.Connection, session: str
     ) -> None:
-        """Unregister a write session inside the transaction that commits its
-        data.
+        """Unregister a write to the chunk store as part of its commit.
 
-        :raises StoreUnusable: the session is no longer registered, so its
-            chunks may have been garbage-collected
+        Garbage collection then no longer keeps chunks on behalf of this write.
+
+        :param connection: the transaction that commits the written data
+        :param session: id of the upload or download that wrote the chunks
+        :raises StoreUnusable: the write is no longer registered, so its chunks
+            may have been garbage-collected
         """
         if not connection.execute(
             'DELETE FROM sessions WHERE id = ?', (session,)

@@ -130,8 +130,9 @@ class ChunkIndex(IndexDatabase):
     def register(self, file: str, session: str = '') -> None:
         """Durably add a pack to the index, before its file is created.
 
-        :param session: id of the write session that appends to the pack, if
-            any
+        :param file: the pack's file name, without suffix
+        :param session: id of the upload or download that appends to the pack,
+            if any
         """
         with self.transaction() as connection:
             self.insert_pack(connection, file)
@@ -171,8 +172,10 @@ class ChunkIndex(IndexDatabase):
             )
 
     def active_packs(self) -> list[tuple[str, int]]:
-        """Return (file name, indexed bytes) of each pack that a session is
-        writing.
+        """List the packs to which running uploads and downloads append.
+
+        :returns: for each pack, its file name and the number of its bytes that
+            the index covers so far
         """
         return self.query(
             'SELECT file, entered FROM sessions JOIN packs USING (file)'

@@ -38,10 +38,11 @@ def read_entry(descriptor: int, entry: PackEntry) -> bytes | None:
 
 
 class PackInventory:
-    """Maps chunk hashes to the first added pack file in which the chunk is
-    intact.
+    """Finds the pack files that hold intact copies of an image's chunks.
 
-    The map is a temporary SQLite database, because it grows with the store.
+    The caller adds pack files one by one. Each chunk hash is mapped to the
+    first of those files in which the chunk is intact. The map is a temporary
+    SQLite database, because it grows with the store.
     """
 
     def __init__(self) -> None:
@@ -78,8 +79,12 @@ class PackInventory:
             )
 
     def sources(self, name: bytes) -> ManifestPacks:
-        """Return the packs that contain the manifest with hash ``name`` and
-        its chunks.
+        """Return the pack files that are needed to restore one image.
+
+        These packs contain the image's manifest and its chunks. The result
+        also says whether every chunk was found.
+
+        :param name: hash of the image's manifest
         """
         files = set(map(self._file_of, self._chunks(name)))
         return ManifestPacks(frozenset(filter(None, files)), None not in files)

@@ -15,11 +15,12 @@ _REUSE_BELOW_BYTES = 1024 * 1024
 
 
 class OpenPacks:
-    """A per-process pool of packs that finished write sessions left open.
+    """A per-process pool of open pack files that later writes append to.
 
-    Reusing them lets small images share a pack, and saves most uploads from
-    durably registering and creating a file. Pooled packs stay locked, so other
-    processes treat them as being written and do not garbage-collect them.
+    A finished upload or download leaves its pack here. Reusing packs lets
+    small images share a pack, and saves most uploads from durably registering
+    and creating a file. Pooled packs stay locked, so other processes treat
+    them as being written and do not garbage-collect them.
     """
 
     def __init__(self, index: ChunkIndex):
@@ -38,8 +39,9 @@ class OpenPacks:
                 yield pool.pop()
 
     def acquire(self) -> PackWriter | None:
-        """Remove a pack from the pool for the caller to append to; None if
-        there is none.
+        """Take an open pack file from the pool, to append chunks to it.
+
+        :returns: None if the pool has no usable pack
         """
         for pack in self._drain():
             # Appending would hide that the file was truncated, or that an
@@ -53,8 +55,11 @@ class OpenPacks:
         return None
 
     def release(self, pack: PackWriter) -> None:
-        """Return a fully synced and indexed pack to the pool, or close it if
-        it has reached 1 MiB.
+        """Keep a pack file open so that a later write can append to it.
+
+        A pack that has reached 1 MiB is closed instead.
+
+        :param pack: a pack whose chunks are all synced to disk and indexed
         """
         if pack.size < _REUSE_BELOW_BYTES:
             self._pool.get().append(pack)

@@ -552,8 +552,10 @@ class References:
             )
 
     def leases(self) -> list[tuple[str, bytes, str, int]]:
-        """Return (image id, manifest hash, lessee node, Unix time granted) of
-        each lease.
+        """List the replicas that this node has promised other nodes to keep.
+
+        :returns: for each lease, (image id, manifest hash, node that received
+            the promise, Unix time granted)
         """
         return self._index.query(
             'SELECT image, manifest, node, granted FROM leases'

@@ -60,8 +60,10 @@ class LRUCache(Generic[Value]):
 
 
 class StoreState:
-    """An opened chunk store: its directory, index, references and space
-    accounting.
+    """The state that all operations on an opened chunk store share.
+
+    It comprises the directory, the chunk index, the records of which images
+    must be kept, and the space accounting.
 
     :param owner: identifies the store and node that may use the directory; ''
         skips the check
@@ -138,8 +140,12 @@ class StoreState:
         )
 
     def capacity(self) -> Capacity:
-        """Return the store's used bytes, maximum size and reserve for
-        uploads.
+        """Return the space usage and the limits of the store, in bytes.
+
+        The result has the used space, the maximum size, the space that only
+        uploads may use, and the size of the replicas that are waiting for free
+        space. The maximum is what the disk can hold, or the configured limit
+        if that is lower.
         """
         used = self.used_bytes()
         max_bytes = used + max(0, self.directory.free_bytes())

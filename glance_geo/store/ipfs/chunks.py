@@ -38,9 +38,9 @@ _FETCH_PIN = f'{PIN} fetch'
 class IPFSChunkPublisher:
     """Makes the chunks of local images available to peers through IPFS.
 
-    :param refs: the persistent list of pinned content, in which each published
-        image is recorded with its manifest hash (in hex, in the ``nonce``
-        field)
+    :param refs: the persistent list of the IPFS content that is pinned for
+        each image. The publisher records each published image there, and
+        stores the hexadecimal manifest hash in the entry's ``nonce`` field.
     """
 
     def __init__(self, node: IPFSNode, refs: PinReferences):
@@ -163,11 +163,11 @@ class IPFSChunkPublisher:
                 self._refs.unpin(ref)
 
     def repair(self) -> None:
-        """Restore missing pins, and remove the pins that interrupted downloads
-        left.
+        """Repair the IPFS pins of the images that this node offers to peers.
 
-        An image whose blocks are lost is withdrawn, so that it is published
-        again.
+        Missing pins are restored, and the pins that interrupted downloads left
+        are removed. An image whose IPFS blocks are lost is no longer recorded
+        as published, so that it is copied into IPFS again.
         """
         for cid, name in self._node.pins().items():
             if name == _FETCH_PIN and cid not in FETCHING:

@@ -185,7 +185,7 @@ class PinReferences:
         self._node.unlink(f'{self._requests_dir}/{self._name(ref)}')
 
     def release(self, cid: str) -> None:
-        """Unpin a file, unless an image still references it."""
+        """Unpin an IPFS file, unless an image of this store still needs it."""
         if self._is_referenced(cid):
             return
         self._node.unpin(cids.parse(cid))

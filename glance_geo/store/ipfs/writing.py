@@ -122,9 +122,10 @@ def write(
     hashing_algo: str,
     verifier: Any = None,
 ) -> IPFSUploadResult:
-    """Upload an image into IPFS, verify and pin the file, and add a reference
-    to it.
+    """Upload an image into IPFS, and verify and pin the resulting file.
 
+    :param refs: the persistent list of the IPFS files that images need; the
+        new file is added to it, so that the file stays pinned
     :param nonce: distinguishes this upload from others of the same image
     :param size: declared size in bytes; 0 if unknown
     :param hashing_algo: ``hashlib`` name of Glance's multihash algorithm
