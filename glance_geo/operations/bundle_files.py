@@ -224,7 +224,9 @@ def encode_signed(bundle: Bundle, signer: Signer) -> bytes:
     data = framing.pack([body, *signature])
     if len(data) > _BUNDLE_MAXIMUM:
         raise errors.ConfigurationInvalid(
-            f'{len(bundle.images)} images are too many for one bundle'
+            f'cannot create the bundle: {len(bundle.images)} images are too '
+            'many for one bundle, whose table of contents is limited to '
+            f'{units.size(_BUNDLE_MAXIMUM)}; select fewer images'
         )
     return data
 
@@ -256,7 +258,7 @@ def read(directory: Path, signer: Signer) -> tuple[Bundle, Certificate]:
         envelope = framing.unpack(data, _BUNDLE_MAXIMUM)
         body, certificate, signature = envelope
         if not all(isinstance(part, bytes) for part in envelope):
-            raise ValueError('it is not a signed bundle')
+            raise ValueError('the file is not a signed bundle')
         # Verify the signature before parsing the body.
         signer_certificate = signer.verify(
             _PURPOSE + body, Signed(certificate, signature)
@@ -279,7 +281,10 @@ def read(directory: Path, signer: Signer) -> tuple[Bundle, Certificate]:
 
 def _parse_bundle(document: Mapping[str, Any]) -> Bundle:
     if document['format'] != _FORMAT:
-        raise ValueError('unsupported bundle format')
+        raise ValueError(
+            'unsupported bundle format: this release reads only format '
+            f'{_FORMAT}'
+        )
     images, manifests, stored = (
         document[name] for name in ('images', 'manifests', 'stored')
     )
@@ -297,7 +302,7 @@ def _parse_bundle(document: Mapping[str, Any]) -> Bundle:
         )
         and all(map(fields.is_count, (*stored, *document['files'].values())))
     ):
-        raise ValueError('the table of contents has invalid fields')
+        raise ValueError("the bundle's table of contents has invalid fields")
     # fail now, not when it is displayed after the import
     units.moment(document['made'])
     for name in document['files']:

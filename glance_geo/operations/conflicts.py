@@ -171,8 +171,9 @@ def _make_change(
     }
     if resolution.site not in written:
         raise errors.ConfigurationInvalid(
-            f'no value of {name} was written at site {resolution.site}; '
-            'sites: ' + ', '.join(sorted(written))
+            f'cannot resolve the conflict: no value of {name} was written at '
+            f'site {resolution.site}; choose one of these sites: '
+            + ', '.join(sorted(written))
         )
     return {field: written[resolution.site]}
 

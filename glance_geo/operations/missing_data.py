@@ -65,8 +65,8 @@ def find_images(
             needed.append(image_info)
     if unmatched:
         raise errors.ConfigurationInvalid(
-            f'image {min(unmatched)} is not active, or has no data in a chunk '
-            'store'
+            f'cannot select image {min(unmatched)}: it is not active, or has '
+            'no data in a chunk store; check it with "glance-geo image list"'
         )
     return needed, complete_images
 

@@ -61,7 +61,8 @@ def remove(
         )
     if nodes[node].state in ('leader', 'running'):
         raise errors.PeerRefused(
-            f'node {node} is running: stop its agent first'
+            f'cannot remove node {node} while it is running: stop its agent '
+            'first'
         )
     lost = _find_sole_replicas(records, node, force)
     if lost and not force:

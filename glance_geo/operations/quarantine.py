@@ -150,7 +150,8 @@ def restore(records: RecordStore, id: str) -> Record:
     validation.check_record(record)
     if index_terms.deletion_time(record) is not None:
         raise errors.RecordInvalid(
-            f'{entry.key} is a deletion: there is nothing to restore'
+            f'cannot restore {entry.key}: the quarantined record is a '
+            'deletion marker, so there is nothing to restore'
         )
     target, extra = _choose_target(records, record)
 

@@ -59,7 +59,11 @@ class SiteInventory:
                 else (None, None)
             )
             if not (isinstance(project, str) and isinstance(names, bytes)):
-                raise errors.BundleInvalid(f'{self.path} is damaged')
+                raise errors.BundleInvalid(
+                    f'the inventory {self.path} is damaged: its chunk list '
+                    'is malformed; write a new one with "glance-geo bundle '
+                    'inventory"'
+                )
             yield (
                 project,
                 [

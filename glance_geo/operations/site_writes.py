@@ -50,7 +50,9 @@ def find(
     without = sorted(set(keys) - {row.key for row in writes})
     if without:
         raise errors.ConfigurationInvalid(
-            f'site {site} has no remaining writes in {", ".join(without)}'
+            f'site {site} has no remaining writes in the specified records '
+            f'{", ".join(without)}: check the record keys, or omit these '
+            'records'
         )
     return writes
 

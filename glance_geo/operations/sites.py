@@ -295,8 +295,9 @@ def bootstrap_from(
     """
     if records.replicates:
         raise errors.ConfigurationInvalid(
-            'metadata_backend has its own replication: there is nothing to '
-            'bootstrap'
+            'cannot bootstrap this site: the database in [glance_geo] '
+            'metadata_backend replicates the metadata between sites itself, '
+            'so there is nothing to bootstrap'
         )
     unseen: list[Record] = []
 

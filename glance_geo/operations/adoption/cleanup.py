@@ -168,7 +168,9 @@ class OldCopyDeleter:
         if self.old.name == (materialize_store or self.materialized_in):
             raise NotAdopted(
                 AdoptionState.KEPT,
-                f'geo_materialize requires a copy in store {self.old.name}',
+                "the old copy was not deleted, because the image's "
+                'geo_materialize setting requires a copy in store '
+                f'{self.old.name}',
             )
         return record, locations[0]
 

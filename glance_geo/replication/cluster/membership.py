@@ -264,8 +264,8 @@ def admit(records: SiteRecords, site: str, by: str) -> bool:
         since = retired(present)
         if since is None:
             raise errors.PeerRefused(
-                f'site {site} is not retired according to site {by}: to add '
-                'a new site, list it in [glance_geo] peers'
+                f'cannot readmit site {site}: it is not retired according to '
+                f'site {by}; to add a new site, list it in [glance_geo] peers'
             )
         if records.replicates:
             return {'retired': None}
@@ -296,7 +296,8 @@ def revoke(records: SiteRecords, current: Certificate) -> None:
     """
     if records.get('site', current.site) is None:
         raise errors.PeerRefused(
-            f'site {current.site} is unknown at this site'
+            f'cannot revoke the certificates of site {current.site}: it is '
+            'unknown at this site'
         )
     records.update(
         'site',

@@ -154,7 +154,10 @@ def retire(
         site, site_vector or {}, local_vector
     )
     if records.get('site', site) is None:
-        raise errors.PeerRefused(f'site {site} is unknown at this site')
+        raise errors.PeerRefused(
+            f'cannot retire site {site}: it is unknown at site {by}; check '
+            'the name with "glance-geo site list"'
+        )
     lost = find_sole_replicas(records, site, force)
     if not force and (site_vector is None or missing):
         raise errors.PeerRefused(

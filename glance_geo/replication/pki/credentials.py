@@ -202,7 +202,8 @@ class Credentials:
             )
         except (OSError, ValueError) as error:
             raise errors.ConfigurationInvalid(
-                f'[glance_geo] {ca_file}, {cert_file}: {error}'
+                f'[glance_geo] cannot load the certificates in {ca_file}, '
+                f'{cert_file}: {error}'
             ) from error
         certificate = certificates.read(chain[0])
         if certificate.site != self._site:

@@ -163,10 +163,10 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
     )
     if affected_sites and not force:
         raise errors.ConfigurationInvalid(
-            f'{", ".join(affected_sites)} would be locked out, because the '
-            'latest certificate was signed by the replaced CA. Renew it '
-            'with "glance-geo keys renew", or use --force if no such site '
-            'exists any more'
+            f'cannot remove the replaced CA: {", ".join(affected_sites)} '
+            'would be locked out, because the replaced CA signed the latest '
+            'certificate of each. Renew these certificates with "glance-geo '
+            'keys renew", or use --force if no such site exists any more'
         )
     _write(
         directory / 'ca.crt',
@@ -463,7 +463,8 @@ def context(
         tls_context.load_cert_chain(cert_file, key_file)
     except (ssl.SSLError, OSError) as error:
         raise errors.ConfigurationInvalid(
-            f'[glance_geo] {cert_file}, {key_file}: {error}'
+            f'[glance_geo] cannot load the TLS files {ca_file}, {cert_file}, '
+            f'{key_file}: {error}'
         ) from error
     tls_context.verify_mode = ssl.CERT_REQUIRED
     return tls_context

@@ -95,7 +95,8 @@ class Signer:
             trusted.key.verify(signed.signature, _PURPOSE + text, _ALGORITHM)
         except exceptions.InvalidSignature:
             raise errors.PeerRefused(
-                'the signature does not match the message'
+                'the signature does not match the signed data: the data was '
+                'modified after signing, or was signed with another key'
             ) from None
         return trusted.certificate
 

@@ -340,8 +340,9 @@ class Evictor:
             if self._site in shard_set.sites:
                 # Leases on the other sites' shards do not cover this shard.
                 raise errors.ImageDataUnavailable(
-                    f'site {self._site} must keep its shard of image '
-                    f'{image_info.image}'
+                    f'cannot evict image {image_info.image}: it is split '
+                    f'across sites, and site {self._site} must keep its '
+                    'shard (its assigned part of the data)'
                 )
             if decisions.decide(self._records, image_info, self._site).allowed:
                 check_replica_count(image_info, shard_set)
@@ -430,7 +431,8 @@ class Evictor:
         """
         if self._is_draining():
             raise errors.PeerRefused(
-                f'site {self._site} is draining and grants no leases'
+                f'site {self._site} cannot commit to keeping its part of the '
+                'image, because the site is draining and grants no leases'
             )
         return self.shards.grant_lease(site, request)
 

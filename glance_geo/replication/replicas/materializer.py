@@ -58,7 +58,8 @@ class _PendingCopy(NamedTuple):
 
 def _no_glance(image: str, store: str) -> None:
     raise errors.Unreachable(
-        'this agent has no connection to glance-api configured'
+        f'cannot copy image {image} into store {store}: this agent has no '
+        'connection to glance-api configured'
     )
 
 

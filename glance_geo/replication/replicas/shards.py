@@ -275,8 +275,9 @@ class ShardManager:
         image_info = find_by_manifest(self._records.images_of(image), manifest)
         if image_info is None:
             raise errors.PeerRefused(
-                f'the metadata at site {self._site} does not list the '
-                f'requested data of image {image}'
+                f'site {self._site} cannot commit to keeping its shard of '
+                f'image {image}: its metadata does not list the requested '
+                'data'
             )
         shard = Shard(self._site, sites, per_chunk)
         is_verified = wait_for_verification(
@@ -288,7 +289,8 @@ class ShardManager:
             key = stored_id or '', manifest
             if self.is_evicting(key):
                 raise errors.PeerRefused(
-                    f'site {self._site} is evicting part of image {image}'
+                    f'site {self._site} cannot commit to keeping its shard '
+                    f'of image {image}: it is evicting part of the image'
                 )
             present, total, _ = self._store.view(
                 image_info.names, manifest

@@ -49,7 +49,8 @@ def no_stores(url: str, store: str | None) -> None:
     :param store: name of the Glance store that holds the data
     """
     raise errors.StoreUnusable(
-        f'store {store} is not configured for this agent'
+        f'cannot delete image data from store {store}: the store is not '
+        'configured for this agent'
     )
 
 

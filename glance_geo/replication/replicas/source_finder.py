@@ -335,5 +335,5 @@ class SourceFinder:
             raise errors.FetchedByOtherNode(
                 f'the pull of image {image_info.image} is deferred: node '
                 f'{first} fetches it first for all nodes of this site',
-                f'node {first} fetches it first',
+                f'waiting for node {first} to fetch the image first',
             )

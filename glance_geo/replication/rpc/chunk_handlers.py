@@ -333,7 +333,8 @@ class ChunkHandlers:
         image_info = find_by_manifest(self._records.images_of(image), manifest)
         if image_info is None:
             raise errors.PeerRefused(
-                f'site {self._site} has no record of the requested image data'
+                f'site {self._site} cannot send chunks of image {image}: it '
+                'has no record of the requested image data'
             )
         decision = decisions.decide(
             self._records, image_info, site, include_prefetch=False
@@ -370,7 +371,8 @@ def _names_at(
             pass  # no chunk is served from a missing segment
         except IndexError as error:
             raise errors.PeerMisbehaved(
-                'a requested chunk position is outside the manifest'
+                'invalid chunk request: a requested position is outside the '
+                "manifest (the image's list of chunks)"
             ) from error
         named.append((part, bit, name))
     return named

@@ -72,7 +72,9 @@ class DeltaFrameReader:
             return frame[1:]
         if count > deltas.BASES or len(frame) < end:
             raise errors.PeerMisbehaved(
-                'a delta frame is truncated or refers to too many base chunks'
+                'cannot decode a delta-compressed chunk from the peer: the '
+                'frame is truncated or refers to too many base chunks (the '
+                f'limit is {deltas.BASES})'
             )
         return deltas.decode_delta(
             frame[end:],
@@ -88,8 +90,9 @@ class DeltaFrameReader:
             return self._bases[base_number].read(table, index)
         except IndexError as error:
             raise errors.PeerMisbehaved(
-                'a delta refers to a chunk outside the bases named in the '
-                'request'
+                'cannot decode a delta-compressed chunk from the peer: it '
+                'refers to a chunk outside the bases named in the request '
+                '(the images offered for comparison)'
             ) from error
         except (errors.ChunkMissing, errors.StoreUnusable) as error:
             raise errors.DeltaBaseMissing(str(error)) from error

@@ -71,13 +71,17 @@ def unpack(data: bytes, maximum: int = REQUEST_MAXIMUM) -> Any:
     """
     if len(data) > maximum:
         raise errors.PeerMisbehaved(
-            f'the message is too large ({len(data)} bytes)'
+            f'the MessagePack message is too large ({len(data)} bytes); the '
+            f'limit is {maximum} bytes'
         )
     count = itertools.count(1)
 
     def count_container(container: Any) -> Any:
         if next(count) > _CONTAINERS_MAXIMUM:
-            raise ValueError('too many lists and maps')
+            raise ValueError(
+                'the data contains too many lists and maps; the limit is '
+                f'{_CONTAINERS_MAXIMUM} per message'
+            )
         return container
 
     try:
@@ -90,7 +94,7 @@ def unpack(data: bytes, maximum: int = REQUEST_MAXIMUM) -> Any:
         )
     except Exception as error:  # malformed input can raise many types
         raise errors.PeerMisbehaved(
-            f'cannot parse the message: {error}'
+            f'cannot parse the message as MessagePack: {error}'
         ) from error
 
 
@@ -204,7 +208,10 @@ class _Inflated:
                     f'cannot decompress the response stream: {error}'
                 ) from error
             if not data:
-                raise errors.Unreachable('the response stream ended early')
+                raise errors.Unreachable(
+                    'the response stream ended early, before all expected '
+                    'data was read'
+                )
             parts.append(data)
             length -= len(data)
         return b''.join(parts)
@@ -280,7 +287,7 @@ class FrameReader:
             if length > self._maximum:
                 raise errors.PeerMisbehaved(
                     'the response contains a frame that is too large '
-                    f'({length} bytes)'
+                    f'({length} bytes); the limit is {self._maximum} bytes'
                 )
             data = self._inflated.exactly(length)
             if final:
@@ -290,7 +297,10 @@ class FrameReader:
 
     def _check(self, count: int, length: int) -> None:
         if self._no_empty and not length:
-            raise errors.PeerMisbehaved('the response contains an empty frame')
+            raise errors.PeerMisbehaved(
+                'the response is malformed: it contains an empty frame '
+                'where data was expected'
+            )
         if self.max_frames is not None and count > self.max_frames:
             raise errors.PeerMisbehaved(
                 'the response contains more frames than the '

@@ -333,6 +333,7 @@ class PeerHTTPClient:
             body += piece
             if len(body) > maximum:
                 raise errors.PeerMisbehaved(
-                    f'site {self.site}: the response is too long'
+                    f'site {self.site}: the response is too long; the limit '
+                    f'is {maximum} bytes'
                 )
         return bytes(body)

@@ -104,7 +104,8 @@ def _listen(option: str, address: tuple[str, int]) -> socket.socket:
         )
     except OSError as error:
         raise errors.ConfigurationInvalid(
-            f'[glance_geo] {option} = {address[0]}:{address[1]}: {error}'
+            f'[glance_geo] {option} = {address[0]}:{address[1]}: cannot '
+            f'listen on this address: {error}'
         ) from error
 
 
@@ -215,7 +216,8 @@ def serve_local(
         listener.listen(_BACKLOG)
     except OSError as error:
         raise errors.ConfigurationInvalid(
-            f'[glance_geo] agent_socket {path}: {error}'
+            f'[glance_geo] agent_socket {path}: cannot create the socket: '
+            f'{error}'
         ) from error
     return RunningServer(
         Service(

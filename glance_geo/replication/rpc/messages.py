@@ -87,7 +87,8 @@ def bases(message: dict[str, Any]) -> list[dict[str, Any]]:
         or any(not isinstance(item, list) or len(item) != 2 for item in value)
     ):
         raise errors.PeerMisbehaved(
-            'the delta bases in the request are malformed'
+            'the request field bases is missing or malformed: expected a '
+            f'list of at most {_BASES_MAXIMUM} pairs of image and manifest'
         )
     return [
         {'image': image, 'manifest': manifest} for image, manifest in value

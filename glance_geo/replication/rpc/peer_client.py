@@ -235,7 +235,8 @@ class PeerClient(PeerHTTPClient):
             )
         if not isinstance(result, dict):
             raise errors.PeerMisbehaved(
-                f"{path}: the peer's response is not a map"
+                f"the peer's response to the request {path} is malformed: "
+                'it is not a MessagePack map'
             )
         return result
 

@@ -113,7 +113,10 @@ response.
 
 
 def _reject_join(caller: Certificate) -> dict[str, Any]:
-    raise errors.PeerRefused('this node has no open invitations')
+    raise errors.PeerRefused(
+        'the request to join was rejected: the contacted node has no open '
+        'invitations'
+    )
 
 
 class PeerServer:
@@ -217,7 +220,10 @@ class PeerServer:
                 raise webob.exc.HTTPRequestEntityTooLarge()
             message = framing.unpack(request.body)
             if not isinstance(message, dict):
-                raise errors.PeerMisbehaved('the request body is not a map')
+                raise errors.PeerMisbehaved(
+                    'the request body is malformed: it is not a MessagePack '
+                    'map'
+                )
             if call is None:
                 return self._admit_invited(caller)
             certificates.check_member(caller)

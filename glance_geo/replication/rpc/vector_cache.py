@@ -103,12 +103,16 @@ class SentVectorCache:
         :raises PeerMisbehaved: the digest is malformed
         """
         if not isinstance(digest, bytes) or len(digest) != _DIGEST_BYTES:
-            raise errors.PeerMisbehaved('the request field base is malformed')
+            raise errors.PeerMisbehaved(
+                'the request field base is malformed: expected a digest of '
+                f'{_DIGEST_BYTES} bytes'
+            )
         with self._lock:
             vector = self._vectors.get(digest)
         if vector is None:
             raise errors.VectorNotCached(
-                'the base version vector is not cached: send the vector in '
+                'the synchronization request refers to an earlier version '
+                'vector that is not cached on this node: send the vector in '
                 'full'
             )
         return vector

@@ -229,8 +229,9 @@ def run(
     except errors.Unreachable as error:
         raise errors.Unreachable(
             f'{error}. The records from site {peer.site} were loaded but not '
-            'yet verified, and a retired site may not have rejoined yet. '
-            'Run the command again when that site is reachable'
+            'yet verified. If the local site was retired, it may not have '
+            f'rejoined yet. Run the command again when site {peer.site} is '
+            'reachable'
         ) from error
     result.lacking = sorted(lacking.union(result.lacking))
     return result

@@ -122,8 +122,9 @@ class ClaimVerifier:
         self._attestation_count += 1
         if self._attestation_count > fields.SITES_MAXIMUM:
             raise errors.PeerMisbehaved(
-                'the peer sent more attestations than the maximum number of '
-                'sites'
+                'the peer sent more attestations (signed reports of a '
+                "site's latest write) than the maximum number of sites, "
+                f'{fields.SITES_MAXIMUM}'
             )
         self._attested.take(frame)
         return True

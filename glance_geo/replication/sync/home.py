@@ -40,7 +40,8 @@ def hand_over(records: SiteRecords, site: str, image: str, to: str) -> Record:
         if home != site or state != 'queued' or is_locked(values, site):
             raise errors.PeerRefused(
                 f'cannot change the home site of image {image}: it is '
-                f'{state} at site {home}'
+                f'{state} at site {home}, and only the current home site can '
+                'hand over an image, while the image is queued'
                 if home != site or state != 'queued'
                 else f'an import of image {image} has already started at '
                 f'site {site}'

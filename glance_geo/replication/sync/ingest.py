@@ -50,7 +50,9 @@ def read_one(encoded: bytes, key: str) -> Record:
     with _blame_peer():
         record = codec.decode(encoded)
         if record.key != key:
-            raise errors.RecordInvalid(f"the record's key is not {key}")
+            raise errors.RecordInvalid(
+                f"the received record's key is not the requested key {key}"
+            )
         validate(record)
     return record
 
@@ -196,8 +198,9 @@ class RecordIngester:
             )  # reread only when necessary
         if number > self._local_vector.get(own, 0):
             raise errors.RecordInvalid(
-                f'the record refers to write {number} of this site, which '
-                'was not made yet'
+                f'the received record refers to write {number} of this site, '
+                'but this site has made only '
+                f'{self._local_vector.get(own, 0)} writes'
             )
 
     def merge_deferred(self) -> None:

@@ -165,7 +165,8 @@ def _parse_response(
 def _part(name: str, digit: object) -> str:
     if not isinstance(digit, str) or len(digit) != 1 or digit not in DIGITS:
         raise errors.PeerMisbehaved(
-            'the anti-entropy response names an invalid subrange'
+            'cannot compare metadata with the peer: its anti-entropy '
+            'response names an invalid subrange of record keys'
         )
     return name + digit
 
@@ -180,7 +181,8 @@ def _parse_subrange(part: str, value: object) -> bytes | dict[str, bytes]:
     record_digests = validation.parse_bucket(value)
     if not all(key_hash(key).startswith(part) for key in record_digests):
         raise errors.PeerMisbehaved(
-            'the anti-entropy response lists records outside their range'
+            'cannot compare metadata with the peer: its anti-entropy '
+            'response lists records outside their range of keys'
         )
     return record_digests
 

@@ -161,6 +161,7 @@ def _check_ahead(
         )
         if ahead > _AHEAD_MAXIMUM:
             raise errors.PeerMisbehaved(
-                f'site {peer} claims {ahead} writes of {name} that this site '
-                'lacks, which is implausibly many'
+                f'cannot synchronize with site {peer}: it claims {ahead} '
+                f'writes of {name} that this site lacks, which is '
+                f'implausibly many (the limit is {_AHEAD_MAXIMUM})'
             )
