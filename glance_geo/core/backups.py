@@ -158,17 +158,18 @@ def stale_files(names: Collection[str], backup: Backup) -> list[str]:
 
 # -- manifest encoding ----------------------------------------------------
 def encode(backup: Backup) -> bytes:
-    """Encode a backup's manifest as JSON that includes a digest of its
-    content.
+    """Encode the description of a backup as JSON.
+
+    The JSON includes a digest of its own content, to detect corruption.
     """
     body = {'format': FORMAT, **dataclasses.asdict(backup)}
     return json.dumps({**body, _DIGEST: _digest(body)}, indent=1).encode()
 
 
 def decode(data: bytes) -> Backup:
-    """Parse and verify a backup's manifest.
+    """Parse and verify the JSON file that describes a backup.
 
-    :raises BackupInvalid: the manifest is malformed or corrupt, or has an
+    :raises BackupInvalid: the file is malformed or corrupt, or has an
         unsupported format version
     """
     try:

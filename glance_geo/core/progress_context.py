@@ -31,8 +31,11 @@ def watch(watcher: Callable[[Step], object]) -> Iterator[None]:
 
 
 def report(label: str, done: int, total: int) -> None:
-    """Report to the current thread's watcher, if any, that ``done`` of
-    ``total`` items are finished.
+    """Report that ``done`` of ``total`` items of a long operation are
+    finished.
+
+    The report goes to the progress callback that is registered for the current
+    thread, and is discarded if there is none.
 
     :param label: the kind of item, such as "packs"
     """
@@ -40,8 +43,10 @@ def report(label: str, done: int, total: int) -> None:
 
 
 def track(label: str, items: Collection[_Item]) -> Iterator[_Item]:
-    """Yield the items of a collection, and report progress to the current
-    thread's watcher before each.
+    """Yield the items of a collection, and report progress before each.
+
+    The reports go to the progress callback that is registered for the current
+    thread, if any.
 
     :param label: the kind of item, such as "packs"
     """

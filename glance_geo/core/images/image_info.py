@@ -296,7 +296,14 @@ def find_by_manifest(
 
 
 def report_id(image: str, node: str) -> str:
-    """Return the record ID of a node's replica report for an image."""
+    """Return the ID of the record that describes one node's replica.
+
+    In this metadata record (the replica report), the node tells other sites
+    how much of the image it stores.
+
+    :param image: image ID
+    :param node: name of the node
+    """
     return f'{image}.{node}'
 
 

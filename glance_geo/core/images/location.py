@@ -52,8 +52,15 @@ def _require_match(pattern: re.Pattern[str], text: str, part_name: str) -> str:
 
 @dataclasses.dataclass(frozen=True)
 class Location:
-    """A well-formed image location, whose signature has not necessarily been
+    """A parsed URI that tells Glance where an image's data is stored.
+
+    The URI is well-formed, but its signature has not necessarily been
     verified.
+
+    :ivar store: name of the Glance store
+    :ivar image: image ID
+    :ivar nonce: a value that is unique to the upload
+    :ivar key_id: ID of the key that signed the URI
     """
 
     store: str

@@ -157,10 +157,11 @@ def compute_progress(
     """Compute the replication progress of an image at a site.
 
     :param size: size of the image in bytes
-    :param decision: the placement decision for the site
+    :param decision: whether placement requires or allows the image at the site
     :param ready: the image is active, so its data may be replicated
-    :param report: the replica report of one of the site's nodes, or None; a
-        live report from the agent also contains transfer statistics
+    :param report: a statement by one of the site's nodes of how much of the
+        image it stores, or None; a live report from the agent also contains
+        transfer statistics
     :param reported_at: time of the report, in microseconds since the Unix
         epoch
     """

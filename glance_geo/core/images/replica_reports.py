@@ -47,8 +47,9 @@ ERROR_MAXIMUM = 160
 
 
 class ReportUrgency(Enum):
-    """How urgently a change to a replica report must be published to other
-    sites.
+    """How urgently a node must publish a change in a replica's status.
+
+    Nodes report to other sites how much of each image they store.
     """
 
     NOTHING = 0
@@ -58,18 +59,21 @@ class ReportUrgency(Enum):
 
 
 def is_complete_replica(report: ReplicaReport) -> bool:
-    """Return True if a replica report shows that the node has every chunk of
-    the image.
+    """Return True if a node has every chunk of an image.
+
+    :param report: the node's statement of how much of the image it stores
     """
     return bool(report['total']) and report['here'] == report['total']
 
 
 def is_healthy(report: ReplicaReport) -> bool:
-    """Return True if a replica report shows that no chunks are lacking.
+    """Return True if a node has all the chunks of an image that it needs.
 
     The node must have either the whole image or, if the image's chunks are
     distributed across sites (the ``spread`` policy), all chunks that are
     assigned to its site.
+
+    :param report: the node's statement of how much of the image it stores
     """
     return is_complete_replica(report) or bool(report.get('kept'))
 
@@ -90,15 +94,19 @@ def fill_mode(report: ReplicaReport) -> str | None:
 
 
 def is_empty(report: ReplicaReport) -> bool:
-    """Return True if a replica report shows neither data nor a pending
-    download.
+    """Return True if a node neither stores nor is to download an image.
+
+    :param report: the node's statement of how much of the image it stores, and
+        of any pending download
     """
     return not (report['here'] or report['total'] or report.get('pull'))
 
 
 def as_removed(report: ReplicaReport) -> dict[str, Any]:
-    """Return a copy of a replica report that states that the node no longer
-    has any of the image.
+    """Build the report that announces the removal of a node's replica.
+
+    :param report: the node's statement of how much of the image it stores
+    :returns: a copy of ``report`` that shows no stored data and no download
     """
     entries = {
         name: value
@@ -122,9 +130,11 @@ def shorten(text: str, max_length: int = ERROR_MAXIMUM) -> str:
 def change_urgency(
     previous: ReplicaReport | None, report: ReplicaReport
 ) -> ReportUrgency:
-    """Return how urgently a changed replica report must be published.
+    """Decide how urgently to tell other sites that a replica has changed.
 
     :param previous: the report that was last published, or None
+    :param report: the node's current statement of how much of the image it
+        stores
     """
     previous = as_removed(report) if previous is None else previous
     if previous == report or is_empty(previous) and is_empty(report):

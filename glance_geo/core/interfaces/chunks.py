@@ -361,8 +361,15 @@ class ChunkMaintenance(Protocol):
         """
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
-        """Treat an image's local data as a replica that may be partial,
-        because other nodes now store the remaining chunks.
+        """Allow this node to keep only some of an image's chunks.
+
+        Call this when the image's chunks are distributed across sites. Data
+        that was uploaded here is then treated like a downloaded replica, so
+        garbage collection may remove the chunks for which other nodes are
+        responsible.
+
+        :param image: image ID
+        :param manifest: content hash of the image's manifest
         """
 
     def compact(self, rate: float, stopped: Callable[[], bool]) -> Any:

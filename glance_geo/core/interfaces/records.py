@@ -33,9 +33,9 @@ class RecordReader(Protocol):
     """
 
     def get(self, kind: str, id: str) -> Record | None:
-        """Return the record with the given kind and ID, or None if it does not
-        exist.
+        """Return a metadata record, or None if it does not exist.
 
+        :param kind: type of the record, such as ``image`` or ``site``
         :raises RecordCorrupt, RecordTooNew: the record cannot be decoded
         """
 
@@ -45,18 +45,21 @@ class RecordReader(Protocol):
         """
 
     def list_strict(self, kind: str) -> Iterator[Record]:
-        """Yield every record of one kind, including records that are missing
-        from the index.
+        """Yield all metadata records of one type, or fail if one is
+        unreadable.
 
-        Use this instead of ``list`` for decisions that are unsafe if a record
-        is overlooked.
+        Records that are missing from the database index are included. Use this
+        method for decisions that are unsafe if a record is overlooked.
 
+        :param kind: type of the records, such as ``image`` or ``site``
         :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
 
     def sites(self) -> Iterator[Record]:
-        """Yield the record of every site. This is as complete as
-        ``list_strict('site')``, but cheaper.
+        """Yield the metadata record that describes each site.
+
+        No record is overlooked, even if it is missing from the database index.
+        This is cheaper than a general scan of the database.
 
         :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
@@ -286,9 +289,12 @@ class RecordAudit(Protocol):
     def list_digests(
         self, index: str, after: bytes, until: bytes | None, limit: int
     ) -> tuple[Sequence[RecordDigest], bytes | None]:
-        """Return the digests of the records in a range of an index, for
-        comparison with another site.
+        """Return content hashes of records, to compare them with another
+        site's.
 
+        A position is an opaque sort key in the index.
+
+        :param index: name of the database index that lists the records
         :param after: position at which the range starts, exclusive
         :param until: position at which the range ends, inclusive; None for the
             end of the index
@@ -300,10 +306,12 @@ class RecordAudit(Protocol):
     def count_records(
         self, index: str, after: bytes, limit: int
     ) -> tuple[int, bytes | None]:
-        """Count up to ``limit`` records of an index after the position
-        ``after``.
+        """Count the metadata records in one page of a database index.
 
-        :returns: the count, and the position at which to continue, or None at
+        :param index: name of the index
+        :param after: opaque sort key after which to start counting
+        :param limit: maximum number of records to count
+        :returns: the count, and the sort key at which to continue, or None at
             the end of the index
         """
 
@@ -550,8 +558,10 @@ class SiteRecords(
 
     @property
     def has_change_feed(self) -> bool:
-        """Whether other nodes write to the same metadata backend and ``wait``
-        reports their writes.
+        """Whether this node can block until another node writes metadata.
+
+        True if several nodes share the metadata database, and the database
+        announces new writes.
         """
 
     def wait(self, number: int, timeout: float) -> int:

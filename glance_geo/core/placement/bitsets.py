@@ -13,7 +13,10 @@ _DIGIT_TO_FLAG = bytes(digit == ord('1') for digit in range(256))
 
 
 def union(sites: Iterable[int]) -> int:
-    """Return the bitset in which the bit of each given site number is set."""
+    """Encode a set of sites as an integer with one bit per site.
+
+    :param sites: the sites' numbers; site number N sets bit N
+    """
     return functools.reduce(lambda bitset, site: bitset | 1 << site, sites, 0)
 
 

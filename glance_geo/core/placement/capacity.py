@@ -35,16 +35,19 @@ class Capacity:
 
     @property
     def free_for_uploads(self) -> int:
-        """Bytes that are still available for uploads, including the
-        reserve.
+        """Free bytes in the chunk store that image uploads may use.
+
+        This includes the space that is reserved for uploads and that replicas
+        from other sites may not use.
         """
         return self.limit - self.used
 
     @property
     def free_for_replicas(self) -> int:
-        """Bytes that are still available for replicas from other sites.
+        """Free bytes in the chunk store for replicas from other sites.
 
-        The value is negative if uploads have used part of the reserve.
+        This excludes the space that is reserved for uploads, and is negative
+        if uploads have used part of that space.
         """
         return self.free_for_uploads - self.reserve
 
@@ -52,7 +55,8 @@ class Capacity:
     def target_size(self) -> int:
         """Store size in bytes above which cached replicas are evicted.
 
-        The target is low enough for the pending replicas to fit.
+        The size is low enough to leave room for the replicas whose download is
+        waiting for free space.
         """
         unreserved = self.limit - self.reserve
         return max(
@@ -70,7 +74,7 @@ class Capacity:
 
     @property
     def is_under_pressure(self) -> bool:
-        """Whether the store exceeds its target size.
+        """Whether the chunk store is so full that space should be freed.
 
         If so, cached replicas should be evicted and pack files compacted.
         """

@@ -203,12 +203,14 @@ class Region:
 
     # -- optimal selection ------------------------------------------------
     def best(self, count: int, fixed: Sites = ()) -> Sites:
-        """Return the best sites for ``count`` replicas, ignoring free space.
+        """Select the best sites for ``count`` replicas, ignoring free space.
 
-        The sites minimize the largest distance from any site to a replica. The
-        result is cached.
+        The sites minimize the largest round-trip time from any site to a
+        replica. The result is cached.
 
-        :param fixed: numbers of the sites that must be part of the result
+        :param fixed: sites that must be part of the result, as indexes into
+            this region's list of sites
+        :returns: the indexes of the selected sites
         """
         if (count, fixed) not in self._best:
             self._best[count, fixed] = self.centres(

@@ -94,14 +94,17 @@ def estimate_completion_times(
 def apply_request(
     decision: Decision, request: PrefetchRequest | None
 ) -> Decision:
-    """Return a site's placement decision with a prefetch request applied.
+    """Require an image at a site if a prefetch to that site was requested.
 
-    A request makes a complete replica required, also at a site that would
-    otherwise keep only a shard. It has no effect at a site that the image's
-    policy excludes.
+    A prefetch request makes a complete replica required, also at a site that
+    would otherwise keep only a subset of the image's chunks. The request has
+    no effect at a site that the image's policy excludes.
 
-    :param decision: the decision that follows from the policy alone
-    :param request: the prefetch request for the site, or None
+    :param decision: whether the placement policy alone requires or allows the
+        image at the site
+    :param request: the request to download the image to the site in advance,
+        or None
+    :returns: the placement decision with the request applied
     """
     requires_complete = decision.required and not decision.shard
     if request is None or requires_complete or not decision.allowed:

@@ -61,11 +61,15 @@ def _pack(document: Any) -> bytes:
 
 
 def encode(record: Record | Unreadable) -> bytes:
-    """Serialize a record, or a placeholder for an unreadable one, to bytes.
+    """Serialize a metadata record for storage or transmission.
 
     Equal records give equal bytes, because sites compare digests of the
-    result. An encoded record ends with a checksum. A write that has no counter
-    yet is encoded as pending.
+    result. An encoded record ends with a checksum. A local write whose
+    sequence number the database has not assigned yet is encoded with a
+    placeholder number.
+
+    :param record: the record, or a placeholder for a record that cannot be
+        read
     """
     if isinstance(record, Unreadable):
         return _UNREADABLE + _pack(

@@ -168,10 +168,15 @@ class DigestTree:
         return sum(1 for _ in self._entries(prefix))
 
     def sums(self, prefix: str) -> list[bytes]:
-        """Return the digest sums of the 16 subranges of a range, in order.
+        """Return 16 checksums that narrow down which records differ from a
+        peer's.
 
-        :param prefix: hexadecimal key hash prefix that names the range;
-            shorter than ``DEPTH`` digits
+        The records whose key hash starts with ``prefix`` are grouped by the
+        next hexadecimal digit of the hash. Each checksum is the sum of one
+        group's record digests, in digit order.
+
+        :param prefix: hexadecimal digits; fewer than the 15 digits of a key
+            hash
         """
         path = self._path(prefix)
         if len(path) > len(prefix) and path[-1].parts is not None:

@@ -81,8 +81,13 @@ def combine(record_digests: Iterable[RecordDigest]) -> bytes:
 
 
 def summand(key: str, digest: bytes) -> int:
-    """Return the integer that one record contributes to a sum of record
-    digests.
+    """Convert a record's hash to an integer that can be added to a checksum.
+
+    Sites compare the sums of these integers to detect records that differ.
+
+    :param key: key of the record; hashed instead if ``digest`` is empty
+    :param digest: content hash of the record, or empty if the record is
+        unreadable
     """
     # Unreadable records must contribute too, or two sites that differ only in
     # them would appear equal.

@@ -24,24 +24,36 @@ class Family:
     prefix: str
 
     def field(self, name: object) -> str:
-        """Return the record field name for an item: the family's prefix plus
-        ``name``.
+        """Return the name of the record field that stores one item of a group.
+
+        The fields of a group (family), such as an image's tags, share a name
+        prefix. For example, the tag ``x`` is stored in the field ``tag:x``.
         """
         return f'{self.prefix}{name}'
 
     def has(self, field: str) -> bool:
-        """Return True if a field name starts with this family's prefix."""
+        """Return True if a record field belongs to this group of fields.
+
+        The fields of a group (family) share a name prefix, such as ``tag:``
+        for an image's tags.
+        """
         return field.startswith(self.prefix)
 
     def name(self, field: str) -> str:
-        """Return a field name without this family's prefix, or unchanged if it
-        has none.
+        """Return the name of the item that a record field stores.
+
+        The name prefix that this group (family) of fields shares is removed:
+        for tags, ``tag:x`` yields ``x``. A name without the prefix is returned
+        unchanged.
         """
         return field.removeprefix(self.prefix)
 
     def of(self, fields: Mapping[str, Data]) -> Iterator[tuple[str, Data]]:
-        """Yield (item name, value) for each field whose name has this family's
-        prefix.
+        """Yield the items of this group, such as tags, from a record's fields.
+
+        The fields of a group (family) share a name prefix, such as ``tag:``.
+
+        :returns: (field name without the prefix, value) pairs
         """
         for field, data in fields.items():
             if field.startswith(self.prefix):

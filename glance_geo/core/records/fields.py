@@ -404,10 +404,12 @@ _PREFIXED: dict[str, dict[str, Check]] = {
 
 
 def is_field(kind: str, name: str) -> bool:
-    """Return True if ``name`` is a well-formed field name for a kind of
-    record.
+    """Return True if ``name`` is a well-formed name for a record field.
 
-    Only the names of location and prefetch fields are restricted.
+    Only two groups of fields have restricted names: an image's locations, and
+    the requests to prefetch an image to a site.
+
+    :param kind: type of the metadata record, such as ``image``
     """
     if kind == 'placement' and PREFETCHES.has(name):
         return is_name(PREFETCHES.name(name))

@@ -107,11 +107,12 @@ def stable_id(*parts: object) -> int:
 
 
 def image_columns(image_id: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the columns of Glance's ``images`` table for an image record.
+    """Convert an image record to the columns of Glance's ``images`` table.
 
     Times are in microseconds since 1970.
 
-    :param values: the record's resolved values, by field name
+    :param values: the fields of the image's metadata record, after conflicts
+        between concurrent writes have been resolved
     """
     data = values.get('data') or {}
     deletion = values.get('deletion') or {}
@@ -234,8 +235,10 @@ def property_tombstone(value: str | None) -> dict[str, Any]:
 
 
 def present_properties(values: Mapping[str, Any]) -> dict[str, str]:
-    """Return the properties in an image record's resolved values, except
-    removed ones.
+    """Return an image's Glance properties by name, except removed ones.
+
+    :param values: the fields of the image's metadata record, after conflicts
+        between concurrent writes have been resolved
     """
     return {
         name: data['value']
@@ -282,7 +285,11 @@ def property_changes(
 
 
 def tags(values: Mapping[str, Any]) -> list[str]:
-    """Return the tags in an image record's resolved values, oldest first."""
+    """Return an image's tags, oldest first.
+
+    :param values: the fields of the image's metadata record, after conflicts
+        between concurrent writes have been resolved
+    """
     ordered = [(tuple(order), tag) for tag, order in TAGS.of(values)]
     return [tag for _, tag in sorted(ordered)]
 

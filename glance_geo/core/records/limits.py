@@ -78,9 +78,12 @@ def _is_removal(data: Any) -> bool:
 
 
 def is_exempt(changes: Mapping[str, Any]) -> bool:
-    """Return True if a write only removes data or changes a record's state.
+    """Return True if a metadata write is exempt from the size limits.
 
-    Size limits do not apply to such a write.
+    A write is exempt if it only removes data or changes the state of a record,
+    for example by deleting an image.
+
+    :param changes: the new values, by field name
     """
     return all(
         name in _STATE

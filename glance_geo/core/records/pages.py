@@ -53,10 +53,14 @@ class RecordPage:
         return [self.vector, self.through, self.marker_cursor]
 
     def delta_trailer(self, peer_vector: Context) -> object:
-        """Return the page's trailer with delta-encoded version vectors.
+        """Return the compact message that ends a page of records sent to a
+        peer.
 
-        :param peer_vector: version vector from the peer's request; only the
-            entries that differ from it are sent
+        The message tells the peer where the next page starts. To save
+        bandwidth, its version vectors contain only the entries that differ
+        from ``peer_vector``.
+
+        :param peer_vector: version vector from the peer's request
         """
         return [
             vectors.difference(self.vector, peer_vector),

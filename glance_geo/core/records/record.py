@@ -362,10 +362,12 @@ def _merge_field(
 
 
 def join_extra(a: Mapping[str, Any], b: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge the ``extra`` entries (those outside the fields) of two record
-    states.
+    """Merge the auxiliary data of two copies of one metadata record.
 
-    Of two different values, the one with the greater ``repr`` wins.
+    Auxiliary data (``Record.extra``) is stored beside the record's fields, and
+    includes unknown entries from newer releases. The result has the keys of
+    both copies. Of two different values, the one with the greater ``repr``
+    wins, so that all sites get the same result.
     """
     # Unknown entries cannot be compared by meaning. Comparing their text is
     # arbitrary, but gives the same result at every site.

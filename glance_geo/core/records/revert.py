@@ -142,7 +142,11 @@ class SiteWrite:
 
 
 def site_of(dot: Dot) -> str:
-    """Return the name of the site that made the write ``dot``."""
+    """Return the name of the site that made a metadata write.
+
+    :param dot: ID of the write, as (writer ID that contains the site name,
+        sequence number)
+    """
     return incarnation_site(dot[0])
 
 
@@ -216,11 +220,13 @@ def revert_changes(
 def describe_writes(
     record: Record, site: str, changes: Mapping[str, Any], since_ms: int = 0
 ) -> list[SiteWrite]:
-    """List the values that a site wrote in a record, and the effect of
-    reverting each.
+    """Preview the effect of reverting a site's writes to a record.
 
-    :param changes: the result of :func:`revert_changes` for this record
+    :param changes: the field changes that would revert the writes, by field
+        name
     :param since_ms: ignore writes before this time, in ms since 1970
+    :returns: the values that the site wrote, each with the effect of the
+        revert
     """
     site_values = written_by(record, site, since_ms)
     if not site_values:

@@ -42,8 +42,13 @@ def property_field(name: str, site: str) -> str:
 
 
 def site_of_field(field: str) -> str:
-    """Return the site in the name of a site-local property field,
-    ``own:NAME@SITE``.
+    """Return the site to which a per-site image property belongs.
+
+    Glance's internal ``os_glance_*`` properties have a separate value at each
+    site.
+
+    :param field: name of the record field that stores the value, of the form
+        ``own:NAME@SITE``
     """
     return SITE_PROPERTIES.name(field).partition('@')[2]
 

@@ -60,7 +60,11 @@ class Round:
 
     @property
     def id(self) -> tuple[int, str]:
-        """The gossip round's number and starting site, a unique sort key."""
+        """The unique sort key of this round: (number, site that started it).
+
+        A round collects each site's version vector by gossip, to find the
+        writes that all sites have applied.
+        """
         return self.number, self.starter
 
     def merge(self, other: Round) -> Round:
@@ -107,8 +111,11 @@ class Round:
         )
 
     def has(self, sites: Collection[str]) -> bool:
-        """Return True if all given sites have contributed their version vector
-        to this round.
+        """Return True if all given sites have contributed to this gossip
+        round.
+
+        A round collects each site's version vector, to find the writes that
+        all sites have applied.
         """
         return self.entered.issuperset(sites)
 

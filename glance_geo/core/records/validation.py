@@ -363,9 +363,12 @@ def parse_indexes(value: object) -> list[str]:
 
 
 def parse_position(value: object) -> bytes:
-    """Validate and return a position in a record index that a peer sent.
+    """Validate and return a pagination cursor that a peer sent.
 
-    :raises PeerMisbehaved: the position is not a byte string, or is too long
+    The cursor (position) is an opaque sort key in a database index of metadata
+    records.
+
+    :raises PeerMisbehaved: the cursor is not a byte string, or is too long
     """
     if not isinstance(value, bytes) or len(value) > _POSITION_MAXIMUM:
         raise errors.PeerMisbehaved("the peer's index position is malformed")
@@ -375,10 +378,12 @@ def parse_position(value: object) -> bytes:
 def parse_index_range(
     request: Mapping[str, object],
 ) -> tuple[str, bytes, bytes | None]:
-    """Validate the range of a record index that a peer's request names.
+    """Validate the range of metadata records that a peer asks to compare.
 
-    :returns: the index name, the exclusive start position, and the inclusive
-        end position or None for the end of the index
+    The range is given as two sort keys in a database index of the records.
+
+    :returns: the index name, the exclusive start key, and the inclusive end
+        key or None for the end of the index
     :raises PeerMisbehaved: the request is malformed
     """
     index, until = request.get('index'), request.get('until')
@@ -394,14 +399,18 @@ def parse_index_range(
 def parse_range_end(
     response: Mapping[str, object], after: bytes, until: bytes | None
 ) -> bytes | None:
-    """Return the index position up to which a peer's response is complete.
+    """Return how much of a requested range of records a peer has answered.
 
-    A peer may answer only the first part of the requested range.
+    Sites compare their metadata records in ranges of a database index,
+    delimited by opaque sort keys. A peer may answer only the first part of the
+    requested range.
 
     :param after: exclusive start of the requested range
     :param until: inclusive end of the requested range, or None for the end of
         the index; returned if the response covers the entire range
-    :raises PeerMisbehaved: the position is malformed or outside the range
+    :returns: the sort key up to which the response is complete
+    :raises PeerMisbehaved: the peer's sort key is malformed or outside the
+        range
     """
     through = response.get('through')
     if through is None:
@@ -430,9 +439,11 @@ def parse_count(value: object) -> int:
 
 
 def parse_range_digest(message: Mapping[str, object]) -> tuple[bytes, int]:
-    """Validate and return the combined digest and the record count in a peer's
-    message.
+    """Validate a peer's summary of a range of its metadata records.
 
+    Sites compare these summaries to detect records that differ.
+
+    :returns: (combined hash of the records, number of records)
     :raises PeerMisbehaved: either value is malformed
     """
     digest = message.get('digest')
@@ -444,15 +455,14 @@ def parse_range_digest(message: Mapping[str, object]) -> tuple[bytes, int]:
 def parse_page_trailer(
     trailer: object, request_vector: Context
 ) -> tuple[Context, Context | None, bytes | None, bool]:
-    """Validate and decode the trailer that follows a page of records from a
-    peer.
+    """Validate and decode the message that ends a peer's page of records.
 
     :param request_vector: version vector that was sent in the request
     :returns: the peer's version vector; the vector up to which the page is
-        complete, or None for the last page; the position at which to continue
-        the deletion markers, or None; and whether the peer supports
-        delta-encoded vectors
-    :raises PeerMisbehaved: the trailer is malformed
+        complete, or None for the last page; the cursor at which to continue
+        the peer's list of garbage-collected tombstones, or None; and whether
+        the peer supports delta-encoded vectors
+    :raises PeerMisbehaved: the message is malformed
     """
     if isinstance(trailer, list | tuple) and len(trailer) == 4:
         delta, through, marker_cursor, _ = trailer

@@ -189,8 +189,11 @@ def difference(
 def apply_difference(
     base: Mapping[str, int], difference: Mapping[str, int]
 ) -> Context:
-    """Reconstruct a version vector from ``base`` and the result of
-    :func:`difference`.
+    """Reconstruct a delta-encoded version vector.
+
+    :param base: the vector against which the delta was computed
+    :param difference: the entries that differ from ``base``; a value of 0
+        removes the entry
     """
     if not difference and 0 not in base.values():
         return Vector(base)  # the common case

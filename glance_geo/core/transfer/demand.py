@@ -69,8 +69,10 @@ class ChunkDemand:
             self._priorities.pop(reader, None)
 
     def count(self, reader: str) -> int:
-        """Return the number of chunks that a reader still needs; 0 if
-        unknown.
+        """Return how many chunks a reading client is still waiting for.
+
+        :param reader: identifies a client that is reading the image; the
+            result is 0 for an unknown client
         """
         return count(self._readers.get(reader, {}))
 
@@ -100,8 +102,12 @@ class ChunkDemand:
         yield None, self._planned
 
     def rotate_reader(self, reader: str) -> None:
-        """Move a reader to the end of the round-robin order after serving
-        it.
+        """Give other reading clients their turn at the next chunk request.
+
+        Clients that read the image are served round-robin.
+
+        :param reader: identifies the client that was just served, which moves
+            to the end of the order
         """
         self._readers[reader] = self._readers.pop(reader)
 

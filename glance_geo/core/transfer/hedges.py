@@ -31,8 +31,13 @@ _CAUTION = 2.0
 
 
 class Hedges:
-    """Selects late chunks of one image to request a second time, within a
-    quota.
+    """Selects late chunks of a download to request a second time.
+
+    These duplicate (hedged) requests keep one slow connection from delaying
+    the whole image. A quota that grows with the received chunks limits the
+    extra traffic.
+
+    :param providers: the sources from which the image is downloaded
     """
 
     def __init__(self, providers: Providers):

@@ -263,8 +263,13 @@ class Provider:
             self.defer(now)
 
     def defer(self, now: float) -> None:
-        """Send no request to the provider for 0.5 seconds, without counting a
-        failure.
+        """Pause requests to this download source for 0.5 seconds.
+
+        Use this when the source delivered no chunks but is working, for
+        example because it has reached its bandwidth limit. No failure is
+        counted.
+
+        :param now: current time in seconds
         """
         self.retry_at = now + _EMPTY_SECONDS
 
@@ -344,7 +349,7 @@ class Providers:
         return self._providers[name]
 
     def is_sole(self, name: str) -> bool:
-        """Return True if no provider other than ``name`` is responding."""
+        """Return True if no download source other than ``name`` is responding."""
         return not any(
             provider.is_responsive
             for provider in self
@@ -418,8 +423,10 @@ class Providers:
         self.refresh_shared()
 
     def members(self) -> Iterator[Provider]:
-        """Yield the responsive providers that are still downloading the
-        image.
+        """Yield the responsive peers that have only part of the image so far.
+
+        These peers serve chunks while they are still downloading the image
+        themselves.
         """
         for provider in self:
             if provider.rank is SourceRank.PARTIAL and provider.is_responsive:

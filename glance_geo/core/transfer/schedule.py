@@ -415,12 +415,12 @@ class Schedule:
     def record_received(
         self, request: ChunkRequest, part: int, mask: int, now: float
     ) -> bool:
-        """Record that a request delivered some chunks.
+        """Record that a download request delivered some chunks.
 
-        :param part: number of a group of 64 chunk positions
+        :param part: number of a group of 64 consecutive chunks in the manifest
         :param mask: one bit for each delivered chunk of that group
         :returns: True if the request should be aborted, because other requests
-            have overtaken it
+            are delivering its chunks sooner
         """
         request.received += mask.bit_count()
         self.providers[request.provider].throughput.record_received(

@@ -95,8 +95,12 @@ class Stragglers:
         return self._rates.get(name, math.inf) < _OVERDUE_FRACTION * rate
 
     def requests_to_take_over(self, provider: Provider) -> list[ChunkRequest]:
-        """Return the slow requests whose chunks ``provider`` should take
-        over.
+        """Find slow chunk requests that a faster source should serve instead.
+
+        :param provider: the download source from which the chunks could be
+            requested again
+        :returns: the requests in flight to much slower sources; empty if
+            ``provider`` has only part of the image
         """
         if provider.rank is SourceRank.PARTIAL:
             return []

@@ -147,10 +147,11 @@ class TokenBuckets:
         return granted
 
     def retry_delay(self, ticket: Ticket) -> tuple[float, str]:
-        """Return (seconds until a waiting transfer should retry, name of the
-        limit).
+        """Return how long a rate-limited transfer should wait before retrying.
 
-        The named limit is the one that delays the transfer the longest.
+        :param ticket: identifies the transfer that is waiting for bandwidth
+        :returns: (seconds to wait, name of the bandwidth limit that delays the
+            transfer the longest)
         """
         longest, name = max(
             (
@@ -166,9 +167,10 @@ class TokenBuckets:
         return min(max(longest, _MIN_RETRY_SECONDS), _MAX_RETRY_SECONDS), name
 
     def adjust(self, ticket: Ticket, excess: int) -> None:
-        """Correct the buckets when a transfer did not use exactly the bytes
-        granted.
+        """Account for a transfer that used more or fewer bytes than granted.
 
+        :param ticket: identifies the transfer and the bandwidth limits that
+            apply to it
         :param excess: bytes transferred beyond the grant; negative to refund
             bytes
         """
@@ -176,8 +178,12 @@ class TokenBuckets:
             bucket.level -= excess
 
     def release(self, ticket: Ticket) -> None:
-        """Remove a finished transfer from the queue, and refund its
-        uncollected grant.
+        """Remove a finished transfer from the rate limiter's queue.
+
+        Bytes that were granted to the transfer but not yet used become
+        available to other transfers.
+
+        :param ticket: identifies the transfer
         """
         self._waiting.pop(ticket, None)
         self.adjust(ticket, -ticket.granted)
@@ -185,8 +191,10 @@ class TokenBuckets:
 
     @property
     def waiting(self) -> Mapping[Ticket, int]:
-        """The tickets that wait for bandwidth, each with its arrival sequence
-        number.
+        """The transfers that are waiting for bandwidth.
+
+        Maps each transfer's handle (ticket) to its sequence number in order of
+        arrival.
         """
         return self._waiting
 
