@@ -58,8 +58,9 @@ class RecordReader(Protocol):
     def sites(self) -> Iterator[Record]:
         """Yield the metadata record that describes each site.
 
-        No record is overlooked, even if it is missing from the database index.
-        This is cheaper than a general scan of the database.
+        So that a damaged database index cannot hide a site, the sites that
+        took part in the last completed exchange of version vectors are also
+        looked up by name. This is cheaper than scanning all records.
 
         :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
