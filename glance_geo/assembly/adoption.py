@@ -37,9 +37,11 @@ class GlanceStore:
         names = site_local_stores.names(conf)
         if name not in names:
             raise errors.ConfigurationInvalid(
-                f'--from {name}: enabled_backends has '
+                f'--from {name} is not a store that can be adopted: '
+                'enabled_backends has '
                 f'{", ".join(sorted(names)) or "no store"} that can be '
-                f'adopted; configure the old store there, beside the geo store'
+                'adopted; add the old store to enabled_backends, beside the '
+                'geo store'
             )
         self.name = name
         try:
@@ -81,8 +83,8 @@ class GlanceStore:
         except exceptions.NotFound as error:
             raise NotAdopted(
                 AdoptionState.MISSING,
-                f'store {self.name} does not have the data at this node; '
-                f'mount or restore it, or delete the image',
+                f'store {self.name} does not have the data of the image at '
+                'this node; mount or restore the store, or delete the image',
             ) from error
         except Exception as error:  # store drivers raise arbitrary exceptions
             raise NotAdopted(

@@ -294,7 +294,8 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
         if not parsing.names_our_driver(conf):
             raise errors.ConfigurationInvalid(
                 '[DEFAULT] config_source names glance_geo, but [glance_geo] '
-                'driver is not glance_geo'
+                'driver is not glance_geo: set driver = glance_geo in that '
+                'section'
             )
         data_api = PROCESS.open(conf)
     except errors.GeoError as error:

@@ -58,6 +58,6 @@ def require_agent_stopped(conf: cfg.ConfigOpts) -> None:
     """
     if local_agent(conf).runs():
         raise errors.ConfigurationInvalid(
-            'the agent of this node is running: stop glance-geo-agent and '
-            'glance-api, then try again'
+            'this operation is refused while the agent of this node is '
+            'running: stop glance-geo-agent and glance-api, then try again'
         )

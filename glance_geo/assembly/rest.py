@@ -25,7 +25,9 @@ def site(conf: cfg.ConfigOpts) -> Site:
     """
     if options.GROUP not in conf.config_source:
         raise errors.ConfigurationInvalid(
-            '[DEFAULT] config_source does not name glance_geo'
+            '[DEFAULT] config_source does not name glance_geo, so the geo '
+            'API is unavailable: add glance_geo to config_source in '
+            'glance-api.conf'
         )
     records, group = metadata.records(conf), conf[options.GROUP]
     is_sql = group.metadata_backend == options.SQL

@@ -45,7 +45,8 @@ def location_deleter(
                     opened = True
             if store not in conf.enabled_backends:
                 raise errors.StoreUnusable(
-                    f'enabled_backends names no store {store}'
+                    'cannot delete the image data: enabled_backends names '
+                    f'no store {store}'
                 )
             glance_store.delete(url, store)
         except (exceptions.NotFound, exceptions.StoreDeleteNotSupported):

@@ -96,7 +96,8 @@ def _parse_sites(text):
     names = [name.strip() for name in text.split(',') if name.strip()]
     if not names:
         raise argparse.ArgumentTypeError(
-            'the list is empty: give at least one site name or pattern'
+            'the list of sites is empty: give at least one site name or '
+            'pattern'
         )
     return names
 

@@ -242,8 +242,8 @@ def store_directory(conf: cfg.ConfigOpts) -> tuple[str, str]:
     name = geo_store(conf)
     if name is None:
         raise errors.ConfigurationInvalid(
-            'enabled_backends must name one store of type geo, such as '
-            'enabled_backends = geo:geo'
+            'this node has no geo store: enabled_backends must name one '
+            'store of type geo, such as enabled_backends = geo:geo'
         )
     directory = conf[name].geo_store_datadir
     if not directory:

@@ -176,9 +176,11 @@ def decode(data: bytes) -> Backup:
         body = json.loads(data)
         digest = body.pop(_DIGEST)
         if digest != _digest(body):
-            raise ValueError('its digest does not match its content')
+            raise ValueError(
+                "the manifest's digest does not match its content"
+            )
         if body.pop('format') != FORMAT:
-            raise ValueError('its format version is not supported')
+            raise ValueError("the manifest's format version is not supported")
         return _parse_backup(body)
     except (
         AttributeError,

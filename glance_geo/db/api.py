@@ -56,7 +56,8 @@ class NoAgent:
 
     def claim_home(self, image_id: str) -> None:
         raise errors.HomeUnreachable(
-            'cannot contact the home site: no agent is configured at this site'
+            f'cannot contact the home site of image {image_id}: no agent is '
+            'configured at this site'
         )
 
 

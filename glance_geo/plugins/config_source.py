@@ -57,8 +57,9 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
 
             if group_name != options.GROUP:
                 raise ValueError(
-                    f'config_source must name the group [{options.GROUP}], '
-                    f'not [{group_name}]'
+                    'cannot load glance_geo from the section '
+                    f'[{group_name}]: config_source must name the group '
+                    f'[{options.GROUP}]'
                 )
             glance.configuration_read(conf)
         except Exception as error:

@@ -68,7 +68,8 @@ class Store(SignedStore):
                 ).geo_store_datadir
                 if not directory:
                     raise errors.ConfigurationInvalid(
-                        f'[{self.backend_group}] geo_store_datadir is not set'
+                        f'[{self.backend_group}] geo_store_datadir is not '
+                        'set: set it to the directory for image data'
                     )
                 self._opened = ChunkStore(
                     directory,

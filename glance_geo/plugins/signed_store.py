@@ -152,8 +152,8 @@ class SignedStore(driver.Store):
         try:
             if not self.backend_group:
                 raise errors.ConfigurationInvalid(
-                    f'the {self.SCHEME} store needs enabled_backends = '
-                    f'<name>:{self.SCHEME}'
+                    f'the {self.SCHEME} store is not configured as a named '
+                    f'backend: set enabled_backends = <name>:{self.SCHEME}'
                 )
             self._keys = location_keys.of(self.conf)
             self._configure()
@@ -235,7 +235,8 @@ class SignedStore(driver.Store):
             parsed.store != self.backend_group
         ):
             raise errors.LocationInvalid(
-                f'the location does not belong to store {self.backend_group}'
+                'cannot use the image location: it does not belong to store '
+                f'{self.backend_group}'
             )
         self._keys.verify(parsed)
         return parsed

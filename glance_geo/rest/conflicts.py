@@ -65,8 +65,8 @@ def _data_api(call: Call) -> DataAPI:
     if call.site.data_api is None:
         raise ApiError(
             501,
-            'All sites of this cloud share one SQL database, so there are no '
-            'conflicts and no trash.',
+            'This operation is not available. All sites of this cloud share '
+            'one SQL database, so there are no conflicts and no trash.',
         )
     return call.site.data_api
 
@@ -139,8 +139,8 @@ def resolve_conflict(call: Call) -> Document:
     if len(body.keys() & _CHOICES) != 1:
         raise ApiError(
             400,
-            'The request body must contain exactly one of '
-            f'{", ".join(_CHOICES)}.',
+            'Cannot resolve the conflict: the request body must contain '
+            f'exactly one of {", ".join(_CHOICES)}.',
         )
     conflict_key = body.get('kind', 'image'), body['id'], body['field']
     with as_conflict(call.sees_details):

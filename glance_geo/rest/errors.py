@@ -94,6 +94,7 @@ def as_conflict(with_details: bool) -> Iterator[None]:
             409,
             str(error)
             if with_details
-            else 'The request conflicts with the current state. An '
+            else "The request was refused because of the site's "
+            'configuration or a replica that is still required. An '
             'administrator can send the same request to see the reason.',
         ) from error

@@ -135,7 +135,11 @@ def _query(request: webob.Request, schema: Schema) -> Document:
     try:
         raw = dict(request.GET)
     except UnicodeError as error:
-        raise ApiError(400, 'The query must be encoded in UTF-8.') from error
+        raise ApiError(
+            400,
+            'The query string of the URL is not valid UTF-8. Encode it in '
+            'UTF-8.',
+        ) from error
     query = {
         name: _typed(value, schema['properties'].get(name, {}).get('type'))
         for name, value in raw.items()

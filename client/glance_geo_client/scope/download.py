@@ -98,7 +98,10 @@ class _Download:
                     remaining -= len(piece)
                     yield piece
         if remaining:
-            raise errors.Unavailable('the download was interrupted')
+            raise errors.Unavailable(
+                f'the download was interrupted {remaining} bytes before the '
+                'end of the requested range'
+            )
 
 
 def _verified(pieces: _Download, image: Document) -> Iterator[bytes]:
@@ -159,11 +162,13 @@ def run(command: Any, parsed_args: Any, sites: Sites) -> errors.Exit:
         image = site.quick.image(parsed_args.image)
         if image['status'] not in ('active', 'deactivated'):
             raise errors.ClientError(
-                f'the image is {image["status"]}: save it when it is active'
+                f'cannot save image {parsed_args.image}, because the image '
+                f'is {image["status"]}: save it when it is active'
             )
         if image['size'] is None:
             raise errors.ClientError(
-                "the image's size is unknown: save it with --os-scope ''"
+                "cannot download from several sites, because the image's "
+                "size is unknown: save it with --os-scope ''"
             )
         return image
 

@@ -59,7 +59,8 @@ def parse_seconds(text: str) -> float:
     """
     if not 0 < float(text) < math.inf:
         raise argparse.ArgumentTypeError(
-            'the timeout must be a number of seconds above 0'
+            f'{text!r} is not a valid timeout: give a number of seconds '
+            'above 0'
         )
     return float(text)
 

@@ -64,8 +64,8 @@ def _write(command: Any, parsed_args: Any, sites: Sites) -> str | None:
                 sites.report()
                 raise errors.ClientError(
                     f'The command may have been partly applied at {name}, so '
-                    'no other site was tried: check that site before you '
-                    'run it again.'
+                    f'no other site was tried: check the result at {name} '
+                    'before you run the command again.'
                 ) from error
             if name in sites.chosen:  # the scope has no alternative site
                 return None

@@ -75,7 +75,10 @@ def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
         if not byte & 0x80:
             return value, offset
         shift += 7
-    raise errors.CIDInvalid('the IPFS block contains an oversized varint')
+    raise errors.CIDInvalid(
+        'the IPFS block is malformed: it contains an oversized varint (an '
+        'integer of more than 63 bits)'
+    )
 
 
 def _fields(data: bytes) -> Iterator[tuple[int, int | bytes]]:
@@ -238,7 +241,8 @@ def directory(entries: Iterable[tuple[str, CID]]) -> bytes:
 def _check_size(block: bytes) -> bytes:
     if len(block) > cids.BLOCK_MAXIMUM:
         raise errors.CIDInvalid(
-            'cannot build an IPFS block: too many links for the maximum '
-            'block size'
+            'cannot build an IPFS block: it has too many links, and its '
+            f'{len(block)} bytes exceed the maximum block size of '
+            f'{cids.BLOCK_MAXIMUM} bytes'
         )
     return block

@@ -87,11 +87,14 @@ def _check_condition(name: str, value: str) -> None:
     choices = _CHOICES.get(name)
     if choices and (value.lower() if name in _FLAGS else value) not in choices:
         raise ValueError(
-            f'the value of the condition {name} must be one of '
-            f'{", ".join(choices)}'
+            f'{name}={value} is invalid in a default placement rule: the '
+            f'value must be one of {", ".join(choices)}'
         )
     if name in ('min_disk', 'min_ram') and not value.isdecimal():
-        raise ValueError(f'the value of the condition {name} must be a number')
+        raise ValueError(
+            f'{name}={value} is invalid in a default placement rule: the '
+            'value must be a number'
+        )
 
 
 def parse(line: str) -> DefaultPlacement:
@@ -123,8 +126,8 @@ def parse(line: str) -> DefaultPlacement:
     }
     if not properties:
         raise ValueError(
-            f'default placement rule {line!r} must set at least one of '
-            f'{", ".join(policy.PROPERTIES)}'
+            f'default placement rule {line!r} sets no placement property: it '
+            f'must set at least one of {", ".join(policy.PROPERTIES)}'
         )
     # Site names cannot be checked, because the members are not known yet.
     error = policy.validate_properties(properties, {})
@@ -143,8 +146,9 @@ def parse(line: str) -> DefaultPlacement:
     text = _format_conditions(default)
     if len(text) > _MAX_CONDITIONS_LENGTH or not text.isprintable():
         raise ValueError(
-            f'the conditions of default placement rule {line!r} must be '
-            f'printable and at most {_MAX_CONDITIONS_LENGTH} characters long'
+            f'the conditions of default placement rule {line!r} are too long '
+            'or contain unprintable characters: use at most '
+            f'{_MAX_CONDITIONS_LENGTH} printable characters'
         )
     return default
 

@@ -263,11 +263,17 @@ def decode_frame(frame: bytes) -> Record | Unreadable:
         document = msgpack.unpackb(frame[1:], raw=False)
         key, reason, dot = (document[name] for name in 'kwd')
         if type(key) is not str or type(reason) is not str:
-            raise TypeError('the record key and the reason must be strings')
+            raise TypeError(
+                "the record key or the reason in the peer's notice is not "
+                'a string'
+            )
         if dot is not None:
             name, counter = dot
             if type(name) is not str or type(counter) is not int:
-                raise TypeError('the write ID must be a string and an integer')
+                raise TypeError(
+                    "the write ID in the peer's notice is not a pair of a "
+                    'writer name and a counter'
+                )
             dot = (name, counter)
     except Exception as error:  # malformed input can raise anything
         raise errors.RecordCorrupt(

@@ -113,9 +113,9 @@ def check_values(
         size = _size(name, data)
         if size > limit and size > _size(name, current.get(name)):
             raise errors.RecordTooLarge.public(
-                f'{description}: {display_name(name)} would take {size} '
-                f'bytes, but a value and its name may take at most {limit} '
-                f'bytes'
+                f'{description}: {display_name(name)} is too large: it would '
+                f'take {size} bytes, but a value and its name may take at '
+                f'most {limit} bytes'
             )
 
 

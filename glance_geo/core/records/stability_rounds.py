@@ -133,8 +133,10 @@ def check_number(round_: Round, now: float) -> None:
     """
     if round_.number > now + _CLOCK_MARGIN_SECONDS:
         raise errors.PeerMisbehaved(
-            f'the peer sent stability round {round_.number}, which is too '
-            'high to be a valid round number'
+            'the peer sent an implausibly high round number '
+            f'({round_.number}) while the sites were agreeing on which '
+            'writes all of them have received: check the clocks of both '
+            'sites'
         )
 
 
@@ -394,7 +396,8 @@ def from_document(encoded: object, base: Mapping[str, int]) -> Round:
             raise ValueError
     except (TypeError, ValueError):
         raise errors.PeerMisbehaved(
-            'the peer sent a malformed stability round'
+            'the peer sent a malformed stability round (the message with '
+            'which sites agree on which writes all of them have received)'
         ) from None
     return Round(
         number,

@@ -87,9 +87,8 @@ def check_record(incoming: Record) -> None:
         # No release writes these kinds in a format that a member site cannot
         # read.
         raise errors.RecordInvalid(
-            f'the {incoming.kind} record has the format of a later '
-            'release, so '
-            'it cannot be verified that the site it describes wrote it'
+            f'the {incoming.kind} record is rejected: it has the format of a '
+            'later release, so this site cannot verify which site wrote it'
         )
     _check_header(incoming)
     for context in (
@@ -99,7 +98,7 @@ def check_record(incoming: Record) -> None:
         if len(context) > INCARNATIONS_MAXIMUM:
             raise errors.RecordInvalid(
                 "the record's version vector has too many entries "
-                f'({len(context)})'
+                f'({len(context)}; the limit is {INCARNATIONS_MAXIMUM})'
             )
         if (
             not _is_vector(context)
@@ -174,22 +173,25 @@ def _check_header(incoming: Record) -> None:
         or len(incoming.extra.get(collisions.REPLACES, ())) > _REPLACED_MAXIMUM
     ):
         raise errors.RecordInvalid(
-            'the record has malformed or oversized entries outside its fields'
+            f'the received {incoming.kind} record has malformed or oversized '
+            'data in its header'
         )
     if incoming.kind in KINDS and (incoming.creation is None) == (
         incoming.kind in collisions.USER_KEYED_KINDS
     ):
         raise errors.RecordInvalid(
-            f'a record of the kind {incoming.kind} is invalid '
-            f'{"without" if incoming.creation is None else "with"} a creation '
-            'stamp'
+            f'the received {incoming.kind} record is rejected: this kind of '
+            'record is invalid '
+            f'{"without" if incoming.creation is None else "with"} a '
+            'creation stamp (the identifier of the write that created it)'
         )
     if incoming.creation is not None and not all(
         fields.is_name(creation.nonce)
         for creation in collisions.lineage_of(incoming)
     ):
         raise errors.RecordInvalid(
-            "the record's creation stamp has an invalid nonce"
+            f'the received {incoming.kind} record is rejected: the random '
+            'identifier (nonce) assigned at its creation is invalid'
         )
 
 
@@ -232,8 +234,8 @@ def _check_field(incoming: Record, name: str, siblings: Siblings) -> None:
         writer = fields.exclusive_writer(incoming, name, value.data)
         if writer is not None and not fields.is_written_by(dot, writer):
             raise errors.RecordInvalid(
-                f'only site {writer} may write field {name[:40]!r}, but '
-                f'{dot[0]!r} wrote it'
+                f'the received record is rejected: only site {writer} may '
+                f'write field {name[:40]!r}, but {dot[0]!r} wrote it'
             )
 
 
@@ -278,7 +280,7 @@ def _check_length(vector: Mapping[str, int]) -> None:
     if len(vector) > INCARNATIONS_MAXIMUM:
         raise errors.PeerMisbehaved(
             'the peer sent a version vector with too many entries '
-            f'({len(vector)})'
+            f'({len(vector)}; the limit is {INCARNATIONS_MAXIMUM})'
         )
 
 
@@ -333,7 +335,8 @@ def parse_bucket(value: object) -> dict[str, bytes]:
         )
     ):
         raise errors.PeerMisbehaved(
-            "the peer's bucket of record digests is malformed or too large"
+            'the peer sent a list of record checksums that is malformed or '
+            'too large'
         )
     return dict(value)
 
@@ -357,7 +360,8 @@ def parse_indexes(value: object) -> list[str]:
         or not all(map(_is_index, value))
     ):
         raise errors.PeerMisbehaved(
-            "the peer's list of index names is malformed or too long"
+            'the peer sent a list of metadata indexes that is malformed or '
+            f'has more than {_INDEXES_MAXIMUM} names'
         )
     return value
 
@@ -371,7 +375,11 @@ def parse_position(value: object) -> bytes:
     :raises PeerMisbehaved: the cursor is not a byte string, or is too long
     """
     if not isinstance(value, bytes) or len(value) > _POSITION_MAXIMUM:
-        raise errors.PeerMisbehaved("the peer's index position is malformed")
+        raise errors.PeerMisbehaved(
+            'the peer sent a malformed paging cursor for a list of metadata '
+            f'records: expected at most {_POSITION_MAXIMUM} bytes of binary '
+            'data'
+        )
     return value
 
 
@@ -388,7 +396,10 @@ def parse_index_range(
     """
     index, until = request.get('index'), request.get('until')
     if not _is_index(index):
-        raise errors.PeerMisbehaved("the peer's index name is malformed")
+        raise errors.PeerMisbehaved(
+            'the peer requested metadata records with a malformed index '
+            f'name: expected 1 to {_INDEX_MAXIMUM} ASCII characters'
+        )
     return (
         str(index),
         parse_position(request.get('after')),
@@ -421,8 +432,8 @@ def parse_range_end(
         <= (until or parse_position(through))
     ):
         raise errors.PeerMisbehaved(
-            "the peer's response ends at an index position outside the "
-            'requested range'
+            'the peer answered a request for metadata records with a paging '
+            'cursor outside the requested range'
         )
     return parse_position(through)
 
@@ -433,7 +444,10 @@ def parse_count(value: object) -> int:
     :raises PeerMisbehaved: the value is not a non-negative integer
     """
     if not fields.is_count(value):
-        raise errors.PeerMisbehaved("the peer's record count is malformed")
+        raise errors.PeerMisbehaved(
+            'the peer sent a malformed count of metadata records: expected '
+            'a non-negative integer'
+        )
     assert isinstance(value, int)
     return value
 
@@ -448,7 +462,10 @@ def parse_range_digest(message: Mapping[str, object]) -> tuple[bytes, int]:
     """
     digest = message.get('digest')
     if not isinstance(digest, bytes) or len(digest) != digests.BYTES:
-        raise errors.PeerMisbehaved("the peer's record digest is malformed")
+        raise errors.PeerMisbehaved(
+            'the peer sent a malformed checksum of its metadata records: '
+            f'expected {digests.BYTES} bytes'
+        )
     return digest, parse_count(message.get('count'))
 
 
@@ -478,7 +495,8 @@ def parse_page_trailer(
         return parse_vector(trailer), None, None, False
     if len(trailer) != 3:
         raise errors.PeerMisbehaved(
-            "the trailer of the peer's page of records is malformed"
+            'the peer sent a page of metadata records with a malformed '
+            f'trailer: it has {len(trailer)} items instead of 3'
         )
     peer_vector, through, marker_cursor = trailer
     return (

@@ -185,7 +185,7 @@ def validate_positions(message: object, limit: int) -> ChunkBitmaps:
         or count(message) > limit
     ):
         raise errors.PeerMisbehaved(
-            'the chunk positions in the message are missing, malformed or '
-            'too many'
+            'the peer sent a list of image chunks that is missing, is '
+            f'malformed or has too many entries (the limit is {limit})'
         )
     return message

@@ -47,7 +47,8 @@ def _member_id(value: Any) -> str:
     """
     if isinstance(value, list | dict):
         raise exception.Invalid(
-            'The member must be a project ID, not a list or an object.'
+            'The image member in the request is a list or an object. Give a '
+            'project ID instead.'
         )
     return str(int(value) if isinstance(value, bool) else value)
 

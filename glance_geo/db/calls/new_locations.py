@@ -52,8 +52,8 @@ def check(
     """
     if location.is_remote(url):
         raise exception.BadStoreUri(
-            message='this location cannot be set: it is only a placeholder '
-            'for image data at other sites'
+            message='cannot add the location to the image: the URL is only '
+            'a placeholder for image data at other sites'
         )
     if url.partition(':')[0] not in location.SCHEMES:
         return

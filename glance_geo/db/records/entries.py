@@ -87,7 +87,8 @@ class RecordEntries:
         record, *displaced = incarnations.decode(entry)
         if record.key != key:
             raise errors.RecordCorrupt(
-                f'the stored value belongs to a different key, {record.key}'
+                f'the value stored for {key} is corrupt: it belongs to a '
+                f'different key, {record.key}'
             )
         if sum(map(len, entry.values)) > codec.MAX_RECORD_BYTES:
             self.large.add(key)

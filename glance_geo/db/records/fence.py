@@ -48,7 +48,9 @@ def _fence_directory(preferred: str) -> str:
     status = os.lstat(fallback)
     if status.st_uid != os.geteuid() or not os.path.isdir(fallback):
         raise PermissionError(
-            f'{fallback} is not a directory owned by the current user'
+            f'cannot record the last write sequence number: {fallback} is '
+            'not a directory owned by the current user. Remove it or change '
+            'its owner'
         )
     return fallback
 

@@ -51,7 +51,9 @@ def decode(entry: Entry) -> Sequence[Record]:
     :raises RecordCorrupt, RecordTooNew: a value cannot be decoded
     """
     if not entry.values:
-        raise errors.RecordCorrupt('the backend entry has no value')
+        raise errors.RecordCorrupt(
+            'the metadata backend returned an entry that has no value'
+        )
     first, *others = (
         codec.decode(value, entry.stamp) for value in entry.values
     )

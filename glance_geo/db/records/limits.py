@@ -106,9 +106,9 @@ class WriteLimiter:
         before = max(map(len, entry.values)) if entry is not None else 0
         if size > max(self._limits.record, before):
             raise errors.RecordTooLarge.public(
-                f'{label} would take {size} bytes in total; at most '
-                f'{self._limits.record} can be stored. Removed values count '
-                'until the removal has reached every site'
+                f'{label} is too large: it would take {size} bytes in total; '
+                f'at most {self._limits.record} can be stored. Removed '
+                'values count until the removal has reached every site'
             )
         owner = resolved_values(after).get('owner')
         if owner != resolved.get('owner'):
@@ -141,9 +141,10 @@ class WriteLimiter:
         used = self._projects.add(owner, added_bytes, self._limits.project)
         if used is not None:
             raise errors.MetadataQuotaExceeded.public(
-                f'project {owner} has {used} bytes of metadata at this site; '
-                f'at most {self._limits.project} can be stored. Deleted '
-                'records count until they are garbage-collected'
+                f'the write exceeds the metadata quota: project {owner} has '
+                f'{used} bytes of metadata at this site; at most '
+                f'{self._limits.project} can be stored. Deleted records '
+                'count until they are garbage-collected'
             )
 
     def _count(self, owner: str) -> int:

@@ -51,10 +51,10 @@ def unpack(value: bytes) -> Document:
         if isinstance(document, list):
             body, check = document
             if _check(body) != check:
-                raise ValueError('checksum mismatch')
+                raise ValueError('the stored data does not match its checksum')
             document = msgpack.unpackb(body)
         if not isinstance(document, dict):
-            raise ValueError('the document is not a map')
+            raise ValueError('the stored data is not a map of names to values')
     except Exception as error:  # corrupt data can raise anything
         raise errors.RecordCorrupt(f'cannot be parsed: {error}') from error
     return document

@@ -311,9 +311,10 @@ class RecordStore(RecordCollector):
                 continue
             if len(merged.context) > validation.INCARNATIONS_MAXIMUM:
                 raise errors.RecordInvalid(
-                    f'after the merge, {key} would contain writes from '
-                    f'{len(merged.context)} incarnations of sites, which '
-                    'exceeds the limit'
+                    f'cannot merge the received record {key}: it would '
+                    f'contain writes from {len(merged.context)} writers '
+                    '(sites, counted again after each restore), which '
+                    f'exceeds the limit of {validation.INCARNATIONS_MAXIMUM}'
                 )
             if merged.is_marker and previous is not None:
                 self._quarantine_if_live(previous)

@@ -256,7 +256,7 @@ class RollbackDetector(RecordVectors):
         if is_direct_claim and not is_accepted:
             raise errors.PeerMisbehaved(
                 f'site {peer} repeatedly claims to have seen writes of site '
-                f'{self.site} that do not exist there'
+                f'{self.site} that do not exist at site {self.site}'
             )
         # Writes that existed when an incarnation ended do not indicate another
         # rollback.

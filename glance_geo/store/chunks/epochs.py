@@ -144,6 +144,7 @@ class Epochs:
         ).fetchone()
         if row is None or not isinstance(row[0], int):
             raise errors.StoreUnusable(
-                f'the chunk index has lost its epoch counter{REBUILD}'
+                'the index of the chunk store is damaged: its garbage '
+                f'collection counter (epoch) is missing{REBUILD}'
             )
         return row[0]

@@ -243,7 +243,8 @@ def read_at(descriptor: int, offset: int, length: int) -> bytes:
     if not (0 <= offset <= OFFSET_MAXIMUM and 0 <= length <= ENTRY_MAXIMUM):
         raise OSError(
             errno.EINVAL,
-            f'invalid pack location: {length} bytes at offset {offset}',
+            f'cannot read {length} bytes at offset {offset} of a pack file: '
+            'the location is out of range, so the chunk index may be damaged',
         )
     return os.pread(descriptor, length, offset)
 

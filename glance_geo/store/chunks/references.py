@@ -93,7 +93,8 @@ def parse_blob(data: bytes) -> tuple[str, bytes, str, str]:
         )
     except (struct.error, ValueError) as error:
         raise errors.ManifestInvalid(
-            'the pack entry is not a valid image reference'
+            'a pack file of the chunk store is corrupt: an entry is not a '
+            'valid image reference'
         ) from error
 
 

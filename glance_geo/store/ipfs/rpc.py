@@ -77,7 +77,8 @@ class NodeRPC:
             headers = {'Authorization': f'Bearer {secret}'}
         elif self._secret:
             raise errors.ConfigurationInvalid(
-                'ipfs_auth_file must contain "basic:<user>:<password>" or '
+                'the credentials in ipfs_auth_file have an invalid format: '
+                'the file must contain "basic:<user>:<password>" or '
                 '"bearer:<token>"'
             )
         try:

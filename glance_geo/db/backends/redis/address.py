@@ -312,7 +312,9 @@ def _secret(path: str) -> str:
 
 def _flag(name: str, text: str) -> bool:
     if text.lower() not in _BOOLEANS:
-        raise _invalid(f'{name}={text}: use true or false')
+        raise _invalid(
+            f'the URL option {name}={text} is invalid: use true or false'
+        )
     return _BOOLEANS[text.lower()]
 
 
@@ -343,7 +345,8 @@ def _number(name: str, text: str, kind: type) -> Any:
             raise ValueError
     except ValueError:
         raise _invalid(
-            f'{name}={text}: use a number that is not negative'
+            f'the URL option {name}={text} is invalid: use a number that is '
+            'not negative'
         ) from None
     return value
 
@@ -369,8 +372,9 @@ def parse(url: str) -> RedisAddress:
     if form == 'redis+sentinel':
         if not path:
             raise _invalid(
-                'a Sentinel URL must end in /MASTER, the name under which '
-                'the Sentinels monitor the servers'
+                'the URL has no master name: a Sentinel URL must end in '
+                '/MASTER, the name under which the Sentinels monitor the '
+                'servers'
             )
         master = unquote(path.pop(0))
     if form == 'redis+cluster' and path:
@@ -396,8 +400,8 @@ def parse(url: str) -> RedisAddress:
     prefix = options.get('prefix', 'glance_geo')
     if not prefix or set('{}') & set(prefix):
         raise _invalid(
-            f'prefix={prefix}: the prefix must not be empty and must contain '
-            'no braces'
+            f'the URL option prefix={prefix} is invalid: the prefix must not '
+            'be empty and must contain no braces'
         )
     return RedisAddress(
         form=form,

@@ -114,7 +114,8 @@ class RedisBackend(MetadataBackend):
     ) -> PutResult:
         if '\0' in key:
             raise ValueError(
-                f'a metadata key must not contain a zero byte: {key!r}'
+                f'cannot write the metadata key {key!r} to Redis: the key '
+                'contains a zero byte'
             )
         positions = [
             [

@@ -68,7 +68,8 @@ def parse(url: str) -> RiakAddress:
         }
     except ValueError:
         raise _invalid(
-            'the URL option timeout must be a number of seconds'
+            'the Riak URL has an invalid option: timeout must be a number '
+            'of seconds'
         ) from None
     return RiakAddress(
         hosts,

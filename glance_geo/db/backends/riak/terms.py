@@ -84,8 +84,9 @@ def fields(terms: Iterable[Term]) -> set[tuple[str, str]]:
     for term in terms:
         if term.stamped:
             raise ValueError(
-                'Riak does not support stamped index terms, because it does '
-                'not number puts'
+                'cannot store the record in Riak: the record is to be '
+                'indexed by write sequence number, and Riak does not number '
+                'writes'
             )
         entries.add((UP, position(term.index, term.value)))
         if term.descends:

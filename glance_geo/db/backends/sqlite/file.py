@@ -116,7 +116,10 @@ class SQLiteFile:
 
     def _check_open(self) -> None:
         if self._closed:
-            raise errors.BackendUnavailable(f'{self._path} was closed')
+            raise errors.BackendUnavailable(
+                'cannot access the metadata: the SQLite database '
+                f'{self._path} was closed'
+            )
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:

@@ -49,7 +49,8 @@ def terms(packed: Any) -> set[tuple[str, bytes]]:
         return {(index, term) for index, term in msgpack.unpackb(packed)}
     except Exception as error:  # corrupt bytes can raise any exception
         raise ValueError(
-            f"cannot decode the entry's index terms: {error}"
+            'cannot decode the search index keys stored with a metadata '
+            f'record in SQLite: {error}'
         ) from error
 
 
