@@ -340,9 +340,10 @@ class Evictor:
             if self._site in shard_set.sites:
                 # Leases on the other sites' shards do not cover this shard.
                 raise errors.ImageDataUnavailable(
-                    f'cannot evict image {image_info.image}: it is split '
-                    f'across sites, and site {self._site} must keep its '
-                    'shard (its assigned part of the data)'
+                    f'image {image_info.image} is split across sites, and '
+                    'evicting it here would lose required data: site '
+                    f'{self._site} must keep its shard (its assigned part of '
+                    'the image)'
                 )
             if decisions.decide(self._records, image_info, self._site).allowed:
                 check_replica_count(image_info, shard_set)
