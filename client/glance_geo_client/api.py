@@ -116,8 +116,12 @@ class Api:
         return response
 
     def call(self, method: str, path: str, **kwargs: Any) -> Document:
-        """Send a request as ``request`` does, and return the parsed JSON
-        body.
+        """Send an HTTP request to the site and return the parsed JSON body.
+
+        :param path: path relative to ``/v2``
+        :param kwargs: passed to the keystoneauth session
+        :raises ClientError: the site is unreachable, or returned an error
+            status or a body that is not a JSON object
         """
         response = self.request(method, path, **kwargs)
         try:

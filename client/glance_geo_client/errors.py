@@ -5,8 +5,11 @@ import enum
 
 
 class Exit(enum.IntEnum):
-    """Exit status of a command; ``doc/source/scope.rst`` explains each
-    value.
+    """The process exit status of an ``openstack`` image command.
+
+    ``PARTIAL`` means that some of the required sites failed. ``PENDING`` means
+    that a write was accepted, but was not confirmed at all selected sites
+    before the timeout. ``doc/source/scope.rst`` explains each value.
     """
 
     DONE = 0
@@ -24,7 +27,11 @@ class ClientError(Exception):
 
 
 class UsageInvalid(ClientError):
-    """The ``--os-scope`` or the arguments are invalid; nothing was changed."""
+    """The command line is invalid, so nothing was changed.
+
+    The error is in the arguments or in the selection of sites
+    (``--os-scope``).
+    """
 
     code = Exit.USAGE
 

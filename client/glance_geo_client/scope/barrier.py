@@ -26,14 +26,16 @@ def _progress(replica: api.Document) -> str:
 
 
 class Barrier:
-    """Polls the selected sites until they have received a command's writes.
+    """Waits until a command's writes have been replicated to other sites.
 
-    Sites that cannot be polled are added to ``sites.failed``.
+    It polls the sites that the user selected with ``--os-scope``.
 
+    :param sites: the selected sites; those that cannot be polled are added to
+        ``sites.failed``
     :param writer: name of the site that accepted the writes
     :param seconds: total timeout
-    :ivar pending: maps each site that timed out to a description of what it
-        lacks
+    :ivar pending: maps each site that timed out to a description of the
+        changes that it lacks
     """
 
     def __init__(self, sites: Sites, writer: str, seconds: float):

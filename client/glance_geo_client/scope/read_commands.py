@@ -22,8 +22,10 @@ def _merge_results(
 
 
 def run(command: Any, parsed_args: Any, sites: Sites) -> Exit:
-    """Run a command at the selected sites and print the merged results.
+    """Run a read-only command at several sites and print merged results.
 
+    :param command: the cliff command, such as ``image list``
+    :param sites: the sites that the user selected with ``--os-scope``
     :returns: the exit status; ``PARTIAL`` if only some required sites
         responded
     """

@@ -49,9 +49,12 @@ def resolve(
 
 
 def is_met(scope: Scope, failed: Collection[str]) -> bool:
-    """Return True if the site selection is satisfied without the failed sites.
+    """Return True if enough of the selected sites have not failed.
 
-    ``|`` requires one of its operands; ``&`` and ``%`` require all of them.
+    :param scope: the parsed ``--os-scope`` expression that selects the sites.
+        ``a | b`` requires one of its operands; ``a & b`` and ``a % b`` require
+        all of them.
+    :param failed: names of the sites that have failed
     """
     if not isinstance(scope, Group):
         return scope not in failed

@@ -52,8 +52,12 @@ def vouched_sites(record: Record) -> Iterable[str]:
 
 
 def invited_by(record: Record | None) -> Iterable[str]:
-    """Return the sites that a site record lists as invited or admitted, in
-    addition to its configured peers.
+    """Return the sites that one site has invited or admitted to the cluster.
+
+    That site trusts them in addition to its configured peers.
+
+    :param record: the membership record of the inviting site; None gives an
+        empty result
     """
     return (
         () if record is None else resolved_values(record).get(_INVITED) or ()
@@ -318,12 +322,12 @@ class Admission:
         }
 
     def account(self, caller: Certificate) -> str:
-        """Return the name under which a connection counts towards the
-        connection limits.
+        """Return the key under which a caller's connections are counted.
 
-        This is the caller's site. Callers with certificates known to be
-        revoked share ``REVOKED_KEYS``, so that they cannot exhaust the site's
-        limit. Performs no I/O.
+        The server limits the number of connections per key. The key is
+        normally the name of the caller's site. All callers with certificates
+        known to be revoked share one key (``REVOKED_KEYS``), so that they
+        cannot exhaust their site's limit. Performs no I/O.
         """
         if caller.issued <= self._revoked.get(caller.site, 0):
             return REVOKED_KEYS
@@ -336,10 +340,14 @@ class Admission:
         return site in self.named or site in self.sites(site)
 
     def sites(self, wanted: str | None = None) -> Mapping[str, str]:
-        """Return the trusted sites, each mapped to a site that vouches for it.
+        """Return the sites that may exchange requests with this site.
 
-        :param wanted: a site of interest; if it is not trusted, the cache
-            expires after 5 seconds instead of 30
+        A site is trusted if an already trusted site vouches for it by listing
+        it as a peer or as invited. The result is cached for 30 seconds.
+
+        :param wanted: a site that the caller is looking for; if it is not in
+            the cached result, the cache expires after 5 seconds instead
+        :returns: maps each trusted site to a site that vouches for it
         """
         with self._lock:
             age = self._clock() - self._read_at

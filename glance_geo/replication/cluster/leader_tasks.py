@@ -44,8 +44,17 @@ class LeaderOnlyRecords:
         change: Callable[[Any], Mapping[str, Any] | None],
         **more: Any,
     ) -> Any:
-        """Update a record as ``RecordWriter.update`` does, but change nothing
-        unless this node is the leader.
+        """Create or change a record, but only if this node is its site's
+        leader.
+
+        The update is an atomic read-modify-write. On any other node, nothing
+        is written.
+
+        :param kind: the record type, such as ``site`` or ``image``
+        :param change: receives the current record, or None, and returns the
+            field changes, or None to write nothing
+        :param more: further options, passed to the wrapped record store
+        :returns: the resulting record, or None if it does not exist
         """
         return self._records.update(
             kind,
@@ -55,8 +64,14 @@ class LeaderOnlyRecords:
         )
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Replace a tombstone with a compact deletion marker if this node is
-        the leader. Return True if it was replaced.
+        """Shrink a tombstone to save space, if this node is its site's leader.
+
+        The tombstone is replaced by a compact marker that only stops the
+        deleted record from reappearing.
+
+        :param token: version token with which the tombstone was read, used to
+            detect a concurrent change
+        :returns: True if the tombstone was replaced
         """
         return self._is_leader() and self._records.compact_tombstone(
             record, token
@@ -104,16 +119,26 @@ class LeaderTasks:
         self._tombstone_stats = tombstone_stats
 
     def announce(self) -> None:
-        """Write this site's details and location keys to its record if they
-        have changed. Leader only.
+        """Publish this site's details to the other sites, if they have
+        changed.
+
+        The site's replicated membership record receives its address, peers,
+        software release and free space, and the fingerprints of the keys that
+        sign image location URLs. Does nothing unless this node is the site's
+        leader.
         """
         if self._is_leader():
             self._publisher.announce()
             self._location_keys.announce()
 
     def run_once(self) -> None:
-        """Publish the site record, start a stability round if due, and compact
-        records. Leader only; idempotent.
+        """Run the periodic metadata maintenance that only one node per site
+        does.
+
+        This publishes the site's membership record. If due, it starts a survey
+        of the writes that all sites have applied (a stability round). It then
+        shrinks oversized records and garbage-collects tombstones. Idempotent.
+        Does nothing unless this node is the site's leader.
         """
         if not self._is_leader():
             return

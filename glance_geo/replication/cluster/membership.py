@@ -252,11 +252,15 @@ def rejoin_instructions(
 
 
 def admit(records: SiteRecords, site: str, by: str) -> bool:
-    """Readmit a retired site, so that it can rejoin with new keys.
+    """Allow a site that was removed from the cluster (retired) to rejoin.
 
+    The site needs new keys, because its old certificates are revoked.
+
+    :param site: name of the retired site
     :param by: name of this site
-    :returns: True if the site must bootstrap first; False if the metadata
-        backend replicates itself, so that the site is a member immediately
+    :returns: True if the site must first reload its metadata from a peer
+        (bootstrap); False if the metadata backend does its own replication, so
+        that the site is a member immediately
     :raises PeerRefused: the site is not retired according to the local records
     """
 
@@ -308,8 +312,11 @@ def revoke(records: SiteRecords, current: Certificate) -> None:
 
 
 def reinstate(records: SiteRecords, site: str) -> None:
-    """Clear the retirement of a readmitted site when it bootstraps. Does
-    nothing for an active site.
+    """Make a previously removed (retired) site a cluster member again.
+
+    This is the last step of rejoining: the site has been readmitted, and now
+    reloads its metadata from a peer (bootstraps). Does nothing for an active
+    site.
 
     :raises SiteRetired: the site is retired and has not been readmitted
     """

@@ -225,10 +225,11 @@ def release(records: SiteRecords, site: str, by: str, vector: object) -> None:
 def remove_replica_reports(records: SiteRecords, of: str, name: str) -> None:
     """Record that a site or node no longer stores any replicas.
 
-    Every record in which the site or node reported replicas is marked as
-    removed.
+    Nodes publish the replicas that they store in replicated metadata records.
+    This function marks all such records of the site or node as removed, so
+    that the replicas no longer count. It deletes no image data.
 
-    :param of: ``'site'`` or ``'node'``
+    :param of: ``'site'`` or ``'node'``, to say what ``name`` refers to
     :param name: name of the site or node
     """
     for record in records.list('holding'):

@@ -50,14 +50,16 @@ class _Part:
 
 
 class Board:
-    """Caches and refreshes the status page sections that browsers are
-    watching.
+    """Builds the live content of the status page once for all browsers.
 
-    Thread-safe.
+    The page consists of sections: an overview, an image list for each search,
+    and a row for each image. The sections that browsers are watching are
+    cached and refreshed in the background. Thread-safe.
 
-    :param builders: maps ``overview``, ``list`` and ``row`` to a function that
-        returns the section as JSON; its ``images`` key, if any, lists the
-        images whose rows are also sent
+    :param builders: maps each section type (``overview``, ``list``, ``row``)
+        to a function that returns the section as a JSON object. If that object
+        lists image IDs under ``images``, the rows of those images are also
+        sent.
     """
 
     def __init__(
@@ -90,9 +92,15 @@ class Board:
             self._watchers.discard(watcher)
 
     def events(self, view: View) -> dict[Key, bytes]:
-        """Return the cached server-sent event of each page section in a view.
+        """Return the current status page content to send to one browser.
 
-        Never blocks. A section that has not been built yet has an empty event.
+        Never blocks, because the content comes from a cache.
+
+        :param view: the image search and page number that the user has
+            selected
+        :returns: one encoded server-sent event for each section of the page
+            (the overview, the image list and each image's row); empty for a
+            section that has not been built yet
         """
         parts, unbuilt = self._parts, _Part(0)
         sections = {
@@ -154,7 +162,14 @@ class Board:
 
 
 class Watcher(Live):
-    """One browser's stream of server-sent events for changed page sections."""
+    """A WSGI response body that streams status page updates to one browser.
+
+    It yields a server-sent event whenever a section of the page changes. Close
+    it to unsubscribe.
+
+    :param board: the cache of the page content that all browsers share
+    :param view: the image search and page number that the user has selected
+    """
 
     def __init__(self, board: Board, view: View):
         self._board = board

@@ -181,9 +181,10 @@ class Catalogue:
                 del self._transferring[next(iter(self._transferring))]
 
     def transferring(self) -> list[str]:
-        """Return up to ``PAGE`` IDs of images that a site may be downloading.
+        """Return the IDs of images that some site may still be downloading.
 
-        The most recently reported images come first.
+        The result is limited to 20 images (``PAGE``), for the status page. The
+        images whose download progress was reported most recently come first.
         """
         with self._lock:
             return list(itertools.islice(reversed(self._transferring), PAGE))

@@ -27,9 +27,10 @@ class Monitor:
     No thread is started until one of them is used.
 
     :param status: returns the agent's status
-    :param live: returns this node's current replica reports for an image ID
-    :ivar catalogue: the image index; the caller must pass it every changed
-        record
+    :param live: given an image ID, returns the current state and download
+        progress of this node's replicas of the image
+    :ivar catalogue: in-memory index of images and conflicts for monitoring;
+        the caller must pass it every changed metadata record
     """
 
     def __init__(
@@ -97,11 +98,14 @@ class Monitor:
         self._probe.stop()
 
     def count_sql_event(self, datagram: bytes) -> bool:
-        """Count a datagram that reports an ``SQLEvent``, such as a retry.
+        """Count a reported database problem for the agent's metrics.
 
-        Not thread-safe.
+        Local processes report SQL problems, such as a retried transaction, by
+        sending a datagram to the agent. Not thread-safe.
 
-        :returns: False if the datagram is not an SQL event
+        :param datagram: a received datagram, which may be an ``SQLEvent``
+            value
+        :returns: False if the datagram does not report an SQL problem
         """
         if datagram not in _SQL_EVENTS:
             return False

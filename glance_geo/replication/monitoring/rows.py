@@ -67,12 +67,14 @@ class ReportedRateEstimator:
 
 
 class Rows:
-    """Builds the image and conflict rows of the status page from local
-    records.
+    """Builds the image and conflict table rows of the status page.
 
-    Not thread-safe. Errors of the record store are propagated.
+    The rows are built from the local metadata records. Not thread-safe. Errors
+    of the record store are propagated.
 
-    :param live: returns this node's current replica reports for an image ID
+    :param catalogue: in-memory index of images, downloads and conflicts
+    :param live: given an image ID, returns the current state and download
+        progress of this node's replicas of the image
     :ivar nodes: maps each member site to its node names
     """
 
@@ -89,9 +91,13 @@ class Rows:
         self.nodes: Mapping[str, Collection[NodeName]] = {}
 
     def image(self, image: str) -> dict[str, Any]:
-        """Return the status page row of an image ID, with its replica states.
+        """Return the status page's table row for one image.
 
-        Sites with an identical state share one entry in ``cells``.
+        :param image: the image ID
+        :returns: the image's ``name``, ``size``, ``home`` site and placement
+            ``policy``, and ``cells``, which lists each distinct replica state
+            with the ``sites`` that are in that state. A deleted image has only
+            a placeholder name and no cells.
         """
         sequence = self._catalogue.transfer_sequence(image)
         record = self._records.get('image', image)

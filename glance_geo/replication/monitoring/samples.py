@@ -78,10 +78,13 @@ def _walk(node: Any, path: Sequence[str], labels: tuple[str, ...]) -> Samples:
 
 
 def by_direction(path: str) -> Reader:
-    """Create a metric reader for a transfer statistic in both directions.
+    """Create a function that extracts a traffic metric from the status.
 
-    :param path: dotted path below ``transfers.received`` and
-        ``transfers.sent``; the direction becomes the first label
+    The function takes the agent's status report and yields Prometheus samples
+    for both received and sent data. The direction is the first label.
+
+    :param path: dotted keys of the statistic below ``transfers.received`` and
+        ``transfers.sent`` in the status report
     """
     return lambda status: (
         sample
@@ -121,13 +124,16 @@ def ms_to_seconds(read: Reader) -> Reader:
 
 
 def from_zero(read: Reader, *labels: Sequence[str] | None) -> Reader:
-    """Wrap a counter reader so that the expected series start at 0.
+    """Make a Prometheus counter report 0 for series that have no value yet.
 
     Prometheus uses the first value of a series as its baseline, and would
     otherwise miss the first transfer over a link.
 
+    :param read: extracts the counter's samples from the agent's status
     :param labels: the possible values of each label; None stands for the names
-        of the gossip peers
+        of the sites with which this site gossips regularly
+    :returns: a function like ``read`` that yields a sample for every
+        combination of these label values
     """
 
     def read_all(status: Status) -> Samples:

@@ -84,7 +84,9 @@ class _ChunkRequest(NamedTuple):
 class ChunkHandlers:
     """Handles requests from peers for chunks, enforcing the placement policy.
 
-    :param seeding_logs: record which chunks were sent to which node
+    :param site: name of this site
+    :param seeding_logs: track which chunks were sent to which node, so that
+        nodes that download the same image can fetch them from each other
     :ivar sent: total number of chunks sent
     """
 

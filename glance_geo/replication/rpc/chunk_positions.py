@@ -78,10 +78,12 @@ def parse_swarm_info(last: bytes) -> SwarmInfo:
 
 
 def parse_swarm_size(last: bytes) -> int:
-    """Parse how many other nodes download the same image from a peer.
+    """Return how many other nodes are downloading an image from a peer.
 
-    :param last: the final frame of the peer's response to the request that
-        starts a read, for the manifest and the first chunks
+    When a read starts, this node asks a peer for the image's manifest and
+    first chunks. The peer appends the count to its response.
+
+    :param last: the final frame (trailer) of that response
     :raises PeerMisbehaved: the frame is malformed
     """
     message = framing.unpack(last, framing.RECORD_MAXIMUM)

@@ -31,11 +31,13 @@ class MinimumRatePolicy:
         return MinimumRatePolicy(seconds, float('inf'), seconds)
 
     def in_steps(self, length: int) -> 'MinimumRatePolicy':
-        """Return this policy adapted to progress that is seen in blocks of
-        ``length`` bytes.
+        """Return a copy of this rate policy for data that is sent in blocks.
 
-        The grace period becomes at least twice the time that one block takes
-        at the minimum rate.
+        Progress is visible only after each block, so a slow but acceptable
+        transfer could appear stalled. The copy therefore tolerates a stall of
+        at least twice the time that one block takes at the minimum rate.
+
+        :param length: size of a block in bytes
         """
         return dataclasses.replace(
             self, grace=max(self.grace, 2 * length / self.min_rate)

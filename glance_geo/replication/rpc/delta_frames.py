@@ -22,11 +22,14 @@ _POSITION = struct.Struct('<BIH')
 
 
 def frame(data: bytes, positions: Sequence[BasePosition] = ()) -> bytes:
-    """Build a response frame that contains a chunk or a delta.
+    """Encode one chunk, whole or as a delta, for a response to a peer.
+
+    A delta is the chunk's difference from similar chunks (base chunks) that
+    the peer already stores.
 
     :param data: the chunk, or the delta if ``positions`` is not empty
-    :param positions: manifest positions of the chunks against which the delta
-        was encoded
+    :param positions: identifies each base chunk by its image and its position
+        in that image's manifest
     """
     return b''.join(
         (

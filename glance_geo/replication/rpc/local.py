@@ -114,8 +114,9 @@ class LocalAgent:
         self._send(b'.')
 
     def was_read(self, here: int, missing: int) -> None:
-        """Report the cache hits and misses of a read to the agent. Never
-        blocks or fails.
+        """Report the cache hits and misses of an image read to the agent.
+
+        The agent exports them as metrics. This method never blocks or fails.
 
         :param here: number of chunks that were stored on this node
         :param missing: number of chunks that had to be requested from the

@@ -89,16 +89,18 @@ class PeerClient(PeerHTTPClient):
         bootstrap: bool | str = False,
         **continuation: Any,
     ) -> Iterator[framing.FrameReader]:
-        """Request one page of the records that are newer than ``vector``.
+        """Request one page of the metadata records that this site lacks.
 
         The context manager yields a reader whose frames are encoded records.
         Its final frame is the page trailer, which contains the peer's version
         vector.
 
-        :param vector: version vector of the writes that the caller already has
+        :param vector: version vector of the writes that the caller already
+            has; only newer records are sent
         :param bootstrap: True if this site is reinitializing its metadata from
-            the peer, even if it was retired; ``framing.FETCH`` for the
-            download that precedes this
+            the peer, which is allowed even after the site was retired.
+            ``'fetch'`` (``framing.FETCH``) if it is only downloading the
+            records in preparation for that.
         :param continuation: extra request fields, such as ``marked``, the
             position at which the previous page ended
         """
@@ -167,10 +169,14 @@ class PeerClient(PeerHTTPClient):
     def digest(self, message: dict[str, Any]) -> dict[str, Any]:
         """Request a summary of the peer's records, for anti-entropy.
 
-        :param message: without an ``index`` key, requests the peer's version
-            vector and the names of its record indexes. With ``index``,
-            ``after`` and ``until``, requests a digest of the records between
-            these positions of that index.
+        The caller compares the summary with its own records to find
+        differences. Records are compared in batches, in the order of one of
+        the metadata backend's indexes.
+
+        :param message: the request. Without an ``index`` key, it asks for the
+            peer's version vector and the names of its indexes. With ``index``
+            (such a name), it asks for a hash of the records between the index
+            keys ``after`` and ``until``.
         :returns: the unvalidated response; ``anti_entropy.answer`` defines all
             fields
         """
@@ -296,10 +302,14 @@ class PeerClient(PeerHTTPClient):
     def first_request(
         self, request: FirstRequest
     ) -> Iterator[framing.FrameReader]:
-        """Request the manifest and the first chunks of a byte range in one
-        round trip.
+        """Start reading an image from the peer with a single round trip.
 
-        The context manager yields a reader over the frames of the response.
+        The context manager yields a reader over the response, which contains
+        the part of the image's manifest needed to start, followed by the first
+        chunks.
+
+        :param request: the image, the byte range to read, and the maximum
+            number of chunks to send
         """
         with self._request_chunks(
             framing.PARTS,

@@ -77,11 +77,14 @@ BODY_MAXIMA = {
 def encode_for_peer(
     records: Iterable[Record | Unreadable], peer_vector: dict[str, int]
 ) -> Iterator[bytes]:
-    """Encode records for sending to a peer.
+    """Serialize metadata records for replication to a peer.
 
-    A record above the size limit is logged, and replaced by one ``Unreadable``
-    placeholder for each write that the peer has not seen.
+    A record that is too large to send is logged and replaced by ``Unreadable``
+    placeholders, one for each of its writes that the peer has not seen. They
+    stop the peer from counting these writes as received.
 
+    :param records: the records, or placeholders for those that cannot be read
+        locally
     :param peer_vector: version vector of the writes that the peer already has
     """
     for record in records:

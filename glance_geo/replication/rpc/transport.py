@@ -82,8 +82,13 @@ class RequestTimers(threading.local):
             )
 
     def begin_body(self, pace: MinimumRatePolicy) -> None:
-        """Switch from the fixed header timeout to the minimum-rate policy for
-        the body.
+        """Start the time limit for receiving the body of an HTTP response.
+
+        Call this when the headers have arrived. The fixed timeout for the
+        headers is replaced by a minimum transfer rate, so that a large body
+        may take longer.
+
+        :param pace: the minimum rate and the time limits for the body
         """
         self.receive_allowance = TimeAllowance(pace)
 

@@ -21,10 +21,13 @@ _DIGEST_BYTES = 16
 
 
 class PeerVectorCache:
-    """The client's cache of the version vector that one peer reported last.
+    """Remembers a peer's last version vector, to keep pull requests small.
 
-    :ivar vector: the cached vector; None if there is none, or if the peer does
-        not support deltas
+    This site can then send only the differences between its own vector and the
+    peer's.
+
+    :ivar vector: the vector that the peer reported last; None if there is
+        none, or if the peer does not accept such differences
     """
 
     def __init__(self) -> None:

@@ -258,10 +258,13 @@ def answer(
 
 
 def total(peer: PeerClient, indexes: object) -> int:
-    """Count a peer's records, to show the progress of a bootstrap.
+    """Ask a peer how many metadata records it has.
 
-    :param indexes: the names of the peer's record indexes, whose entries are
-        counted, as received and not yet validated
+    The count is used to show progress while this site copies all of the peer's
+    records (a bootstrap).
+
+    :param indexes: names of the peer's database indexes, whose entries are
+        counted. The list comes from the peer and is validated here.
     """
     records = 0
     for index in validation.parse_indexes(indexes):

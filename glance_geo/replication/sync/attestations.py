@@ -76,8 +76,14 @@ class Attestations:
 
     # -- sending ----------------------------------------------------------
     def own(self, latest: LatestWrite) -> bytes | None:
-        """Return a frame with this site's signed statement of its latest
-        write, or None if it cannot sign.
+        """Sign a statement of this site's latest metadata write.
+
+        Peers forward the statement with the records, so that other sites can
+        verify that this site's writes exist without contacting it.
+
+        :param latest: identifies this site's most recent write
+        :returns: the encoded statement, or None if this node has no usable
+            signing key
         """
         signer, own = self.signer(), self._own
         if signer is None:

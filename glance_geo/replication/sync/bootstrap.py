@@ -163,12 +163,14 @@ def _pages(paging: Paging) -> Iterator[bytes]:
 
 
 def unseen(records: SiteRecords, seen: Context) -> list[Record]:
-    """Return the local records with writes that version vector ``seen`` does
-    not cover.
+    """Return the local records that contain writes which a peer lacks.
 
-    A bootstrap would lose these writes, so they should be exported first.
-    Unreadable records, replica reports, site records and placement records are
-    omitted.
+    Reinitializing this site's metadata from that peer (a bootstrap) would lose
+    these writes, so they should be exported first. Unreadable records are
+    omitted, as are the internal records of replica states, site membership and
+    placement.
+
+    :param seen: the peer's version vector
     """
     # Incarnations may have been sealed or pruned without the retired site, so
     # compare only the plain write numbers.

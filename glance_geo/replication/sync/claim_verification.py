@@ -55,20 +55,29 @@ def ask(peer: PeerClient, attested: Attestations) -> LatestWrite | None:
 
 
 def answer(ask: LatestWriteQuery, request: dict[str, Any]) -> dict[str, Any]:
-    """Look up a site's latest metadata write for a local command.
+    """Handle a local command's request for a site's latest write number.
+
+    The command uses the number to verify that metadata writes attributed to
+    that site exist.
 
     :param ask: queries a site for the sequence number of its latest write
     :param request: names the site under ``site``
-    :returns: the write under ``latest``, or None there if the site cannot be
+    :returns: ``{'latest': write}``; the value is None if the site cannot be
         queried
     """
     return {'latest': ask(request['site'])}
 
 
 def ask_by(agent: AgentCalls, site: str) -> LatestWrite | None:
-    """Query a site for its latest write through the local agent.
+    """Ask a site for the sequence number of its latest metadata write.
 
-    Return None if the site does not report one, or if no agent is running.
+    The number is used to verify what other sites claim about that site's
+    writes.
+
+    :param agent: client for this node's replication agent, which forwards the
+        query
+    :returns: None if the site does not report a write, or if no agent is
+        running
     """
     try:
         latest = agent.call(CALL, {'site': site})['latest']
@@ -111,11 +120,16 @@ class ClaimVerifier:
         self.refuted: dict[str, str] = {}
 
     def consume_attestation(self, frame: bytes) -> bool:
-        """Consume a frame if it is an attestation (a site's signed write
-        number). Return False for any other frame.
+        """Process a frame from the peer if it is a proof instead of a record.
 
-        :raises PeerMisbehaved: the attestation is malformed, or there are too
-            many
+        A proof (attestation) is a site's signed statement of its latest write
+        number. Valid proofs are cached, and used to verify that the writes in
+        the received records exist.
+
+        :param frame: one item of the peer's response to a request for records
+        :returns: True if the frame was consumed as a proof; False if the
+            caller must process it
+        :raises PeerMisbehaved: the proof is malformed, or there are too many
         """
         if self._attested is None or not frame.startswith(attestations.MARK):
             return False
@@ -195,8 +209,12 @@ class ClaimVerifier:
         return True
 
     def check(self, seen: Mapping[str, int]) -> None:
-        """Verify the version vector of a received record.
+        """Check that a received record refers only to writes that were made.
 
+        This stops a faulty or malicious peer from inventing writes of other
+        sites.
+
+        :param seen: the record's version vector
         :raises RecordInvalid: the vector includes a write that does not exist
         """
         for name, number in seen.items():

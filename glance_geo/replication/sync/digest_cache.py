@@ -119,9 +119,13 @@ class DigestCache:
             return b''.join(self._tree.sums(name))
 
     def read(self, names: Sequence[str]) -> list[dict[str, bytes]]:
-        """Reread the records under the given key hash prefixes, and return a
-        key-to-digest mapping for each prefix.
+        """Return fresh digests of the records below some Merkle tree nodes.
 
+        The records are read again from the metadata backend, so that
+        anti-entropy does not rely on outdated cached digests.
+
+        :param names: the key hash prefixes that identify the tree nodes
+        :returns: for each prefix, a mapping from record key to digest
         :raises BackendUnavailable: the records cannot be read
         """
         with self._lock:

@@ -260,8 +260,10 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._choosing.wake()
 
     def has_sent_request(self, site: str) -> bool:
-        """Return True if a site has pulled from this site within the last
-        three sync intervals.
+        """Return True if a site has recently pulled records from this site.
+
+        Such a request shows that the site is alive. It counts as recent for
+        three times the interval between periodic pulls.
         """
         return (
             time.monotonic() - self._pulled_at.get(site, -math.inf)
@@ -269,9 +271,12 @@ class PeerSyncs(Mapping[str, PeerSync]):
         )
 
     def asked(self, site: str, vector: Context) -> None:
-        """Record that a site has just pulled from this site.
+        """Note that a site has just pulled metadata records from this site.
 
-        :param vector: the version vector that the site sent
+        The request shows that the site is alive, and which writes it need not
+        be notified of.
+
+        :param vector: the version vector that the site sent with its request
         """
         self._pulled_at[site] = time.monotonic()
         if site in self:

@@ -128,9 +128,14 @@ class RecordIngester:
         frame: bytes,
         wanted: Callable[[Record], bool] = lambda record: True,
     ) -> None:
-        """Decode and validate one frame from the peer, then merge, defer or
-        quarantine its record.
+        """Process one metadata record received from the peer.
 
+        A valid record is merged into the local store, or held back if it must
+        wait, for example until a rollback of the local database is ruled out.
+        An unreadable or invalid record is quarantined.
+
+        :param frame: the encoded record, or the peer's notice that it cannot
+            read a record
         :param wanted: returns True if a valid record should be stored
         :raises PeerMisbehaved: the peer reported too many unreadable records
         """
@@ -167,11 +172,12 @@ class RecordIngester:
         self._waiting_bytes += len(frame)
 
     def claimed(self, own: str) -> Context:
-        """Return this site's highest write that the held-back records cite.
+        """Return the latest write of this site according to a peer's records.
 
-        Received records are held back (deferred) until the caller has used
-        this result to detect whether the local database was rolled back and
-        has lost writes.
+        If the local database lacks that write, it may have been rolled back,
+        for example by restoring a backup. The result covers the received
+        records that are being held back, unmerged, until the caller has
+        checked for such a rollback.
 
         :param own: the ID under which this site writes, which is its key in
             version vectors

@@ -62,11 +62,14 @@ class PendingPulls:
         self._until: dict[str, tuple[int, float]] = {}
 
     def pause(self, wanted: Mapping[str, int]) -> float:
-        """Return the seconds to wait because the ``wanted`` writes were just
-        requested from another peer.
+        """Return the seconds to wait before pulling some writes from a peer.
 
-        A result of 0 means that the caller should pull now. The writes are
-        then registered as pending.
+        Several peers may announce the same writes. If they were just requested
+        from another peer, waiting avoids a duplicate transfer. A result of 0
+        means that the caller should pull now, and registers the writes as
+        requested. This method does not sleep.
+
+        :param wanted: version vector of the writes to pull
         """
         now = time.monotonic()
         with self._lock:

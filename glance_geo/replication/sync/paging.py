@@ -76,10 +76,14 @@ class Paging:
         self._continuation: dict[str, Any] = {}
 
     def page(self) -> Iterator[bytes]:
-        """Yield the frames of the next page. A page that was not consumed
-        completely is requested again.
+        """Request the next page of metadata records, and yield them encoded.
 
-        :raises PeerMisbehaved: the source makes too little progress
+        If signed statements of the sites' latest writes were requested, they
+        precede the records. If the caller stops iterating early, the next call
+        requests the same page again.
+
+        :raises PeerMisbehaved: the peer sends almost empty pages, or repeats a
+            page
         """
         with self._source.records(
             self._through,
@@ -123,8 +127,12 @@ class Paging:
             )
 
     def covered(self) -> Context:
-        """Return the version vector of the writes that the pages received so
-        far cover completely.
+        """Return the version vector of the writes fully received so far.
+
+        After the last page of records, this is the vector of the peer or
+        snapshot that supplied them. Before that, it includes only the writes
+        that the pages received so far cover completely, so that an interrupted
+        pull can resume from it.
         """
         source_vector = self.vector or {}
         if not self.more:

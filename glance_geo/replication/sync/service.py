@@ -164,8 +164,12 @@ class MetadataSyncService:
     def asked(
         self, site: str, vector: Context, address: Address | None
     ) -> None:
-        """Record the version vector and address that a site sent with a pull
-        request.
+        """Note the details that a site sent when it pulled metadata records.
+
+        :param vector: the site's version vector, which shows the writes that
+            it already has
+        :param address: the site's advertised address, if any, used for peer
+            discovery
         """
         self.syncs.asked(site, vector)
         if self.discovery is not None and address is not None:
@@ -206,11 +210,14 @@ class MetadataSyncService:
         ]
 
     def links(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Return only the ``peers`` part of the status, which is cheaper than
-        the full status.
+        """Return the reachability and replication state of each peer site.
 
-        :param request: if its ``backlog`` is true, also count the writes that
-            each side lacks
+        This is cheaper than building the agent's full status report.
+
+        :param request: if its ``backlog`` is true, also count the metadata
+            writes that each side lacks
+        :returns: ``{'peers': [...]}``, with one dictionary per peer, sorted by
+            site name
         """
         local_vector = self._records.vector() if request['backlog'] else None
         return {
@@ -229,8 +236,13 @@ class MetadataSyncService:
         }
 
     def status(self) -> dict[str, Any]:
-        """Return the replication part of ``glance-geo status``: sites, peers,
-        tombstones, index and location keys.
+        """Return the metadata replication part of ``glance-geo status``.
+
+        :returns: ``sites`` (the names of all known sites), ``peers`` (the
+            state of the link to each peer), ``tombstones`` (garbage collection
+            counts), ``index`` (results of checking the image search index) and
+            ``location_keys`` (the state of the keys that sign image location
+            URLs)
         """
         return {
             'sites': self.syncs.sites(),

@@ -13,8 +13,11 @@ from glance_geo.core.records.stability_rounds import Round
 
 
 class RoundPeer(Protocol):
-    """A peer site with which the state of a stability round (a survey of all
-    sites' applied writes) can be exchanged.
+    """Interface of a peer with which tombstone collection is coordinated.
+
+    Sites pass around a survey of their version vectors (a stability round) to
+    find the writes that all sites have applied. Only the tombstones of those
+    writes can be garbage-collected.
     """
 
     @property
