@@ -73,11 +73,16 @@ class ProcessDataAPI:
         self._others: dict[str, Mapping[str, Any]] = {}
 
     def opened(self) -> Any:
-        """Return the data API, or None if it has not been opened yet."""
+        """Return this process's Glance database API, if it is already open.
+
+        :returns: None if the API has not been opened yet
+        """
         return self._data_api
 
     def open(self, conf: cfg.ConfigOpts) -> Any:
-        """Return the data API, opening it on the first call.
+        """Return the implementation of Glance's database API for this process.
+
+        The first call opens the metadata backend that ``conf`` selects.
 
         :raises ConfigurationInvalid: an option is invalid
         """

@@ -127,10 +127,12 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[BackendReader | None]:
 
 
 def installed_data_api(conf: cfg.ConfigOpts) -> DataAPI:
-    """Return this process's data API, opening it if necessary.
+    """Return glance_geo's implementation of Glance's database API.
+
+    The object is shared within the process, and is opened on first use.
 
     :raises ConfigurationInvalid: an option is invalid, or ``metadata_backend``
-        is ``sql``
+        is ``sql`` (Glance's own database)
     """
     registration.register(conf)
     if conf[options.GROUP].metadata_backend == options.SQL:
@@ -177,8 +179,10 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
 
 
 def create_sql_record_tables(conf: cfg.ConfigOpts) -> None:
-    """Create the agents' tables in Glance's CockroachDB database, if
-    missing.
+    """Create the tables for the agents' metadata, if they are missing.
+
+    With ``metadata_backend = sql``, the agents keep their own records, such as
+    the list of sites, in extra tables of Glance's CockroachDB database.
     """
     from glance_geo.db.backends import open_backend
 

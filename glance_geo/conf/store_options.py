@@ -263,8 +263,12 @@ def store_owner(conf: cfg.ConfigOpts, store: str) -> str:
 
 
 def store_limits(conf: cfg.ConfigOpts, store: str) -> dict[str, Any]:
-    """Return the size limits of a geo store, as arguments of
-    ``ChunkStore``."""
+    """Return a geo store's size limits as ``ChunkStore`` arguments.
+
+    :param store: the store's name in ``enabled_backends``
+    :returns: ``limit``, the maximum size in bytes, and ``upload_share``, the
+        fraction of the capacity that is reserved for uploads
+    """
     return {
         'limit': conf[store].geo_store_size_limit * 1024 * 1024,
         'upload_share': conf[store].geo_upload_reserve / 100,

@@ -46,7 +46,12 @@ from glance_geo.db.site_records import open_records
 
 
 class NoAgent:
-    """Null implementation of ``NodeAgent`` for a node that runs no agent."""
+    """Stands in for the agent client on a node that runs no agent.
+
+    The agent is the daemon that communicates with other sites. Change
+    notifications and membership checks do nothing, and a request to take over
+    an image from its home site raises ``HomeUnreachable``.
+    """
 
     def changed(self) -> None:
         pass

@@ -33,11 +33,12 @@ def write(
     label: str,
     reserve: int = RESERVE,
 ) -> None:
-    """Write data to a file, and stop if the free disk space falls below
-    ``reserve`` bytes.
+    """Write data to a file, but stop before the disk becomes full.
 
+    :param pieces: the data, in consecutive blocks
     :param label: name of the file in the error message
-    :raises DiskFull: the free space fell below the reserve
+    :param reserve: number of bytes that must remain free on the disk
+    :raises DiskFull: the free space fell below ``reserve``
     """
     written = 0
     for piece in pieces:

@@ -324,8 +324,11 @@ class ConnectionPool:
     def turn(
         self, durable: bool = True, on_wait: Callable[[], None] | None = None
     ) -> Iterator[sqlite3.Connection]:
-        """Borrow a connection and wait in the write queue, without starting a
-        transaction.
+        """Borrow a connection, and wait for the caller's turn to write.
+
+        The database's writers take turns in order of arrival, across threads
+        and processes. The turn lasts for the ``with`` block. No transaction is
+        started.
 
         :param durable: make commits wait until they are on stable storage
         :param on_wait: called before waiting, if another writer is ahead
@@ -395,8 +398,10 @@ class ConnectionPool:
             pool.resume()
 
     def reset_in_child(self) -> None:
-        """Discard the parent's state in a forked child, unless the parent left
-        connections open.
+        """Reset the connection pool in a child process after a fork.
+
+        If the parent left connections open, the pool is not reset, so that the
+        child detects them and refuses to use the database.
         """
         if not any(pool.is_open for pool in self._pools.values()):
             self._pools.clear()

@@ -84,9 +84,12 @@ class ImageAccess:
         return record
 
     def to_row(self, context: Any, record: Record, **options: Any) -> Row:
-        """Convert an image record to the row that Glance shows to this caller.
+        """Convert an image record to the dictionary that Glance expects.
 
-        :param options: passed to ``rows.image_row``
+        The content depends on the caller's project and role in ``context``.
+
+        :param options: ``show_deleted`` includes removed locations, and
+            ``with_tags`` includes the image's tags
         """
         return rows.image_row(
             record,

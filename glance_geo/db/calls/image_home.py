@@ -107,14 +107,16 @@ class HomeClaims:
             )
 
     def check_lock(self, record: Record) -> None:
-        """Check that an import at this site may lock the image.
+        """Check that this site may take Glance's import lock on an image.
 
-        Data that was staged at another site can be imported only there.
+        Only the image's home site may import its data. Data that was staged at
+        another site can be imported only there.
 
+        :param record: the image's record
         :raises InvalidImageStatusTransition: another site is receiving the
             image's data (HTTP 409)
-        :raises _HomeElsewhere: the image is queued, and another site must
-            first hand it over
+        :raises _HomeElsewhere: the image is queued, and its home site must
+            first hand it over to this site
         """
         self.check(record)
         home, status = self._remote_home(record)

@@ -106,11 +106,15 @@ def _has_remote_readers(
 def removes_last(
     record: Record, changes: Mapping[str, Any], site: str
 ) -> bool:
-    """Return True if the changes remove the last location of an active image.
+    """Return True if a write removes the last location of an active image.
 
-    Only locations that all sites can use count, because Glance has already
-    deleted the data of a site-local one. Reverting an import does not count.
+    Such a write would leave the image without data. Only locations that all
+    sites can use count. For a location in one site's local store, Glance has
+    already deleted the data. The cleanup of a failed import, which removes the
+    locations that the import added, does not count either.
 
+    :param record: the image's record before the write
+    :param changes: the new values by field name
     :param site: the site that makes the changes
     """
     before = resolved_values(record)

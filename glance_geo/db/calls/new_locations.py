@@ -26,8 +26,9 @@ LocationVerifier = Callable[[location.Location], None]
 
 
 def skip_verification(geo_location: location.Location) -> None:
-    """Accept any location. Use this verifier only where users cannot set
-    locations.
+    """Accept an image location without verifying its signature.
+
+    Use this no-op verifier only where users cannot set locations.
     """
 
 

@@ -38,10 +38,11 @@ class ImageSnapshot:
         self.invalidate()
 
     def invalidate(self) -> None:
-        """Discard the remembered columns, properties and locations.
+        """Forget the image's columns, properties and locations as last read.
 
-        Call this method after a failed save that may or may not have been
-        stored.
+        A save compares against these values to write only the caller's
+        changes. Call this method after a failed save that may or may not have
+        been stored, because the values are then unreliable.
         """
         self._columns: dict[str, Any] = {}
         self._properties: dict[str, Any] | None = None

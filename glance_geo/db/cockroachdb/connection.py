@@ -391,11 +391,13 @@ os.register_at_fork(after_in_child=_after_fork_in_child)
 def connection_class(
     seconds: float, certain: bool
 ) -> type[CockroachDBConnection]:
-    """Return a ``Connection`` subclass for one SQLAlchemy engine.
+    """Return a psycopg2 connection class with the given settings.
+
+    Each SQLAlchemy engine gets its own subclass of ``CockroachDBConnection``.
 
     :param seconds: timeout of one call to the server; 0 for none
-    :param certain: whether commits insert a marker row to resolve ambiguous
-        outcomes
+    :param certain: whether each commit inserts a marker row, which reveals the
+        outcome if the response to COMMIT is lost
     """
     return type(
         'Connection',

@@ -13,8 +13,9 @@ _listener: Callable[[SQLEvent], None] | None = None
 
 
 def listen(listener: Callable[[SQLEvent], None]) -> None:
-    """Set the process-wide listener for SQL events; it must not block or
-    raise.
+    """Set the process-wide callback for SQL retry and commit events.
+
+    :param listener: replaces any previous callback; it must not block or raise
     """
     global _listener
     _listener = listener

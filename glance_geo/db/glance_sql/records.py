@@ -119,13 +119,12 @@ def image_record(
 
 
 class SQLRecords(RecordStore):
-    """Record store for a site that keeps its images in Glance's own SQL
-    database.
+    """Record store for a site that keeps images in Glance's SQL database.
 
-    Images are read-only and come from Glance's tables. Records that agents
-    own, such as sites and replica reports, are stored as usual. Writing or
-    scanning the indexes of any other kind of record raises
-    ConfigurationInvalid.
+    Images are read-only and come from Glance's tables. The agents' own
+    records, such as those that describe sites and the replicas on each node,
+    are stored in a separate, writable metadata backend. Writing or scanning
+    the indexes of any other kind of record raises ConfigurationInvalid.
     """
 
     def __init__(self, backend: MetadataBackend, site: str, source: SQLSource):
@@ -247,15 +246,14 @@ class SQLRecords(RecordStore):
         return {_CHANGED: wall_ms()}
 
     def newer(self, than: Mapping[str, int]) -> Iterator[Record]:
-        """Yield the image records that changed since an earlier ``vector()``
-        result.
+        """Yield the image records that have changed since an earlier poll.
 
         Changed placement records are also yielded, at most every 30 seconds.
         Only one consumer is supported: the store remembers the images that it
         yielded, and skips them until they change again.
 
-        :param than: an earlier result of ``vector()``; an empty mapping yields
-            all images
+        :param than: the store's version vector at the earlier poll, which here
+            holds only a timestamp; an empty mapping yields all images
         """
         if _CHANGED not in than:
             times = self._read_fingerprints()

@@ -277,13 +277,16 @@ def plan(
     order: SortOrder,
     within: tuple[str, ...] | None,
 ) -> ListPlan:
-    """Choose the index ranges to read for a list of images that are not
-    deleted.
+    """Return the query plan for listing images that are not deleted.
+
+    The plan names the secondary index ranges in which the matching images can
+    be found.
 
     :param filters: Glance's filters, already validated and without
         ``visibility``
-    :param within: the index scopes (subsets of images) that the caller may
-        list, from ``scopes``; None for all images
+    :param within: names of the indexed subsets of images that the caller may
+        list, such as the public images or those of one owner; None for all
+        images
     """
     choices = _ranges_by_filter(filters)
     column, reverse = order.keys[0], order.directions[0] == 'desc'
@@ -326,13 +329,14 @@ def plan(
 def marker_term(
     stream: Range, order: SortOrder, marker: Mapping[str, Any], grouped: bool
 ) -> bytes:
-    """Return the index term at which the pagination marker lies in an index
-    range.
+    """Return the index sort key at which a paginated image list resumes.
 
+    :param stream: the secondary index range that is being scanned
+    :param order: the sort order of the list
     :param marker: the row of the last image of the previous page, with times
         as datetimes
-    :param grouped: the range is ordered only by the first sort key, so the
-        term covers only that key
+    :param grouped: the range is ordered only by the list's first sort column,
+        so the result covers only that column
     """
 
     def value(name: str) -> Any:
@@ -357,9 +361,10 @@ def marker_term(
 
 
 def creation_suffix(term: bytes, key: str) -> bytes:
-    """Return the ``(created_at, id)`` suffix of an image's index term, which
-    sorts by creation time.
+    """Extract the part of an image's index key that orders it by creation.
 
+    :param term: the image's sort key in a secondary index, which ends with the
+        encoded ``(created_at, id)``
     :param key: the image's record key, ``image/ID``
     """
     tail = len(index_terms.ordered(0, key.partition('/')[2]))

@@ -88,11 +88,12 @@ class ImageSearch:
         self._indexes = {part.index for part in plan.streams}
 
     def run(self, check_marker: Callable[[Record | None], Row]) -> list[Row]:
-        """Run the search and return the page's image rows in sort order.
+        """Return one page of an image list, as rows in sort order.
 
-        :param check_marker: converts the marker's record (None if it does not
-            exist) to a row, or raises an error if the caller may not use this
-            marker
+        :param check_marker: receives the record of the pagination marker,
+            which is the last image of the previous page (None if it does not
+            exist). Returns its row, or raises an error if the caller may not
+            use this marker.
         """
         keys, streams = self._probe(check_marker)
         if (

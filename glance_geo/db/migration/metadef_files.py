@@ -173,12 +173,13 @@ def load(
     documents: Sequence[dict[str, Any]],
     progress: Callable[[str], None] = lambda name: None,
 ) -> int:
-    """Create the namespaces and resource types of metadata definition
-    documents, skipping existing ones.
+    """Load Glance's metadata definitions into the metadata backend.
 
-    Safe to run again, and at any site.
+    Creates the namespaces and resource types that do not exist yet. Safe to
+    run again, and at any site.
 
-    :param documents: parsed definition files, from ``read``
+    :param data_api: glance_geo's implementation of Glance's database API
+    :param documents: the parsed JSON definition files, one per namespace
     :param progress: called with the name of each processed namespace
     :returns: the number of namespaces created
     """

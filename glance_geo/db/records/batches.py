@@ -253,10 +253,13 @@ class RecordPages(StabilityTracker):
     def count_records(
         self, index: str, after: bytes, limit: int
     ) -> tuple[int, bytes | None]:
-        """Count up to ``limit`` records after position ``after`` of an index.
+        """Count the records in a secondary index, one batch per call.
 
-        :returns: the count and the position at which to resume, which is None
-            at the end of the index
+        :param index: name of the index
+        :param after: sort key after which counting starts
+        :param limit: maximum number of records to count
+        :returns: the count, and the ``after`` value for the next call, which
+            is None at the end of the index
         """
         positions = self.backend.scan(
             index, _position_after(after), None, False, limit

@@ -19,17 +19,18 @@ _BATCH = 200
 
 
 class ChangeIndexPoller:
-    """Polls the index of changed records on behalf of a single consumer.
+    """Finds changed records in a backend that does not number its writes.
 
-    The index is ordered by the writers' clocks, so a write can appear late:
-    after a network partition, or from a slow clock. Each poll therefore
-    rescans the last minute, and the whole index is scanned periodically. A
-    change is reported only once.
+    On such a backend (Riak), a single consumer polls an index of the records
+    by time of change. The times come from the writers' clocks, so a write can
+    appear late: after a network partition, or from a slow clock. Each poll
+    therefore rescans the last minute, and the whole index is scanned
+    periodically. A change is reported only once.
 
     The backend serves listings from one replica, which lacks the writes made
     during its downtime until hinted handoff completes. This class therefore
-    also propagates the last hour's changes as soon as all replicas are
-    reachable.
+    also triggers read repair for the last hour's changes as soon as all
+    replicas are reachable.
     """
 
     def __init__(self) -> None:

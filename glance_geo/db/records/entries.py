@@ -46,9 +46,10 @@ class RecordEntries:
 
     :ivar numbered: True if the backend assigns sequence numbers to writes,
         False if it keeps concurrent values (siblings) instead
-    :ivar local_state: the site's unreplicated documents
+    :ivar local_state: stores the site's own bookkeeping data, which is not
+        replicated
     :ivar unreadable: error text by key, for the records that this process or
-        the last audit could not decode
+        the last consistency check could not decode
     :ivar large: keys of the records seen by this process that exceed the size
         limit for writes
     """
@@ -278,10 +279,12 @@ class RecordEntries:
         reverse: bool = False,
         batch: int = _BATCH,
     ) -> Iterator[Record]:
-        """Yield the readable records of an index in index order.
+        """Yield the readable records in a secondary index, in index order.
 
-        :param start: first index term, inclusive
-        :param stop: last index term, exclusive
+        :param index: name of the index
+        :param start: lowest sort key, inclusive; None for no lower bound
+        :param stop: upper bound of the sort keys, exclusive; None for no bound
+        :param reverse: scan in descending order
         :param batch: number of records fetched per backend request
         """
         for term, key, entry in self._positions(
@@ -338,8 +341,10 @@ class RecordEntries:
         return digests.summarize(self.all_states())
 
     def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield the deletion markers: the remains of garbage-collected
-        records.
+        """Yield the stubs that garbage-collected tombstones have left behind.
+
+        These deletion markers stop replication from resurrecting a deleted
+        record. A marker that cannot be decoded is yielded as ``Unreadable``.
         """
         return self._decoded(
             (key, entry)
@@ -408,12 +413,17 @@ class RecordEntries:
         value: bytes,
         peer: str | None = None,
     ) -> bool:
-        """Quarantine a stored value for an operator to inspect. Idempotent.
+        """Quarantine a record's data for an operator to inspect. Idempotent.
 
-        :param kind: category of the entry, such as ``REFUSED`` or ``DAMAGED``
-        :param peer: the site that sent the value, if any
-        :returns: whether replication should still wait for a valid copy of the
-            record
+        :param kind: category of the entry, such as ``REFUSED`` (a peer's
+            record failed validation) or ``DAMAGED`` (a local record was
+            unreadable)
+        :param key: the record's key
+        :param reason: explanation for the operator
+        :param value: the encoded record
+        :param peer: the site that sent the record, if any
+        :returns: True if replication should not yet treat the record as
+            received, so that another peer can deliver a valid copy
         """
         return self._quarantine.add(kind, key, reason, value, peer)
 

@@ -133,10 +133,13 @@ class RecordCollector(RecordPages):
     def drop_compacted_reports(
         self, page: replica_index.IndexPage
     ) -> set[str]:
-        """Delete the per-image replica reports that a summary has replaced.
+        """Delete per-image replica records that a summary record has replaced.
 
-        :param page: a record that summarizes many of one node's replicas; only
-            the reports from its latest compaction are deleted
+        A node reports each of its replicas in a separate record. To save
+        space, many of these reports are later compacted into one summary.
+
+        :param page: the summary; only the reports from its latest compaction
+            are deleted
         :returns: IDs of the images whose report was kept because it has
             changed since the compaction
         """
@@ -297,8 +300,9 @@ class RecordCollector(RecordPages):
 
     # -- index ------------------------------------------------------------
     def check_index(self) -> IndexCheckResult:
-        """Compare the index with the stored entries and repair any
-        differences.
+        """Verify and repair the metadata backend's secondary indexes.
+
+        The indexes are compared with all stored records.
         """
         return index_check.check(self)
 

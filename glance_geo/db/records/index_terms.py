@@ -72,7 +72,10 @@ def ordered(*values: Any) -> bytes:
 
 
 def after(prefix: bytes) -> bytes:
-    """Return an upper bound for all index terms that start with ``prefix``."""
+    """Return the upper bound for a prefix scan of a secondary index.
+
+    The result sorts after the index's sort keys that start with ``prefix``.
+    """
     return prefix + b'\xff' * 24
 
 
@@ -82,26 +85,33 @@ def kind_index(kind: str) -> str:
 
 
 def quarantine_index(category: str, peer: str | None) -> str:
-    """Return the name of the quarantine index for one category and peer
-    site.
+    """Return the name of the index that lists a group of quarantined records.
+
+    :param category: why the records were quarantined, such as ``refused``
+        (failed validation) or ``damaged`` (unreadable)
+    :param peer: the site that sent the records; None for local records
     """
     return f'{QUARANTINE}/{category}/{peer or ""}'
 
 
 def project_index(owner: str) -> str:
-    """Return the name of the index of a project's records, including deleted
-    ones.
+    """Return the name of the index that lists a project's records.
 
-    Each term in this index ends with the record's size.
+    The index includes deleted records. Each sort key ends with the record's
+    size, so that the project's metadata usage can be summed without reading
+    the records.
+
+    :param owner: ID of the project
     """
     return f'project/{owner}'
 
 
 def replica_demand_index(owner: str) -> str:
-    """Return the name of the index of a project's images that request
-    replicas.
+    """Return the name of the index used for a project's replica quota.
 
-    The terms of this index are used to enforce the project's replica quota.
+    The index lists the project's images whose placement requests replicas.
+
+    :param owner: ID of the project
     """
     return f'copies/{owner}'
 
@@ -113,8 +123,9 @@ _OWNED = ('image', 'namespace', 'task')
 
 
 def live_index(kind: str) -> str:
-    """Return the name of the index of a kind's records that are not
-    deleted.
+    """Return the name of the index that lists undeleted records of a kind.
+
+    :param kind: the type of record, such as ``image``
     """
     return f'live/{kind}'
 
@@ -304,19 +315,33 @@ def digest(field: str, value: Any) -> bytes:
 
 
 def visibility_scope(visibility: str) -> str:
-    """Return the index name suffix for images with a given visibility."""
+    """Return the suffix that names the indexes of one image visibility.
+
+    These secondary indexes contain only the images with that visibility, such
+    as ``public``, so an image list need not scan other images.
+    """
     return f'visibility={visibility}'
 
 
 def owner_scope(owner: str) -> str:
-    """Return the index name suffix for the images that a project owns."""
+    """Return the suffix that names the indexes of one project's images.
+
+    These secondary indexes contain only the images that the project owns, so
+    an image list need not scan other images.
+
+    :param owner: ID of the project
+    """
     return f'owner={owner}'
 
 
 def member_scope(member: str | None, status: str) -> str:
-    """Return the index name suffix for images shared with a project.
+    """Return the suffix that names the indexes of a member's shared images.
 
-    :param status: membership status, such as ``accepted``
+    These secondary indexes contain only the images that are shared with one
+    project, so an image list need not scan other images.
+
+    :param member: ID of the project
+    :param status: the project's membership status, such as ``accepted``
     """
     return f'member={member}={status}'
 

@@ -58,8 +58,10 @@ def _disk_full_error(reserve: int) -> errors.BackendUnavailable:
 
 
 class WriteLimiter:
-    """Enforces metadata size limits and the disk reserve on record writes.
+    """Rejects record writes that exceed a size limit or would fill the disk.
 
+    :param size_limits: maximum metadata size of a value, a record and a
+        project
     :param now: a monotonic clock, in seconds
     """
 
@@ -88,9 +90,10 @@ class WriteLimiter:
         :param present: the record before the write, or None
         :param after: the record after the write
         :param changes: the new field values
+        :param entry: the stored form of ``present``, which gives its size
         :raises RecordTooLarge: a value or the record is too large
         :raises MetadataQuotaExceeded: the project would exceed its quota
-        :raises BackendUnavailable: only the reserved disk space remains
+        :raises BackendUnavailable: the database's disk is almost full
         """
         if limits.is_exempt(changes):
             return

@@ -42,8 +42,10 @@ def _check(body: bytes) -> bytes:
 
 
 def unpack(value: bytes) -> Document:
-    """Decode a stored local document and verify its checksum, if it has one.
+    """Decode a stored dictionary of a site's unreplicated bookkeeping data.
 
+    :param value: the dictionary in MessagePack format; its checksum is
+        verified if it has one
     :raises RecordCorrupt: the value is malformed or the checksum is wrong
     """
     try:
@@ -65,7 +67,10 @@ def _first(documents: Sequence[Document]) -> Document:
 
 
 class LocalStateStore:
-    """Stores named documents that are private to one site.
+    """Stores a site's unreplicated bookkeeping data in the metadata backend.
+
+    The data consists of named documents (dictionaries), such as the heartbeats
+    of the site's nodes or the list of paused transfers.
 
     Some backends keep concurrent versions (siblings) of a document. The
     ``unite`` argument of the methods merges them; by default the first version
@@ -84,14 +89,17 @@ class LocalStateStore:
         return Trait.SIBLINGS in self._backend.traits
 
     def key(self, name: str) -> str:
-        """Return the backend key of the named document."""
+        """Return the backend key for an item of this site's unreplicated data.
+
+        The key has the form ``local/<site>/<name>``.
+        """
         return f'local/{self._site}/{name}'
 
     def get(self, name: str, unite: DocumentMerger = _first) -> Document:
-        """Return the named document, or an empty one if it is absent or
-        corrupt.
+        """Read a named document (dictionary) of this site's unreplicated data.
 
-        Corruption is tolerated because the content can be learnt again.
+        The result is empty if the document is absent or corrupt. Corruption is
+        tolerated because the content can be rebuilt.
 
         :param unite: merges concurrent versions of the document
         """
@@ -102,9 +110,11 @@ class LocalStateStore:
     def decode_entry(
         self, name: str, entry: Entry | None, unite: DocumentMerger = _first
     ) -> Document:
-        """Decode a document from a backend entry that was already fetched.
+        """Decode a document (dictionary) of this site's unreplicated data.
 
         :param name: the document's name, for log messages
+        :param entry: the document's backend entry, which the caller has
+            already fetched
         :param unite: merges concurrent versions of the document
         :returns: an empty document if the entry is None or corrupt
         """
@@ -130,12 +140,15 @@ class LocalStateStore:
         terms: tuple[Term, ...] = (),
         unite: DocumentMerger = _first,
     ) -> Document:
-        """Update a document atomically and return its new content.
+        """Atomically update a document of this site's unreplicated data.
 
+        :param name: name of the document, which is a dictionary
         :param change: maps the current document to the new one; called again
             after a concurrent write
-        :param terms: index terms to store with the document
+        :param terms: the secondary index values under which to list the
+            document
         :param unite: merges concurrent versions of the document
+        :returns: the new content of the document
         :raises BackendUnavailable: too many concurrent writes
         """
         for _ in range(_ATTEMPTS):

@@ -74,12 +74,18 @@ class QuarantineStore:
         value: bytes,
         peer: str | None = None,
     ) -> bool:
-        """Quarantine a stored value for an operator to inspect. Idempotent.
+        """Quarantine a record's data for an operator to inspect. Idempotent.
 
-        :param kind: category of the entry, such as ``REFUSED`` or ``DAMAGED``
-        :param peer: the site that sent the value, if any
-        :returns: whether replication should still wait for the record; False
-            once it was discarded or has been kept for ``HOLD_MS``
+        :param kind: category of the entry, such as ``REFUSED`` (a peer's
+            record failed validation) or ``DAMAGED`` (a local record was
+            unreadable)
+        :param key: the record's key
+        :param reason: explanation for the operator
+        :param value: the encoded record
+        :param peer: the site that sent the record, if any
+        :returns: True if replication should not yet treat the record as
+            received, so that another peer can deliver a valid copy; False once
+            the entry was discarded or has been kept for a minute (``HOLD_MS``)
         """
         id = hashlib.blake2b(
             f'{kind} {peer} {key} '.encode() + value, digest_size=6

@@ -99,12 +99,14 @@ class RecordStore(RecordCollector):
     ) -> Any:
         """Update a record atomically, with one read and one conditional write.
 
+        :param kind: the type of record, such as ``image`` or ``site``
         :param change: receives the record (or None) and returns the field
             changes, or None to write nothing; called again after a concurrent
             write
         :param entry: the record's backend entry if the caller has just read
             it, which saves the read
-        :param extra: metadata to merge into the record's ``extra`` mapping
+        :param extra: internal attributes to merge into the record outside its
+            fields, such as the revocation time of a site's certificates
         :returns: the updated record, or None if it still does not exist
         :raises RecordTooLarge: the record would exceed a size limit
         :raises RecordInvalid: other sites would reject a new value
@@ -123,11 +125,16 @@ class RecordStore(RecordCollector):
     ) -> Record:
         """Create a record, replacing any tombstone at the same key.
 
-        Raises the same errors as ``update``.
-
+        :param kind: the type of record, such as ``image`` or ``site``
         :param change: receives the existing record (or None) and returns the
             new record's fields
-        :param extra: initial content of the record's ``extra`` mapping
+        :param extra: internal attributes to store in the record outside its
+            fields
+        :raises RecordTooLarge: the record would exceed a size limit
+        :raises RecordInvalid: other sites would reject a value
+        :raises IdTaken: the ID belonged to a deleted image or task
+        :raises SiteStale: the site must catch up with its peers before it
+            writes
         """
         return self._write(kind, id, change, dict(extra or {}), None, {})
 

@@ -266,12 +266,21 @@ class NumberingWriter:
 
     @contextmanager
     def writing(self, key: str) -> Iterator[None]:
-        """Return a no-op context manager: conditional writes need no lock."""
+        """Return a context manager that encloses a write to the record
+        ``key``.
+
+        Writers for other backends lock the key here. This implementation does
+        nothing, because its backend detects concurrent writes by
+        compare-and-set.
+        """
         yield
 
     def seen(self, key: str, record: Record | None) -> Record | None:
-        """Return ``record`` unchanged: reads from this backend are never
-        stale.
+        """Return a record that was just read from the backend, unchanged.
+
+        Writers for other backends merge in their own last write of ``key``
+        here, to guarantee read-your-writes consistency. Reads from this
+        backend are never stale.
         """
         return record
 

@@ -262,9 +262,15 @@ class CockroachDBBackend(MetadataBackend):
 
 
 def open_backend(url: str, **requirements: Any) -> CockroachDBBackend:
-    """Open ``cockroachdb://user@host:26257/database?sslrootcert=…``.
+    """Open the metadata backend in the CockroachDB database at ``url``.
 
-    Several nodes: ``cockroachdb://user@/database?host=one:26257&host=two:…``.
+    The URL has the form
+    ``cockroachdb://user@host:26257/database?sslrootcert=…``. For several
+    nodes, use ``cockroachdb://user@/database?host=one:26257&host=two:…``.
+
+    :param requirements: ``read_only`` requires existing tables instead of
+        creating them; other keys are ignored
+    :raises ConfigurationInvalid: the URL or the database is unusable
     """
     try:
         return CockroachDBBackend(

@@ -112,10 +112,12 @@ def _add(
 
 
 def delete(connection: sa.Connection, key: str, token: Any) -> None:
-    """Delete an entry and its index terms.
+    """Delete a metadata entry and its secondary index rows.
+
+    The deletion is part of the caller's transaction.
 
     :param token: the revision that the entry must have; None for any
-    :raises StaleToken: the entry has another revision
+    :raises StaleToken: the entry does not have that revision
     """
     row = _locked(connection, key)
     if token is not None and (row is None or row.revision != token):

@@ -109,10 +109,11 @@ def read(client: Any) -> dict[str, str]:
 def faults(
     node: str, settings: Mapping[str, str], writable: bool
 ) -> list[DurabilityFault]:
-    """Return the durability problems in a Redis node's settings.
+    """List the reasons why a Redis node could lose acknowledged writes.
 
     :param node: the node's address, for messages
-    :param settings: the result of ``read``
+    :param settings: the node's role and persistence settings and status, by
+        their names in INFO and CONFIG GET
     :param writable: the node receives writes, so it must be a master
     """
     problems = [
@@ -159,11 +160,12 @@ class DurabilityMonitor:
         self._next = 0.0
 
     def check(self) -> bool:
-        """Check the durability of all Redis nodes now.
+        """Check now whether any Redis node could lose acknowledged writes.
 
-        :returns: True if there are no problems, False if there are only
-            allowed ones
-        :raises RedisNotDurable: a problem is not allowed
+        :returns: True if none could; False if one could, but the operator has
+            accepted that risk in the configuration
+        :raises RedisNotDurable: a node could lose writes for a reason that the
+            operator has not accepted
         :raises BackendUnavailable: the server does not respond
         """
         with self._lock:
@@ -182,10 +184,13 @@ class DurabilityMonitor:
         return not problems
 
     def before_write(self) -> None:
-        """Check durability if a check is due, and raise if writes could be
-        lost.
+        """Reject an upcoming write if Redis could lose it.
 
-        :raises RedisNotDurable: a problem is not allowed
+        The servers' persistence settings are checked again if the last check
+        is out of date.
+
+        :raises RedisNotDurable: a node could lose writes for a reason that the
+            operator has not accepted in the configuration
         :raises BackendUnavailable: the server does not respond
         """
         if time.monotonic() >= self._next:
@@ -195,8 +200,12 @@ class DurabilityMonitor:
         self.raise_if_unsafe()
 
     def raise_if_unsafe(self) -> None:
-        """Raise ``RedisNotDurable`` if the last check found a problem that is
-        not allowed.
+        """Raise an error if the last check found that Redis could lose writes.
+
+        This method does not contact the servers.
+
+        :raises RedisNotDurable: the check found a risk that the operator has
+            not accepted in the configuration
         """
         if self._refusal is not None:
             raise RedisNotDurable(self._refusal)

@@ -333,11 +333,13 @@ class RiakBackend(MetadataBackend):
         )
 
     def repair(self, repair: Repair) -> bool:
-        """Rewrite an entry so that Riak rebuilds its index terms.
+        """Repair an entry's secondary index values by rewriting the entry.
 
-        :returns: False if the entry has siblings or no longer exists. Only
-            ``riak admin repair-2i`` removes the index terms of a deleted
-            entry.
+        :param repair: the entry as it was read, and the index values that it
+            should have
+        :returns: False if the entry has siblings (concurrent values) or no
+            longer exists. Only ``riak admin repair-2i`` removes the index
+            values of a deleted entry.
         """
         if repair.entry is None or len(repair.entry.values) > 1:
             return False

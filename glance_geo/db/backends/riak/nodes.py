@@ -30,9 +30,11 @@ _MAKE_TYPE = (
 
 
 def wrong_type(kind: str, reason: str) -> errors.ConfigurationInvalid:
-    """Return the error for an unsuitable Riak bucket type, with the commands
-    that create a suitable one.
+    """Return the configuration error for an unsuitable Riak bucket type.
 
+    The message includes the commands that create a suitable type.
+
+    :param kind: name of the bucket type
     :param reason: completes the sentence "the bucket type ..."
     """
     return errors.ConfigurationInvalid(

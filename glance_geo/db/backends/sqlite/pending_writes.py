@@ -125,10 +125,14 @@ class PendingWriteQueue:
 
     @contextlib.contextmanager
     def publish(self, text: bytes) -> Iterator[PendingWrite | None]:
-        """Publish a serialized write for the duration of the ``with`` block.
+        """Offer a write to the holder of SQLite's write lock for group commit.
 
-        Yields None if the write is too large or no slot is available. The
-        caller must then commit the write itself.
+        The write stays in a shared queue file for the duration of the ``with``
+        block, so that another writer can commit it. Yields the queue entry, or
+        None if the write is too large or the queue has no room. After None,
+        the caller must commit the write itself.
+
+        :param text: the serialized write
         """
         with contextlib.ExitStack() as stack:
             pending = None
@@ -145,8 +149,10 @@ class PendingWriteQueue:
             yield pending
 
     def read(self) -> list[PendingWrite]:
-        """Return the published writes, possibly without those still being
-        published.
+        """Return the queued writes that wait for SQLite's write lock.
+
+        The holder of the lock commits them together with its own write. A
+        write that is being added to the queue at this moment may be omitted.
         """
         try:
             with open(self._path, 'rb', 0) as file:

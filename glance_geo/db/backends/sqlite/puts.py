@@ -135,9 +135,11 @@ def unindex(
     packed: Any,
     retained: set[tuple[str, bytes]],
 ) -> None:
-    """Delete an entry's index rows, except for those in ``retained``.
+    """Delete the obsolete secondary index rows of a metadata entry.
 
-    :param packed: the entry's ``terms`` column, which lists its current terms
+    :param packed: the ``terms`` column of the entry's SQLite row, which lists
+        the entry's current index rows
+    :param retained: the (index name, indexed value) pairs to keep
     """
     try:
         obsolete = rows.terms(packed) - retained
