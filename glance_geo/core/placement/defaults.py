@@ -147,8 +147,8 @@ def parse(line: str) -> DefaultPlacement:
     if len(text) > _MAX_CONDITIONS_LENGTH or not text.isprintable():
         raise ValueError(
             f'the conditions of default placement rule {line!r} are too long '
-            'or contain unprintable characters: use at most '
-            f'{_MAX_CONDITIONS_LENGTH} printable characters'
+            f'or not printable: use at most {_MAX_CONDITIONS_LENGTH} '
+            'characters, all printable'
         )
     return default
 
