@@ -208,7 +208,7 @@ def test_p1_bootstrap_keeps_records_that_it_cannot_export(sites, tmp_path):
     assert nantes.holds() == before
     export_file.unlink()
     result = json.loads(nantes.bootstrap())
-    assert result['differing'] == 0 and result['set_aside'] == 1
+    assert result['differing'] == 0 and result['exported'] == 1
     records = nantes.open()
     assert resolved_values(records.get('image', 'i'))['name'] == 'x'
     assert records.get('image', 'alone') is None

@@ -100,7 +100,7 @@ def test_without_its_backend_an_agent_is_failing_and_not_restarted():
 
     probe = Probe(status, timeout=120)
     code, _, (reason,) = checked(probe.status)
-    assert code == 503 and 'engine' in reason and 'secret' not in reason
+    assert code == 503 and 'backend' in reason and 'secret' not in reason
     assert '{site="paris",state="failing"} 1.0' in scraped(probe.status)
     assert probe.responds()
     probe.stop()

@@ -446,7 +446,9 @@ def test_p6_rates_are_reloaded_and_a_pause_survives_a_restart(site):
     site.option('transfer_rate', 'as fast as it can')
     process.send_signal(signal.SIGHUP)
     wait(
-        lambda: 'stay as they were' in (site.folder / 'glance.log').read_text()
+        lambda: (
+            'options are unchanged' in (site.folder / 'glance.log').read_text()
+        )
     )
     assert rates() == {'': 20e6, 'rennes': 5e6}
 

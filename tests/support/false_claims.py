@@ -13,9 +13,9 @@ def inject_records(liar, *frames, vector=lambda honest: honest):
     The site then always sends complete vectors, never deltas.
     """
     sent_vectors = liar.agent.peer_server._sent_vectors
-    asked = type(sent_vectors).asked
-    sent_vectors.asked = lambda document: (
-        asked(sent_vectors, document)[0],
+    decode_request = type(sent_vectors).decode_request
+    sent_vectors.decode_request = lambda document: (
+        decode_request(sent_vectors, document)[0],
         False,
     )
 
