@@ -122,7 +122,7 @@ def certificate(conf: cfg.ConfigOpts, site: str) -> Certificate:
 
     :raises Unreachable: one of the site's nodes cannot be contacted
     """
-    from glance_geo.replication.cluster import membership
+    from glance_geo.replication.sync import membership
 
     node_credentials = credentials(conf)
     nodes = membership.nodes_of(records(conf).get('site', site), site)

@@ -28,9 +28,9 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
+from glance_geo.replication.sync import membership
 
 
 @dataclasses.dataclass(frozen=True)

@@ -14,8 +14,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import is_complete, read_reports
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster import retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
+from glance_geo.replication.sync import membership
 
 
 @dataclasses.dataclass(frozen=True)

@@ -19,12 +19,27 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
+from glance_geo.replication.api.listeners import (
+    LIMITS,
+    LocalNotificationListener,
+    RunningServer,
+    serve_local,
+    serve_metrics,
+    serve_page,
+    serve_peers,
+)
+from glance_geo.replication.api.local_actions import LocalActions
+from glance_geo.replication.api.peer_server import PeerServer
+from glance_geo.replication.api.throttled_response import ResponseThrottle
 from glance_geo.replication.cluster import liveness, site_keys
+from glance_geo.replication.cluster.certificate_expiry import (
+    CertificateMonitor,
+)
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.pki.expiry import CertificateMonitor
 from glance_geo.replication.placement import drain
+from glance_geo.replication.replica_service import ReplicaService
 from glance_geo.replication.replicas import (
     leases,
     remote_progress,
@@ -36,32 +51,19 @@ from glance_geo.replication.replicas.chunk_backend import (
     ReplicaSettings,
 )
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
-from glance_geo.replication.replicas.service import ReplicaService
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.listeners import (
-    LIMITS,
-    LocalNotificationListener,
-    RunningServer,
-    serve_local,
-    serve_metrics,
-    serve_page,
-    serve_peers,
-)
 from glance_geo.replication.rpc.local import (
     LocalServer,
     notification_path,
     retired_path,
 )
-from glance_geo.replication.rpc.local_actions import LocalActions
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.peer_server import PeerServer
-from glance_geo.replication.rpc.throttled_response import ResponseThrottle
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync import claim_verification, home
 from glance_geo.replication.sync.gossip import Intervals
-from glance_geo.replication.sync.service import MetadataSyncService
-from glance_geo.replication.transfer.service import TransferService
+from glance_geo.replication.sync_service import MetadataSyncService
+from glance_geo.replication.transfer_service import TransferService
 
 LOG = logging.getLogger(__name__)
 

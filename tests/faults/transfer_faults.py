@@ -18,7 +18,8 @@ from glance_geo.core import errors
 from glance_geo.core.images.chunker import MAXIMUM
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.transfer import bitmaps
-from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.api import messages
+from glance_geo.replication.rpc import framing
 from glance_geo.store.chunks.directory import RESERVE
 from tests.faults.real_sites import UPLOAD_RESERVE, delete
 from tests.faults.transfer_sites import HELPER, ORIGIN, READERS

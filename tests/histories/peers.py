@@ -13,10 +13,10 @@ import msgpack
 import webob
 
 from glance_geo.core import errors
+from glance_geo.replication.api.peer_server import PEER_ENVIRON
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.peer_server import PEER_ENVIRON
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 
 FrameCallback = Callable[[str, bytes], None]

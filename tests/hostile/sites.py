@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sites whose peer server has configurable limits."""
 
+from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.listeners import serve_peers
 from tests.support import agents
 
 

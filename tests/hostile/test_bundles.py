@@ -13,9 +13,9 @@ import zstandard
 from glance_geo.core import errors
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_files import ChunkFile
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import identity
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.sync import membership
 from tests.hostile import members
 from tests.support import bundles
 from tests.support.agents import IMAGE, Site, data_of
@@ -66,9 +66,13 @@ def test_a_bundle_for_another_site_is_refused(sites, tmp_path, authority):
     make(paris, rennes, tmp_path / 'usb')
     with pytest.raises(errors.BundleInvalid, match='is for site rennes'):
         opened(paris, tmp_path / 'usb', 'rennes')
-    with pytest.raises(errors.ConfigurationInvalid, match='no other site'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='not another member site'
+    ):
         builder_for(paris, 'rennes').plan('rennse')
-    with pytest.raises(errors.ConfigurationInvalid, match='no other site'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='not another member site'
+    ):
         builder_for(paris, 'rennes').plan('paris')
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.rpc import connection, connection_limiter
+from glance_geo.replication.api import connection, connection_limiter
 from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
 from glance_geo.replication.rpc.limits import Limits
 from tests.hostile import malicious_clients
@@ -169,7 +169,7 @@ def test_unfinished_header_is_closed_after_the_idle_timeout(
     make, opened, name, monkeypatch
 ):
     monkeypatch.setattr(
-        'glance_geo.replication.rpc.listeners.IDLE_SECONDS', 0.1
+        'glance_geo.replication.api.listeners.IDLE_SECONDS', 0.1
     )
     victim, hostile = make('paris', SHORT), make('nantes')
     victim.serve(timeout=0.3)

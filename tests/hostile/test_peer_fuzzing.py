@@ -19,10 +19,10 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import images
-from glance_geo.replication.cluster import membership
+from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
+from glance_geo.replication.sync import membership
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.agents import IMAGE, data_of, read

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from glance_geo.core import progress_context
-from glance_geo.replication.rpc.listeners import serve_local
+from glance_geo.replication.api.listeners import serve_local
 from tests.support import agents
 from tests.support.terminals import Terminal
 

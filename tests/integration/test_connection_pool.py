@@ -14,9 +14,9 @@ import pytest
 from cheroot import wsgi
 
 from glance_geo.core import errors
+from glance_geo.replication.api.listeners import serve_local, serve_peers
 from glance_geo.replication.pki import identity
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.listeners import serve_local, serve_peers
 from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.ipfs.rpc import NodeRPC

@@ -9,7 +9,8 @@ import time
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.pki import certificates, expiry, identity, issued
+from glance_geo.replication.cluster import certificate_expiry
+from glance_geo.replication.pki import certificates, identity, issued
 from glance_geo.replication.pki.credentials import Credentials
 from tests.support.agents import IMAGE, Site, wait
 
@@ -290,7 +291,7 @@ def test_p9_an_expiry_warning_is_logged_once_a_day(pair, tmp_path, caplog):
     )
     assert rennes.credentials.reload(immediately=True)
     peer(paris).notify()
-    monitor = expiry.CertificateMonitor(
+    monitor = certificate_expiry.CertificateMonitor(
         paris.credentials, lambda: [peer(paris)]
     )
     monitor.start()
@@ -313,11 +314,9 @@ def test_expiry_is_described_in_days():
         certificates.Certificate(site, site, 0, expires * day + 5)
         for site, expires in (('a', 131), ('b', 130), ('c', 99), ('d', 100))
     ]
-    assert expiry.describe_expiring(all_certificates, 100 * day) == [
-        'c/c has expired',
-        'd/d in 0 days',
-        'b/b in 30 days',
-    ]
+    assert certificate_expiry.describe_expiring(
+        all_certificates, 100 * day
+    ) == ['c/c has expired', 'd/d in 0 days', 'b/b in 30 days']
 
 
 def test_an_agent_rejects_the_certificate_of_another_site(pair, tmp_path):

@@ -14,9 +14,9 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import drain
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import drain as handing_on
 from glance_geo.replication.replicas import eviction, leases
+from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,

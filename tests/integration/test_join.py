@@ -16,11 +16,12 @@ from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
-from glance_geo.replication.cluster import invitations, membership, retirement
+from glance_geo.replication.api.listeners import serve_peers
+from glance_geo.replication.cluster import invitations, retirement
 from glance_geo.replication.pki import identity, tokens
 from glance_geo.replication.pki.credentials import Credentials
 from glance_geo.replication.pki.identity import NodeKeys
-from glance_geo.replication.rpc.listeners import serve_peers
+from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 

@@ -9,7 +9,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
-from glance_geo.replication.rpc.listeners import serve_local
+from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent, LocalServer
 
 

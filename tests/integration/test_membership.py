@@ -11,9 +11,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
-from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster import retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.sync import anti_entropy, bootstrap
+from glance_geo.replication.sync import anti_entropy, bootstrap, membership
 from tests.support import audits, manual_sync
 from tests.support.agents import Site, wait
 from tests.support.damage import damage

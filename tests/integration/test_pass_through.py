@@ -12,7 +12,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
-from glance_geo.replication.rpc.listeners import serve_local
+from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.rpc.local import LocalAgent
 from glance_geo.store.chunks import packs
 from glance_geo.store.download import ImageReader

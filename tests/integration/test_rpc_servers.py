@@ -10,14 +10,15 @@ import httpx
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.replication.api import connection_limiter
+from glance_geo.replication.api.listeners import serve_local, serve_metrics
+from glance_geo.replication.api.rejection_counters import RejectionCounters
 from glance_geo.replication.monitoring import metrics
 from glance_geo.replication.pki import identity
-from glance_geo.replication.rpc import addresses, connection_limiter, framing
+from glance_geo.replication.rpc import addresses, framing
 from glance_geo.replication.rpc import transport as rpc_transport
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.listeners import serve_local, serve_metrics
 from glance_geo.replication.rpc.local import LocalAgent
-from glance_geo.replication.rpc.rejection_counters import RejectionCounters
 from tests.support.agents import Site, wait
 
 

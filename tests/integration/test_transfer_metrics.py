@@ -8,8 +8,8 @@ import pytest
 from prometheus_client import generate_latest
 
 from glance_geo.core import errors
+from glance_geo.replication.api.listeners import LocalNotificationListener
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.rpc.listeners import LocalNotificationListener
 from glance_geo.replication.rpc.local import LocalAgent, notification_path
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait

@@ -11,9 +11,9 @@ from geolab import uploads
 from glance_geo.cmd import images
 from glance_geo.core import health
 from glance_geo.operations import images as operations
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.placement import health as placement_health
+from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.packs import flip_data

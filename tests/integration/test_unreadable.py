@@ -22,7 +22,8 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration import copy
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.rpc import framing, peer_server
+from glance_geo.replication.api import peer_server
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import (
     anti_entropy,
     bootstrap,

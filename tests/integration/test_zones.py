@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.decisions import zone_of
-from glance_geo.replication.rpc import chunk_handlers
+from glance_geo.replication.api import chunk_handlers
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,

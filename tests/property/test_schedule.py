@@ -17,7 +17,7 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.core.transfer.seeding_log import SeedingLog
-from glance_geo.replication.rpc.messages import NAMES_MAXIMUM
+from glance_geo.replication.api.messages import NAMES_MAXIMUM
 
 
 # -- the schedule -------------------------------------------------------------

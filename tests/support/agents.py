@@ -13,11 +13,11 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
+from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.cluster import admission
 from glance_geo.replication.pki import identity
 from glance_geo.replication.pki.credentials import Credentials
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
-from glance_geo.replication.rpc.listeners import serve_peers
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore

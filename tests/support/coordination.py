@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A placement coordinator without an agent."""
 
-from glance_geo.replication.placement.coordinator import Coordinator
+from glance_geo.replication.replicas.coordinator import Coordinator
 
 
 def coordinator(site, log, syncs=None):

@@ -12,7 +12,7 @@ from glance_geo.core.images.image_info import report_id
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.rpc.listeners import serve_page
+from glance_geo.replication.api.listeners import serve_page
 from tests.support import agents, servers
 
 MANIFEST = b'm' * 32

@@ -5,8 +5,8 @@ is asked for them.
 
 import pytest
 
+from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.peer_server import BODY_MAXIMA
 from glance_geo.replication.sync import notifications
 
 A, B = 'paris.0123456789ab', 'nantes.0123456789ab'

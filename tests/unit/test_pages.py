@@ -17,9 +17,9 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.histories import peers

@@ -9,7 +9,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of, parse_root
-from glance_geo.replication.rpc.delta_encoder import _Index
+from glance_geo.replication.api.delta_encoder import _Index
 from glance_geo.replication.transfer import delta_bases
 from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import TableCache

@@ -12,12 +12,12 @@ from typing import Any
 
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.api.listeners import serve_peers
+from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import identity
 from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.rpc.listeners import serve_peers
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.relay import Crossed, Relay
 

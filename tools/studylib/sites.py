@@ -14,6 +14,7 @@ from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.db.records.node_registry import BackendNodeRegistry
+from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.cluster import admission, leader_tasks, site_keys
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.leader import (
@@ -27,7 +28,6 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.peer_server import PeerServer
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs

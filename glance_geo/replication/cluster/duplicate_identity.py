@@ -13,10 +13,9 @@ from collections.abc import Callable, Iterable, Iterator
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.topology import Address, NodeName, incarnation_order
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync import ingest
+from glance_geo.replication.sync import ingest, membership
 
 
 class DuplicateSiteDetector:

@@ -15,7 +15,8 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.replication.cluster import admission, membership
+from glance_geo.replication.cluster import admission
+from glance_geo.replication.sync import membership
 
 
 def release() -> str | None:

@@ -35,12 +35,13 @@ from glance_geo.core.placement.planner import (
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.cluster import distances, membership
-from glance_geo.replication.placement.coordinator import Coordinator
+from glance_geo.replication.cluster import distances
 from glance_geo.replication.placement.exclusions import ExclusionList
 from glance_geo.replication.placement.planner_input import PlannerInput
+from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)

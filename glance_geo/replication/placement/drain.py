@@ -34,7 +34,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.replicas import read_reports
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.stats import RateMeter
-from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster import retirement
 from glance_geo.replication.placement.drain_progress import DrainProgress
 from glance_geo.replication.placement.handoff import (
     HandoffBlocked,
@@ -47,6 +47,7 @@ from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.work_queue import backoff_delay
 from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.sync import membership
 from glance_geo.replication.sync.gossip import PeerSyncs
 
 LOG = logging.getLogger(__name__)

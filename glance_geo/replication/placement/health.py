@@ -22,16 +22,16 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement import policy
 from glance_geo.core.records.record import Record
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
-from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.placement.under_replication import (
     Nodes,
     UnderReplication,
     find_under_replication,
 )
+from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 

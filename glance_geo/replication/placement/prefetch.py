@@ -19,7 +19,7 @@ from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.replication.placement.coordinator import Coordinator
+from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 

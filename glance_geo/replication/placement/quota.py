@@ -22,7 +22,7 @@ from glance_geo.core.placement.quota import (
 )
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.placement.coordinator import Coordinator
+from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 

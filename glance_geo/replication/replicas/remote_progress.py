@@ -18,11 +18,11 @@ from glance_geo.core.images.progress import PULL_STATES, ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import fields
 from glance_geo.core.transfer.stats import TransferStats
-from glance_geo.replication.cluster.membership import NODES_MAXIMUM
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.sync.membership import NODES_MAXIMUM
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 CALL = '/v1/progress'

@@ -16,7 +16,7 @@ from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.cluster import membership
+from glance_geo.replication.sync import membership
 
 
 @dataclasses.dataclass(frozen=True)

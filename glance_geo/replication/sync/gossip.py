@@ -22,11 +22,14 @@ from glance_geo.core import errors, overlay, progress_context
 from glance_geo.core.failure_detector import GRACE_SECONDS
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker, WorkerFactory
 from glance_geo.replication.runtime.worker_pool import WorkerPool
-from glance_geo.replication.sync import claim_verification, notifications
+from glance_geo.replication.sync import (
+    claim_verification,
+    membership,
+    notifications,
+)
 from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance

@@ -13,10 +13,9 @@ from glance_geo.core.failure_detector import GRACE_SECONDS, FailureDetector
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker, WorkerFactory
-from glance_geo.replication.sync import notifications
+from glance_geo.replication.sync import membership, notifications
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.pull import pull

@@ -14,7 +14,6 @@ from glance_geo.replication import status
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
-from glance_geo.replication.placement.coordinator import Coordinator
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
 from glance_geo.replication.placement.orphans import OrphanedPlacementCleaner
@@ -25,6 +24,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
+from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.deletions import InterruptedDeletions
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
@@ -35,10 +35,10 @@ from glance_geo.replication.replicas.remote_progress import ClusterProgress
 from glance_geo.replication.replicas.report_compaction import ReportCompactor
 from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync.service import MetadataSyncService
+from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer.pass_through import PassThroughReader
 from glance_geo.replication.transfer.read_stats import ReadStats
-from glance_geo.replication.transfer.service import TransferService
+from glance_geo.replication.transfer_service import TransferService
 
 
 class ReplicaService:

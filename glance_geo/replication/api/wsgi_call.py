@@ -8,7 +8,7 @@ from urllib.parse import unquote_to_bytes
 
 from tornado import httputil
 
-from glance_geo.replication.rpc.throttled_response import ThrottledBody
+from glance_geo.replication.api.throttled_response import ThrottledBody
 
 # Bytes of a response produced at a time, enough to make the cost of switching
 # threads negligible.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import replica_set
 from glance_geo.core.records.record import Record
-from glance_geo.replication.cluster import membership
+from glance_geo.replication.sync import membership
 from glance_geo.replication.sync.peer_sync import PeerSync
 
 

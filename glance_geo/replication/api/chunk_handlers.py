@@ -26,8 +26,9 @@ from glance_geo.core.topology import site_of
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.delta_encoder import DeltaEncoder
+from glance_geo.replication.api import messages
+from glance_geo.replication.api.delta_encoder import DeltaEncoder
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,

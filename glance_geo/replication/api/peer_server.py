@@ -27,18 +27,24 @@ from glance_geo.core.records import codec, stability_rounds, validation
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address, node_name
-from glance_geo.replication.cluster import invitations, liveness, membership
+from glance_geo.replication.api import messages
+from glance_geo.replication.api.chunk_handlers import ChunkHandlers
+from glance_geo.replication.api.rejection_counters import RejectionCounters
+from glance_geo.replication.api.throttled_response import ResponseThrottle
+from glance_geo.replication.cluster import invitations, liveness
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.placement import drain
 from glance_geo.replication.replicas import leases, remote_progress, shards
-from glance_geo.replication.rpc import clock_skew, framing, messages
-from glance_geo.replication.rpc.chunk_handlers import ChunkHandlers
-from glance_geo.replication.rpc.rejection_counters import RejectionCounters
-from glance_geo.replication.rpc.throttled_response import ResponseThrottle
+from glance_geo.replication.rpc import clock_skew, framing
 from glance_geo.replication.rpc.vector_cache import SentVectorCache
-from glance_geo.replication.sync import anti_entropy, home, merkle_ranges
+from glance_geo.replication.sync import (
+    anti_entropy,
+    home,
+    membership,
+    merkle_ranges,
+)
 from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.transfer.seeding_logs import SeedingLogs

@@ -18,18 +18,18 @@ from typing import Any, NamedTuple
 
 from tornado import http1connection, iostream
 
-from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.pki.credentials import TLS
-from glance_geo.replication.rpc.addresses import host
-from glance_geo.replication.rpc.connection import (
+from glance_geo.replication.api.connection import (
     READ_BUFFER_MAXIMUM,
     SLICE,
     Connection,
 )
-from glance_geo.replication.rpc.connection_limiter import ConnectionLimiter
-from glance_geo.replication.rpc.fair_pool import FairThreadPool
+from glance_geo.replication.api.connection_limiter import ConnectionLimiter
+from glance_geo.replication.api.fair_pool import FairThreadPool
+from glance_geo.replication.api.rejection_counters import RejectionCounters
+from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.pki.credentials import TLS
+from glance_geo.replication.rpc.addresses import host
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.rejection_counters import RejectionCounters
 
 NO_FILES = 'this host has no file descriptors left'
 

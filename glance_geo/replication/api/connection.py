@@ -18,15 +18,16 @@ from tornado import http1connection, httputil, iostream
 
 from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.replication.api import wsgi_call
+from glance_geo.replication.api.fair_pool import FairThreadPool
+from glance_geo.replication.api.peer_server import PEER_ENVIRON
+from glance_geo.replication.api.send_buffer import SendBufferTuner
 from glance_geo.replication.pki import certificates, identity, tls_errors
-from glance_geo.replication.rpc import framing, wsgi_call
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.deadlines import (
     MinimumRatePolicy,
     TimeAllowance,
 )
-from glance_geo.replication.rpc.fair_pool import FairThreadPool
-from glance_geo.replication.rpc.peer_server import PEER_ENVIRON
-from glance_geo.replication.rpc.send_buffer import SendBufferTuner
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
