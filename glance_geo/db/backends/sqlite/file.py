@@ -69,7 +69,7 @@ class SQLiteFile:
         disk_read_only = not read_only and self._is_on_read_only_disk()
         self._read_only = read_only or disk_read_only
         self.file: str | None = os.path.realpath(path)
-        self.place: str | None = f'sqlite:{self.file}'
+        self.data_location: str | None = f'sqlite:{self.file}'
         self._closed = False
         self._connections = sqlite.ConnectionPool(path, self._connect)
         self._puts = puts.GroupCommitter(path, self._connections)
