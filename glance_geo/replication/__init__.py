@@ -2,13 +2,16 @@
 """The agent: the only process of a node that communicates with other nodes.
 
 - ``agent``: creates, starts and stops all components
+- ``sync_service``, ``replica_service``, ``transfer_service``: assemble the
+  components for metadata, replicas and downloads
 - ``status``: builds parts of the agent's status report
-- ``cluster``: site membership, peer discovery, liveness and leader election
+- ``cluster``: site admission, peer discovery, liveness and leader election
 - ``sync``: replication of metadata records between sites
 - ``placement``: decides which sites store replicas of an image
 - ``replicas``: creates, verifies and evicts the replicas on this node
 - ``transfer``: downloads chunks from other nodes
-- ``rpc``: HTTP servers and clients for peers and local processes
+- ``api``: HTTP servers for peers and local processes
+- ``rpc``: the protocol between agents, and its clients
 - ``pki``: certificates, keys and signatures
 - ``monitoring``: metrics, health checks and the status page
 - ``runtime``: background workers, thread pools and retry queues

@@ -2,7 +2,8 @@
 """Cluster membership: which sites and nodes exist, are trusted and are
 running.
 
-- ``membership``, ``admission``: member sites, and which sites may connect
+- ``admission``: which sites may connect
+- ``certificate_expiry``: reloads the certificate and warns before expiry
 - ``invitations``, ``retirement``: adding and removing a site
 - ``discovery``, ``peer_directory``: finding and contacting other nodes
 - ``liveness``, ``dead_sites``: short-term and long-term failure detection

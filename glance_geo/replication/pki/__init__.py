@@ -6,7 +6,6 @@
 - ``tokens``: invitation tokens for new sites
 - ``credentials``: loads and reloads a node's certificate, key and trusted CAs
 - ``certificates``: reads the node identity from a certificate
-- ``expiry``: watches the certificate files and warns before expiry
 - ``signing``: signs and verifies messages with node keys
 - ``tls_errors``: translates TLS errors into advice for operators
 """

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Cluster-wide placement: which sites store a replica of each image.
 
-- ``coordinator``: selects the site that coordinates an image
 - ``controller``: chooses replica sets, using ``planner_input`` and the sites
   to avoid in ``exclusions``
 - ``health``, ``under_replication``: detect images with too few replicas

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Keeps the image data on one node consistent with metadata and placement.
 
-- ``service`` assembles the components, and ``watcher`` notifies them of
-  changed records
+- ``watcher`` notifies the components of changed records
+- ``coordinator`` selects the site that coordinates an image
 - ``chunk_backend`` manages replicas in the chunk store; ``ipfs_backend``,
   ``pins`` and ``publisher`` manage those in IPFS
 - ``puller`` downloads required replicas, and ``fill`` completes partially read

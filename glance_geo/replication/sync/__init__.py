@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replication of metadata records between sites.
 
-- ``service``: assembles the components
+- ``membership``: the sites whose records are replicated
 - ``gossip``, ``peer_sync``, ``notifications``: with which peers to sync, and
   when
 - ``pull``, ``paging``, ``ingest``: fetching, validating and merging records

@@ -7,7 +7,6 @@ chunks can be downloaded.
 
 Downloading:
 
-- ``service``: connects the downloader to its sources and bandwidth limits
 - ``fetcher``: downloads missing chunks into the chunk store
 - ``image_fetcher``: downloads complete images in the background
 - ``transfer``: the state of one image's download
