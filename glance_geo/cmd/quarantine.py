@@ -286,7 +286,7 @@ class SiteRevert(_SiteWritesCommand):
         selection.add_argument(
             '--all',
             action='store_true',
-            help='Revert the writes of the site to all records',
+            help='Revert every write of the site, in all records',
         )
         parser.add_argument(
             '--dry-run',

@@ -29,7 +29,7 @@ class Placed(OnGeo, functional.SynchronousAPIBase):
 
     __test__ = False
     metadata_engine = 'memory'
-    placing = PlacementSettings(
+    placement_settings = PlacementSettings(
         [defaults.parse('image_type=snapshot geo_policy=everywhere')],
         ReplicaQuotas(10),
     )

@@ -215,7 +215,7 @@ class OverNetwork:
         host = self.address.partition(':')[0]
         yield self._network.call(self._here, host, path, content)
 
-    def _tell(self, path: str, answer: Any, seconds: float) -> None:
+    def _log_request(self, path: str, answer: Any, seconds: float) -> None:
         frames: int | None = answer.extensions.get('frames')
         if frames:
             self._network.came(_node_at(self._here)[0], self.site)

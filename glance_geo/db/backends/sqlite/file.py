@@ -176,7 +176,7 @@ class SQLiteFile:
         if version == 0 and tables.fetchone() is None:
             # A failed attempt to create the database leaves an empty file.
             raise FileNotFoundError(
-                errno.ENOENT, 'There is no metadata', self._path
+                errno.ENOENT, 'No metadata database', self._path
             )
         if version != _SCHEMA_VERSION:
             raise errors.ConfigurationInvalid(
@@ -322,7 +322,7 @@ class SQLiteFile:
     def _new_generation(self) -> str:
         return f'{os.stat(self._path).st_ino}.{uuid.uuid4().hex[:12]}'
 
-    def rest(self) -> None:
+    def close_idle(self) -> None:
         self._connections.close_idle()
 
     def close(self) -> None:
