@@ -99,7 +99,9 @@ def exchange(sync):
 
 
 def assert_healthy(victim, honest, number):
-    """Assert that the victim still syncs, runs maintenance and serves users."""
+    """Assert that the victim still syncs, runs maintenance and serves
+    users.
+    """
     for source, other in ((honest, victim), (victim, honest)):
         id = f'{number:08x}-{source.name.ljust(4, "x")[:4]}'
         source.records.create('image', id, lambda present: {'name': 'new'})

@@ -84,7 +84,9 @@ def changed(document, path, value):
 
 
 def mutations(document, skipped=lambda path: False):
-    """Yield (description, document factory) for each part and invalid value."""
+    """Yield (description, document factory) for each part and invalid
+    value.
+    """
     for path in paths(document):
         if skipped(path):
             continue

@@ -29,7 +29,9 @@ class Site(agents.Site):
         self.port = self.serving.address[1]
 
     def refused(self, client):
-        """Return the reasons for which a client was rejected or disconnected."""
+        """Return the reasons for which a client was rejected or
+        disconnected.
+        """
         return {
             rejection['reason']
             for rejection in self.serving.state()['rejected']

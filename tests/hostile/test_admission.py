@@ -294,7 +294,9 @@ def test_p7_retirement_is_not_garbage_collected(sites, thief):
 
 
 def test_p7_revocation_in_the_future_is_quarantined(sites):
-    """Such a revocation could not be undone, so the site could never rejoin."""
+    """Such a revocation could not be undone, so the site could never
+    rejoin.
+    """
     sync_sites(sites)
     paris, rennes = sites['paris'], sites['rennes']
     now_us = time.time_ns() // 1000

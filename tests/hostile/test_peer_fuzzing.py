@@ -124,7 +124,9 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             list(frames)
 
     def ask():
-        """Make the calls that a sync does not make, ignoring expected errors."""
+        """Make the calls that a sync does not make, ignoring expected
+        errors.
+        """
         for call in (
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),

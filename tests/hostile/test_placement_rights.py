@@ -27,7 +27,9 @@ def data_api():
 
 @pytest.fixture
 def ruled(tmp_path):
-    """Return a factory of request contexts like those of Glance's middleware."""
+    """Return a factory of request contexts like those of Glance's
+    middleware.
+    """
     conf = policy.CONF
     contexts = []
 

@@ -68,7 +68,9 @@ def test_p7_an_audit_ends(met, monkeypatch):
 
 
 def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
-    """Records that suggest a local rollback are buffered until it is verified."""
+    """Records that suggest a local rollback are buffered until it is
+    verified.
+    """
     paris, rennes, nantes = met
     monkeypatch.setattr(ingest, '_WAITING_BYTES', 1 << 20)
     own = paris.records.incarnation

@@ -274,7 +274,9 @@ class Ring:
             replica.put(at, siblings.merged(here) if here else siblings)
 
     def hand_off(self):
-        """Move the data of fallback nodes to the primaries that are reachable."""
+        """Move the data of fallback nodes to the primaries that are
+        reachable.
+        """
         for node in range(self.nodes):
             for partition in list(self._held[node]):
                 owner = partition % self.nodes

@@ -118,5 +118,8 @@ def test_p7_site_cannot_write_the_position_of_another():
     evil = RecordStore(MemoryBackend(), 'evil')
     evil.merge(position_record('rennes', [1, 2, 3]))
     evil.update('site', 'rennes', lambda _: {'position': [9, 9, 9]})
-    with pytest.raises(errors.RecordInvalid, match='only site rennes says'):
+    with pytest.raises(
+        errors.RecordInvalid,
+        match="only site rennes may write field 'position'",
+    ):
         validation.check_record(evil.get('site', 'rennes'))

@@ -122,7 +122,9 @@ class Sealed:
 
     @property
     def context(self) -> Context:
-        """Version vector of the writes in this newer-format copy of a record."""
+        """Version vector of the writes in this newer-format copy of a
+        record.
+        """
         return dict(self.seen)
 
 

@@ -349,7 +349,9 @@ class Providers:
         return self._providers[name]
 
     def is_sole(self, name: str) -> bool:
-        """Return True if no download source other than ``name`` is responding."""
+        """Return True if no download source other than ``name`` is
+        responding.
+        """
         return not any(
             provider.is_responsive
             for provider in self

@@ -96,7 +96,9 @@ class SiblingWriter:
 
     @property
     def incarnation(self) -> str:
-        """The ID in version vectors under which this process numbers writes."""
+        """The ID in version vectors under which this process numbers
+        writes.
+        """
         return self._states.get().name
 
     @contextmanager

@@ -67,7 +67,9 @@ class ReplicaPublisher(ImageController):
         self._queue.put(image, None)
 
     def retry_now(self) -> None:
-        """Retry publishing images to IPFS soon, skipping the failure backoff."""
+        """Retry publishing images to IPFS soon, skipping the failure
+        backoff.
+        """
         self._queue.retry_now()
 
     def reconcile_soon(self) -> None:
