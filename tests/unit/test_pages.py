@@ -274,7 +274,7 @@ def connect(site, new):
         lambda: server,
         lambda: True,
         lambda path, frame: paths.append(path),
-        new.passed,
+        new.replicated_position,
     )
 
 

@@ -317,10 +317,10 @@ def test_earliest_deadline_comes_first():
             records, 'rennes', request=request, image=names[number]
         )
     follow(records, scheduler)
-    assert [*scheduler.first()] == [names[2], names[4], names[1]]
+    assert [*scheduler.deadlines()] == [names[2], names[4], names[1]]
     operations.cancel(records, [names[4]])
     follow(records, scheduler)
-    assert scheduler.first() == {names[2]: due[2], names[1]: due[1]}
+    assert scheduler.deadlines() == {names[2]: due[2], names[1]: due[1]}
 
 
 def test_thousands_of_requests_are_processed_quickly():
@@ -339,6 +339,6 @@ def test_thousands_of_requests_are_processed_quickly():
     for entry in records.newer({}):
         if entry.kind == 'placement':
             scheduler.record_changed(entry)
-    assert [*scheduler.first()] == images
+    assert [*scheduler.deadlines()] == images
     assert scheduler.run_once() == 0
     assert time.process_time() - began < 2
