@@ -14,7 +14,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.records import codec, collisions, deletion_markers
+from glance_geo.core.records import (
+    codec,
+    collisions,
+    deletion_markers,
+    digests,
+)
 from glance_geo.core.records.record import GONE, Creation, Record, write
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
@@ -24,7 +29,7 @@ from glance_geo.db.migration import copy
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
-from glance_geo.replication.sync import anti_entropy, bootstrap, tombstone_gc
+from glance_geo.replication.sync import bootstrap, tombstone_gc
 from tests.support import manual_sync, metadata_backends
 from tests.support.agents import Site
 from tests.support.backend_images import image
@@ -441,4 +446,4 @@ def test_tombstone_gc_turns_image_tombstones_into_markers():
     tombstone_gc.collect(store, ['paris'], 0, stats)
     assert stats.collected == 1  # a marker is no tombstone
     assert [m.id for m in store.markers()] == [ID]
-    assert anti_entropy.digests.of(store.everything()) == store.digests()
+    assert digests.summarize(store.everything()) == store.digests()

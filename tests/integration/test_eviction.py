@@ -101,7 +101,7 @@ def test_p8_eviction_needs_a_lease_for_each_required_replica(sites):
     required.serving.stop()
     with pytest.raises(
         errors.ImageDataUnavailable,
-        match='2 other sites .* only paris promises',
+        match='2 other sites .* only paris granted a lease',
     ):
         evict(surplus)
     required.serve(required.port)

@@ -187,7 +187,9 @@ def test_an_invalid_source_gives_one_error_and_is_unchanged(
 
 def test_a_backend_creates_no_tables_in_a_foreign_database(glance):
     before = file_digests(glance.parent)
-    with pytest.raises(errors.ConfigurationInvalid, match='something else'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='database of another application'
+    ):
         open_backend(f'sqlite:///{glance}')
     assert file_digests(glance.parent) == before
 

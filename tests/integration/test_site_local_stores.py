@@ -287,7 +287,9 @@ def test_image_copier_sends_a_copy_image_import(monkeypatch):
     conf.set_override('geo_materialize', 'ceph', 'glance_geo')
     assert edge.default_store(conf) == 'ceph'
     conf.set_override('geo_materialize', 'web', 'glance_geo')
-    with pytest.raises(errors.ConfigurationInvalid, match='has ceph that'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='has ceph of that kind'
+    ):
         edge.default_store(conf)
     with pytest.raises(errors.Unreachable, match='worker_self_reference_url'):
         copy(ID, 'ceph')
