@@ -257,7 +257,7 @@ class RateLimiter:
     def release(self, ticket: Ticket) -> None:
         """Remove a finished transfer from the rate limiter.
 
-        Bandwidth that was set aside for the transfer, but not yet taken by it,
+        Bandwidth that was reserved for the transfer, but not yet taken by it,
         becomes available to other transfers.
 
         :param ticket: the handle with which the transfer requested bandwidth
