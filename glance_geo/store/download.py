@@ -145,7 +145,7 @@ class ImageReader:
             # On the last attempt, bypass the store, which keeps corrupting the
             # chunk.
             bypass_store: dict[str, Any] = (
-                {'kept': False} if attempt == _ATTEMPTS - 1 else {}
+                {'use_store': False} if attempt == _ATTEMPTS - 1 else {}
             )
             self._reported_at = time.monotonic()
             passed_through = self._source.ensure(
