@@ -158,7 +158,8 @@ def test_p9_the_reason_for_a_fill_is_reported(sites, caplog):
     slow(rennes, 50_000_000)
     wait(lambda: replica_at(rennes).progress.state is ReplicaState.COMPLETE)
     assert replica_at(rennes).reason.startswith('geo_policy=on-demand')
-    wait(lambda: any('geo_fill=always wants it' in m for m in caplog.messages))
+    expected = 'after a background fill (geo_fill=always)'
+    wait(lambda: any(expected in m for m in caplog.messages))
 
 
 @pytest.mark.parametrize('how', ['policy', 'deletion', 'pause'])

@@ -375,7 +375,9 @@ def test_keys_of_another_site_are_not_replaced(tmp_path, paris):
     keys, _ = identity.invite(paris.authority, 'nice', ['127.0.0.1'], 1, 1)
     identity.write_keys(keys, *lyon.paths)
     token = paris.invite('lyon')
-    with pytest.raises(errors.ConfigurationInvalid, match='of site nice'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='belongs to site nice'
+    ):
         lyon.accept(token)
     Credentials('nice', *lyon.paths[:3])
 

@@ -110,7 +110,9 @@ def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
         '--policy local': 0,
     }.items():
         assert len(run(ImageList, rennes, *arguments.split())) == count
-    with pytest.raises(errors.ConfigurationInvalid, match='no site lyon'):
+    with pytest.raises(
+        errors.ConfigurationInvalid, match='site lyon is not a member'
+    ):
         run(ImageList, rennes, '--site', 'lyon')
     assert {
         link['site']: link['pending_bytes'] for link in run(LinkList, sites[0])
