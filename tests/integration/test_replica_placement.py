@@ -115,7 +115,7 @@ def test_p9_another_site_is_chosen_if_the_image_does_not_fit(start):
     full = sites[1].agent.chunks.puller.capacity
 
     def check(image_info, manifest, part):
-        full.lacking[image_info.image] = 1 << 60
+        full.space_needed[image_info.image] = 1 << 60
         raise errors.InsufficientSpace('it takes more than there is')
 
     full.check = check

@@ -173,8 +173,10 @@ def test_p8_a_lease_is_granted_after_a_slow_verification(sites, monkeypatch):
     resume.set()
     wait(
         lambda: (
-            verifier._position
-            and all(future.done() for future in verifier._position.values())
+            verifier._verifications
+            and all(
+                future.done() for future in verifier._verifications.values()
+            )
         )
     )
     evictor.grant_lease('rennes', IMAGE, manifest)

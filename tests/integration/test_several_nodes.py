@@ -309,7 +309,7 @@ def test_a_node_that_will_not_return_is_removed(make):
         60,
     )
     agent = types.SimpleNamespace(call=lambda path, request: a.agent.status())
-    with pytest.raises(errors.PeerRefused, match='runs'):
+    with pytest.raises(errors.PeerRefused, match='is running'):
         nodes.remove(a.records, agent, 'paris/b', False)
     stop(b)
     wait(lambda: a.agent.status()['nodes']['paris/b']['state'] == 'down', 60)

@@ -61,7 +61,7 @@ def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
     for site in sites:
         site.agent.sync_service.dead_sites.dead_after = DEAD_AFTER_SECONDS
         # On a busy machine, a transfer takes longer than the timeout.
-        site.agent.storage.health._release_entry = lambda image, site: None
+        site.agent.storage.health._exclude_site = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = (
