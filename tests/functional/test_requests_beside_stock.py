@@ -4,7 +4,8 @@
 One script of requests is sent to a stock Glance (SQL on SQLite, file stores)
 and to ours, in process, from the same initial state. If the data API causes
 a 500 in stock Glance, ours must succeed or return a 4xx. Failures in the
-layers of Glance above the data API may occur in both.
+layers of Glance above the data API may occur in both. ``is_invalid_key``
+describes the only intended difference.
 """
 
 import functools
@@ -747,11 +748,31 @@ def in_glance_work_folder(glance_work_folder, monkeypatch):
     monkeypatch.chdir(glance_work_folder)
 
 
+def is_invalid_key(request):
+    """Return True if a request names a namespace or a resource type with a
+    string that cannot be a record key. Stock Glance accepts such names."""
+    method, path, _, body = request
+    if method != 'POST' or not path.startswith(METADEFS):
+        return False
+    try:
+        document = json.loads(body)
+    except ValueError:
+        return False
+    if path == METADEFS:
+        name = document.get('namespace')
+    elif path.endswith('/resource_types'):
+        name = document.get('name')
+    else:
+        return False
+    return isinstance(name, str) and (not name or '\0' in name)
+
+
 def compare(seed, length):
     """Send one script to both servers. Only the first differing response
     counts, because their states may diverge after it."""
     script = Script(seed)
     requests = [script.request() for _ in range(length)]
+    requests = [request for request in requests if not is_invalid_key(request)]
     for request, theirs, mine in zip(
         requests,
         answers(Stock, requests),
@@ -796,3 +817,30 @@ def test_a_member_that_is_not_a_string_is_no_server_error():
     *created, listed = answers(Ours, requests)
     assert [status for status, _ in created] == [201, 200, 200, 400]
     assert listed == (200, ['1', '5'])
+
+
+def test_unusual_metadef_names_differ_from_stock_only_as_documented():
+    requests = [
+        ('POST', f'{METADEFS}{path}', {}, json.dumps(document).encode())
+        for name in STRANGE
+        for path, document in (
+            ('', {'namespace': name}),
+            ('/one/objects', {'name': name}),
+            (
+                '/one/properties',
+                {'name': name, 'title': 't', 'type': 'string'},
+            ),
+            ('/one/resource_types', {'name': name}),
+            ('/one/tags', {'tags': [{'name': name}]}),
+        )
+    ]
+    for request, (stock_status, _), (status, seen) in zip(
+        requests,
+        answers(Stock, requests),
+        answers(Ours, requests),
+        strict=True,
+    ):
+        if stock_status >= 500 and seen == GLANCES_OWN:
+            continue
+        is_rejected = is_invalid_key(request) or stock_status >= 500
+        assert status == (400 if is_rejected else stock_status), request

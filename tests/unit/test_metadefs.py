@@ -51,7 +51,7 @@ def test_deleted_namespace_can_be_loaded_again(documents):
 
 
 def test_resource_type_accepts_the_same_names_as_stock():
-    """Stock SQL accepts four-byte characters only in this name."""
+    """Stock SQL accepts four-byte characters in this name."""
     paris = api.load('memory://', site='paris')
     paris.metadef_namespace_create(
         ADMIN, {'namespace': 'one', 'owner': 'a', 'visibility': 'public'}

@@ -115,6 +115,18 @@ class NamespaceContents:
         )
         return {f'{self._kind}:{values["name"]}': data}
 
+    def add_one(
+        self, context: Any, namespace_name: str, values: Mapping[str, Any]
+    ) -> Row:
+        """Add one item to a namespace, and return its row.
+
+        Like stock Glance, this rejects 4-byte characters, and ``add`` does
+        not. The controller that adds a list of tags would turn the rejection
+        into HTTP 500.
+        """
+        check_4byte(dict(values))
+        return self.add(context, namespace_name, [values])[0]
+
     def add(
         self,
         context: Any,
@@ -132,8 +144,6 @@ class NamespaceContents:
             the kind of item
         """
         values = list(values)
-        for value in values:
-            check_4byte(dict(value))
 
         def change(stored: Any) -> dict[str, Any]:
             current = resolved_values(

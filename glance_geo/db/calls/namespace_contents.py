@@ -28,7 +28,7 @@ class MetadefObjectCalls(DataAPICalls):
         return self._contents.get(context, namespace_name, object_name)
 
     def metadef_object_create(self, context, namespace_name, object_dict):
-        return self._contents.add(context, namespace_name, [object_dict])[0]
+        return self._contents.add_one(context, namespace_name, object_dict)
 
     def metadef_object_update(
         self, context, namespace_name, object_id, object_dict
@@ -63,7 +63,7 @@ class MetadefPropertyCalls(DataAPICalls):
         return self._contents.get(context, namespace_name, property_name)
 
     def metadef_property_create(self, context, namespace_name, property_dict):
-        return self._contents.add(context, namespace_name, [property_dict])[0]
+        return self._contents.add_one(context, namespace_name, property_dict)
 
     def metadef_property_update(
         self, context, namespace_name, property_id, property_dict
@@ -117,7 +117,7 @@ class MetadefTagCalls(DataAPICalls):
         return self._contents.get(context, namespace_name, name)
 
     def metadef_tag_create(self, context, namespace_name, tag_dict):
-        return self._contents.add(context, namespace_name, [tag_dict])[0]
+        return self._contents.add_one(context, namespace_name, tag_dict)
 
     def metadef_tag_create_tags(
         self, context, namespace_name, tag_list, can_append=False
