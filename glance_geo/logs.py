@@ -148,6 +148,7 @@ class Incidents:
         operation: str,
         cause: Exception | str,
         level: int = logging.WARNING,
+        per_cause: bool = True,
     ) -> None:
         """Record that an operation failed, and log the failure unless it is a
         duplicate.
@@ -157,9 +158,15 @@ class Incidents:
 
         :param operation: name of the operation, which prefixes the message
         :param level: log level for expected failures
+        :param per_cause: False to log only the first failure of an incident,
+            even if later failures have other causes
         """
         text = str(cause) or type(cause).__name__
-        signature = _cause_signature(getattr(cause, 'brief', text))
+        signature = (
+            _cause_signature(getattr(cause, 'brief', text))
+            if per_cause
+            else ''
+        )
         now = self._clock()
         with self._locks.get():
             operation, incident = self._get_incident(operation, now)

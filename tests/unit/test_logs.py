@@ -135,3 +135,10 @@ def test_p7_peer_text_is_escaped_and_truncated(caplog, text):
     assert message.startswith('Site rennes said: ')
     assert message.isprintable() and len(message) <= logs.TEXT_MAXIMUM + 1
     assert len(message.splitlines()) == 1
+
+
+def test_an_incident_can_be_logged_once_whatever_its_causes(caplog):
+    incidents = logs.Incidents(logging.getLogger(__name__))
+    for cause in ('connection refused', 'timed out'):
+        incidents.failed('Read', cause, per_cause=False)
+    assert caplog.messages == ['Read: connection refused']

@@ -138,7 +138,9 @@ class PassThroughReader:
                     or now - first_failure_at >= self.stall_timeout
                 ):
                     raise
-                INCIDENTS.failed(description, error)
+                # One outage shows as a reset, a refusal or a timeout,
+                # depending on the moment of each attempt.
+                INCIDENTS.failed(description, error, per_cause=False)
                 time.sleep(_RETRY_SECONDS)
             else:
                 INCIDENTS.succeeded(description)
