@@ -17,7 +17,11 @@ from geolab import apart, layout, planning, processes  # noqa: E402
 from glance_geo.db.records import fence  # noqa: E402
 from tests.support import kubo, preloaded, seeds  # noqa: E402
 
-pytest_plugins = ['tests.support.leaks', 'tests.support.suites']
+pytest_plugins = [
+    'tests.support.leaks',
+    'tests.support.runtimes',
+    'tests.support.suites',
+]
 
 # Isolate the tests from a real site that may run on this machine.
 apart.become_apart()

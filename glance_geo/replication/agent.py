@@ -59,6 +59,7 @@ from glance_geo.replication.rpc.local import (
 )
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync import claim_verification, home
 from glance_geo.replication.sync.gossip import Intervals
@@ -90,7 +91,9 @@ class Agent:
         address: Callable[[], Address | None] = lambda: None,
         connect: Connect | None = None,
         nodes: SiteNodes | None = None,
+        runtime: Runtime | None = None,
     ):
+        self.runtime = runtime = runtime or Runtime.system()
         self.site = site
         self.node = node
         self._records = records
@@ -109,6 +112,7 @@ class Agent:
             self._nodes_changed,
         )
         self.sync_service = MetadataSyncService(
+            runtime,
             self.contacts,
             records,
             peers,
@@ -120,9 +124,16 @@ class Agent:
         )
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
-            self.contacts, self.syncs, records, store, swarm, rules.site_wide
+            runtime,
+            self.contacts,
+            self.syncs,
+            records,
+            store,
+            swarm,
+            rules.site_wide,
         )
         self.storage = ReplicaService(
+            runtime,
             self.contacts,
             self.sync_service,
             self.transfers,
@@ -345,6 +356,7 @@ class Agent:
         for peer in self.peers.values():
             peer.close()
         self.contacts.stop()
+        self.runtime.stop(0)
 
     # -- periodic maintenance ---------------------------------------------
     def _estimate(self) -> None:

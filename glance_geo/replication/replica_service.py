@@ -34,6 +34,7 @@ from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.replicas.remote_progress import ClusterProgress
 from glance_geo.replication.replicas.report_compaction import ReportCompactor
 from glance_geo.replication.replicas.watcher import ImageWatcher
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer.pass_through import PassThroughReader
@@ -57,6 +58,7 @@ class ReplicaService:
 
     def __init__(
         self,
+        runtime: Runtime,
         contacts: PeerDirectory,
         exchange: MetadataSyncService,
         transfers: TransferService,

@@ -23,6 +23,7 @@ from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.change_feed import ChangeFeedWatcher
@@ -49,6 +50,7 @@ class MetadataSyncService:
 
     def __init__(
         self,
+        runtime: Runtime,
         contacts: PeerDirectory,
         records: SiteRecords,
         peers: Sequence[PeerClient],

@@ -18,6 +18,7 @@ from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.replicas.sources import SourceResolver
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 from glance_geo.replication.transfer.traffic import Traffic
@@ -38,6 +39,7 @@ class TransferService:
 
     def __init__(
         self,
+        runtime: Runtime,
         contacts: PeerDirectory,
         syncs: PeerSyncs,
         records: SiteRecords,

@@ -9,6 +9,7 @@ import contextlib
 import functools
 import heapq
 import itertools
+import math
 import random
 import threading
 import time
@@ -22,6 +23,9 @@ import greenlet
 from glance_geo.core.records import codec, stability_rounds
 from glance_geo.db.records import local_state
 from glance_geo.replication.pki import certificates
+from glance_geo.replication.runtime import clock as agent_clock
+from glance_geo.replication.runtime.pool import Job, Scheduler, Timer
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker_pool import PooledWorker, WorkerPool
 
 DRAWN_SECONDS = 24.0
@@ -145,6 +149,17 @@ class Clock:
         if not until():
             self.now = end
 
+    def runtime(self, process: Process | None = None) -> Runtime:
+        """Return a runtime that runs an agent's tasks in simulated time.
+
+        :param process: the process that owns the tasks, if it can be killed
+        """
+        return Runtime(
+            AgentClock(self),
+            SimulatedScheduler(self, process or Process(self)),
+            random.Random(self._chance.getrandbits(64)),
+        )
+
     @contextlib.contextmanager
     def ticking(self) -> Iterator[None]:
         """Patch ``time`` to use this clock, and make UUIDs reproducible."""
@@ -233,3 +248,50 @@ class SimulatedPool(WorkerPool):
                 worker.run()
 
         self._clock.after(seconds, run, self._process)
+
+
+class AgentClock(agent_clock.Clock):
+    """The simulated time, as one agent sees it.
+
+    :ivar skew: seconds by which this agent's wall clock is ahead
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.skew = 0.0
+
+    def monotonic(self) -> float:
+        return _UPTIME + self._clock.now
+
+    def time(self) -> float:
+        return _EPOCH + self._clock.now + self.skew
+
+    def time_us(self) -> int:
+        return int(self.time() * 1e6)
+
+    def sleep(self, seconds: float) -> None:
+        self._clock.wait(seconds)
+
+    def wait(self, event: threading.Event, timeout: float | None) -> bool:
+        return self._clock.wait_for(
+            event.is_set, math.inf if timeout is None else timeout
+        )
+
+
+class SimulatedScheduler(Scheduler):
+    """Runs an agent's jobs and timers on the simulated clock."""
+
+    def __init__(self, clock: Clock, process: Process) -> None:
+        self._clock = clock
+        self._process = process
+
+    def spawn(self, name: str, job: Job) -> None:
+        self._clock.after(0.0, job, self._process)
+
+    def call_later(self, seconds: float, callback: Job) -> Timer:
+        timer = Timer(callback)
+        self._clock.at(seconds, timer.fire, self._process)
+        return timer
+
+    def stop(self) -> None:
+        self._process.end()

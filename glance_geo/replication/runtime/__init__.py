@@ -1,6 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Threads that run the agent's background tasks.
+"""Time and background work for all parts of the agent.
 
+- ``runtime``: the object through which components use everything below
+- ``clock``: reads the time and waits, in real or simulated time
+- ``tasks``: runs a function periodically, or when it is woken
+- ``workqueue``: processes keys for a controller, and retries failures
+- ``backoff``: computes the delay before a retry
+- ``pool``: the threads and timers that run tasks
 - ``worker``: runs one recurring task in its own thread
 - ``worker_pool``: shares threads between many workers that run rarely
 - ``work_queue``: processes keyed items, and retries failures with backoff

@@ -1,0 +1,234 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The threads that run all background work of an agent.
+
+Most work runs rarely and briefly, so the pool starts threads on demand and
+lets idle ones exit. Work that can block for a long time, such as a request to
+an unreachable site, runs under a ``ConcurrencyLimit``, so that it cannot
+occupy the whole pool.
+"""
+
+import collections
+import dataclasses
+import heapq
+import itertools
+import logging
+import queue
+import threading
+import time
+from collections.abc import Callable
+from typing import Protocol
+
+LOG = logging.getLogger(__name__)
+
+MAX_THREADS = 96
+"""Upper limit of the threads in a pool. Further jobs wait for a thread."""
+
+_IDLE_SECONDS = 20.0
+# Cancelled timers are removed when the heap has doubled, and has this size.
+_MIN_TIMERS_TO_PRUNE = 256
+
+Job = Callable[[], object]
+
+
+@dataclasses.dataclass(slots=True)
+class Timer:
+    """A callback that is scheduled for later.
+
+    :ivar callback: None after the timer was cancelled
+    """
+
+    callback: Job | None
+
+    def cancel(self) -> None:
+        """Prevent the callback, unless it has already started."""
+        self.callback = None
+
+    def fire(self) -> None:
+        """Run the callback, unless the timer was cancelled."""
+        if (callback := self.callback) is not None:
+            callback()
+
+
+class Scheduler(Protocol):
+    """Runs jobs concurrently. A simulation provides one without threads."""
+
+    def spawn(self, name: str, job: Job) -> None:
+        """Start a job, which may block, and return at once.
+
+        :param name: the name of the thread while it runs the job
+        """
+
+    def call_later(self, seconds: float, callback: Job) -> Timer:
+        """Call a function after a delay. The function must not block."""
+
+    def stop(self) -> None:
+        """Drop all timers, and let the threads exit after their jobs."""
+
+
+class ThreadPool(Scheduler):
+    """A bounded pool of threads, with one further thread for timers."""
+
+    def __init__(
+        self,
+        max_threads: int = MAX_THREADS,
+        idle_seconds: float = _IDLE_SECONDS,
+    ):
+        self._max_threads = max_threads
+        self._idle_seconds = idle_seconds
+        self._changed = threading.Condition()
+        self._threads = 0
+        # A stack: reusing the most recent thread lets the surplus time out.
+        self._idle: list[queue.SimpleQueue[tuple[str, Job] | None]] = []
+        self._backlog = collections.deque[tuple[str, Job]]()
+        self._timers: list[tuple[float, int, Timer]] = []
+        self._prune_at = _MIN_TIMERS_TO_PRUNE
+        self._order = itertools.count()
+        self._has_timer_thread = False
+        self._stopped = False
+
+    def spawn(self, name: str, job: Job) -> None:
+        with self._changed:
+            if self._idle:
+                self._idle.pop().put((name, job))
+                return
+            if self._threads >= self._max_threads:
+                self._backlog.append((name, job))
+                return
+            self._threads += 1
+        # A thread keeps its arguments until it exits, and a job can refer to
+        # large buffers. The queue releases the job when the thread takes it.
+        inbox = queue.SimpleQueue[tuple[str, Job] | None]()
+        inbox.put((name, job))
+        threading.Thread(
+            target=self._run_jobs, args=(inbox,), name=name, daemon=True
+        ).start()
+
+    def call_later(self, seconds: float, callback: Job) -> Timer:
+        timer = Timer(callback)
+        with self._changed:
+            if self._stopped:
+                return timer
+            if len(self._timers) >= self._prune_at:
+                self._prune_timers()
+            heapq.heappush(
+                self._timers,
+                (time.monotonic() + seconds, next(self._order), timer),
+            )
+            if not self._has_timer_thread:
+                self._has_timer_thread = True
+                threading.Thread(
+                    target=self._run_timers, name='timers', daemon=True
+                ).start()
+            elif self._timers[0][2] is timer:
+                self._changed.notify()
+        return timer
+
+    def stop(self) -> None:
+        with self._changed:
+            self._stopped = True
+            self._timers.clear()
+            while self._idle:
+                self._idle.pop().put(None)
+                self._threads -= 1
+            self._changed.notify()
+
+    def _prune_timers(self) -> None:
+        self._timers = [
+            entry for entry in self._timers if entry[2].callback is not None
+        ]
+        heapq.heapify(self._timers)
+        self._prune_at = max(_MIN_TIMERS_TO_PRUNE, 2 * len(self._timers))
+
+    def _run_jobs(
+        self, inbox: 'queue.SimpleQueue[tuple[str, Job] | None]'
+    ) -> None:
+        while self._run_next_job(inbox):
+            with self._changed:
+                if self._backlog:
+                    inbox.put(self._backlog.popleft())
+                elif self._stopped:
+                    self._threads -= 1
+                    return
+                else:
+                    self._idle.append(inbox)
+
+    def _run_next_job(
+        self, inbox: 'queue.SimpleQueue[tuple[str, Job] | None]'
+    ) -> bool:
+        """Wait for a job and run it; return False if the thread must exit."""
+        try:
+            entry = inbox.get(timeout=self._idle_seconds)
+        except queue.Empty:
+            with self._changed:
+                if inbox in self._idle:
+                    self._idle.remove(inbox)
+                    self._threads -= 1
+                    return False
+            entry = inbox.get()  # A job arrived just after the timeout.
+        if entry is None:
+            return False
+        thread = threading.current_thread()
+        thread.name = entry[0]
+        _run_logged(*entry)
+        thread.name = 'idle'
+        return True
+
+    def _run_timers(self) -> None:
+        while self._fire_next_timer():
+            pass
+
+    def _fire_next_timer(self) -> bool:
+        """Wait for a timer and fire it; return False after ``stop``."""
+        with self._changed:
+            while True:
+                if self._stopped:
+                    return False
+                remaining = (
+                    self._timers[0][0] - time.monotonic()
+                    if self._timers
+                    else threading.TIMEOUT_MAX
+                )
+                if remaining <= 0:
+                    timer = heapq.heappop(self._timers)[2]
+                    break
+                self._changed.wait(min(remaining, threading.TIMEOUT_MAX))
+        _run_logged('timer', timer.fire)
+        return True
+
+
+def _run_logged(name: str, job: Job) -> None:
+    try:
+        job()
+    except Exception:
+        LOG.exception('Background job %r failed', name)
+
+
+class ConcurrencyLimit:
+    """Runs at most ``limit`` jobs at a time, in the order of submission.
+
+    A waiting job occupies no thread.
+    """
+
+    def __init__(self, scheduler: Scheduler, limit: int):
+        self._scheduler = scheduler
+        self._free = limit
+        self._lock = threading.Lock()
+        self._waiting = collections.deque[tuple[str, Job]]()
+
+    def spawn(self, name: str, job: Job) -> None:
+        """Start a job as soon as the limit allows, and return at once."""
+        with self._lock:
+            if not self._free:
+                self._waiting.append((name, job))
+                return
+            self._free -= 1
+        self._scheduler.spawn(name, lambda: self._run(name, job))
+
+    def _run(self, name: str, job: Job) -> None:
+        while True:
+            _run_logged(name, job)
+            with self._lock:
+                if not self._waiting:
+                    self._free += 1
+                    return
+                name, job = self._waiting.popleft()
