@@ -17,7 +17,7 @@ class Clock(Protocol):
         """Return seconds since an arbitrary start, for measuring durations."""
 
     def time(self) -> float:
-        """Return seconds since 1970. The result can jump in both directions."""
+        """Return seconds since 1970. The result can jump either way."""
 
     def time_us(self) -> int:
         """Return microseconds since 1970, the unit of times in records."""
