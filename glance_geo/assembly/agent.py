@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
     from glance_geo.replication.rpc.limits import Limits
     from glance_geo.replication.rpc.peer_client import PeerClient
+    from glance_geo.replication.settings import AgentSettings
 
 
 def credentials(conf: cfg.ConfigOpts) -> Credentials:
@@ -200,29 +201,19 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     """
     from glance_geo.assembly import ipfs, site_local_stores
     from glance_geo.replication.agent import Agent
-    from glance_geo.replication.sync.gossip import Intervals
 
     registration.register(conf)
     options.check_site(conf)
-    group = conf[options.GROUP]
-    transfers = transfer_options.transfer_rates(conf)
+    settings = _settings(conf)
     chunks = local_chunks(conf)
     agent = Agent(
-        group.site_name,
-        options.node_name(conf),
+        settings,
         records(conf),
         chunks,
         [
             _client(conf, node_credentials, site, Address(host, port))
             for site, host, port in agent_options.peers(conf)
         ],
-        Intervals(
-            group.sync_interval,
-            group.audit_interval,
-            group.tombstone_gc_interval,
-            group.peer_timeout,
-        ),
-        _replica_settings(conf),
         ipfs.assemble(conf, records(conf), chunks),
         site_local_stores.location_deleter(conf),
         location_keys.of(conf).status,
@@ -230,14 +221,20 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         functools.partial(_client, conf, node_credentials),
         _nodes(conf),
     )
-    agent.transfers.traffic.set_limits(*transfers)
-    agent.contacts.publisher.zone = group.zone
-    agent.chunks.filler.default_mode = group.geo_fill
-    agent.storage.quota.quotas = placement_options.replica_quotas(conf)
-    agent.sync_service.dead_sites.dead_after = (
-        group.site_dead_after_hours * 3600
+    agent.transfers.traffic.set_limits(
+        settings.transfer_rate, settings.site_transfer_rates
     )
-    agent.storage.pass_through.stall_timeout = group.read_stall_timeout
+
+    agent.contacts.publisher.zone = settings.zone
+
+    agent.chunks.filler.default_mode = settings.default_fill
+
+    agent.storage.quota.quotas = settings.replica_quotas
+
+    agent.sync_service.dead_sites.dead_after = settings.site_dead_after
+
+    agent.storage.pass_through.stall_timeout = settings.read_stall_timeout
+
     materializer = agent.storage.materializer
     materializer.stores = site_local_stores.names(conf)
     materializer.default_store = site_local_stores.default_store(conf)
@@ -291,6 +288,32 @@ def _host() -> str:
     except OSError:
         machine = fence.boot_id()
     return f'{socket.gethostname()} {machine}'.strip()
+
+
+def _settings(conf: cfg.ConfigOpts) -> AgentSettings:
+    from glance_geo.replication.settings import AgentSettings
+    from glance_geo.replication.sync.gossip import Intervals
+
+    group = conf[options.GROUP]
+    transfer_rate, site_transfer_rates = transfer_options.transfer_rates(conf)
+    return AgentSettings(
+        site=group.site_name,
+        node=options.node_name(conf),
+        zone=group.zone,
+        intervals=Intervals(
+            group.sync_interval,
+            group.audit_interval,
+            group.tombstone_gc_interval,
+            group.peer_timeout,
+        ),
+        replicas=_replica_settings(conf),
+        transfer_rate=transfer_rate,
+        site_transfer_rates=site_transfer_rates,
+        default_fill=group.geo_fill,
+        replica_quotas=placement_options.replica_quotas(conf),
+        site_dead_after=group.site_dead_after_hours * 3600,
+        read_stall_timeout=group.read_stall_timeout,
+    )
 
 
 def _replica_settings(conf: cfg.ConfigOpts) -> ReplicaSettings:

@@ -4,6 +4,7 @@
 - ``agent``: creates, starts and stops all components
 - ``sync_service``, ``replica_service``, ``transfer_service``: assemble the
   components for metadata, replicas and downloads
+- ``settings``: the values with which the operator configures an agent
 - ``status``: builds parts of the agent's status report
 - ``cluster``: site admission, peer discovery, liveness and leader election
 - ``sync``: replication of metadata records between sites
@@ -14,5 +15,5 @@
 - ``rpc``: the protocol between agents, and its clients
 - ``pki``: certificates, keys and signatures
 - ``monitoring``: metrics, health checks and the status page
-- ``runtime``: background workers, thread pools and retry queues
+- ``runtime``: the clock, periodic tasks, work queues and the thread pool
 """

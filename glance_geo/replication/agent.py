@@ -46,10 +46,7 @@ from glance_geo.replication.replicas import (
     shards,
     site_local_stores,
 )
-from glance_geo.replication.replicas.chunk_backend import (
-    ARRIVED,
-    ReplicaSettings,
-)
+from glance_geo.replication.replicas.chunk_backend import ARRIVED
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local import (
@@ -61,8 +58,8 @@ from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import claim_verification, home
-from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer_service import TransferService
 
@@ -78,13 +75,10 @@ class Agent:
 
     def __init__(
         self,
-        site: str,
-        node: str,
+        settings: AgentSettings,
         records: SiteRecords,
         store: LocalChunks,
         peers: Sequence[PeerClient],
-        intervals: Intervals,
-        rules: ReplicaSettings,
         swarm: IPFSBackend | None = None,
         free: site_local_stores.DeleteLocation = site_local_stores.no_stores,
         location_keys: site_keys.Keys = site_keys.no_keys,
@@ -94,8 +88,9 @@ class Agent:
         runtime: Runtime | None = None,
     ):
         self.runtime = runtime = runtime or Runtime.system()
-        self.site = site
-        self.node = node
+        self.site = site = settings.site
+        self.node = node = settings.node
+        intervals, rules = settings.intervals, settings.replicas
         self._records = records
         self._store = store
         self._intervals = intervals
@@ -113,6 +108,7 @@ class Agent:
         )
         self.sync_service = MetadataSyncService(
             runtime,
+            settings,
             self.contacts,
             records,
             peers,
@@ -125,6 +121,7 @@ class Agent:
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
             runtime,
+            settings,
             self.contacts,
             self.syncs,
             records,
@@ -134,6 +131,7 @@ class Agent:
         )
         self.storage = ReplicaService(
             runtime,
+            settings,
             self.contacts,
             self.sync_service,
             self.transfers,

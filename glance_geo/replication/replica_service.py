@@ -36,6 +36,7 @@ from glance_geo.replication.replicas.report_compaction import ReportCompactor
 from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer.pass_through import PassThroughReader
 from glance_geo.replication.transfer.read_stats import ReadStats
@@ -59,6 +60,7 @@ class ReplicaService:
     def __init__(
         self,
         runtime: Runtime,
+        agent_settings: AgentSettings,
         contacts: PeerDirectory,
         exchange: MetadataSyncService,
         transfers: TransferService,

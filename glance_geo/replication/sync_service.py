@@ -25,6 +25,7 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.change_feed import ChangeFeedWatcher
 from glance_geo.replication.sync.digest_cache import DigestCache
@@ -51,6 +52,7 @@ class MetadataSyncService:
     def __init__(
         self,
         runtime: Runtime,
+        agent_settings: AgentSettings,
         contacts: PeerDirectory,
         records: SiteRecords,
         peers: Sequence[PeerClient],

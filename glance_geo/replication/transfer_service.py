@@ -19,6 +19,7 @@ from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.replicas.sources import SourceResolver
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 from glance_geo.replication.transfer.traffic import Traffic
@@ -40,6 +41,7 @@ class TransferService:
     def __init__(
         self,
         runtime: Runtime,
+        agent_settings: AgentSettings,
         contacts: PeerDirectory,
         syncs: PeerSyncs,
         records: SiteRecords,

@@ -28,8 +28,8 @@ from glance_geo.replication.replicas.chunk_backend import (
     ReplicaSettings,
 )
 from glance_geo.replication.replicas.watcher import ImageWatcher
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, tombstone_gc
-from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.replication.transfer import writer
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
@@ -65,13 +65,14 @@ class Node:
         )
         self.store = ChunkStore(directory / f'{name}-chunks', limit=limit)
         self.agent = Agent(
-            name,
-            f'{name}/{name}',
+            AgentSettings(
+                name,
+                f'{name}/{name}',
+                replicas=ReplicaSettings(trash_days=trash_days),
+            ),
             self.records,
             self.store,
             [],
-            Intervals(),
-            ReplicaSettings(trash_days=trash_days),
         )
 
     def create(

@@ -19,6 +19,7 @@ from glance_geo.replication.pki import identity
 from glance_geo.replication.pki.credentials import Credentials
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
@@ -97,13 +98,17 @@ class Site:
         self.finds = finds
         node = node_name(self.name, self.node)
         self.agent = Agent(
-            self.name,
-            node,
+            AgentSettings(
+                self.name,
+                node,
+                intervals=_INTERVALS,
+                replicas=ReplicaSettings(
+                    gc_interval=3600, trash_days=self.trash_days
+                ),
+            ),
             self.records,
             self.store,
             [self.client(peer.name, peer.port) for peer in peers],
-            _INTERVALS,
-            ReplicaSettings(gc_interval=3600, trash_days=self.trash_days),
             address=self.address,
             connect=(
                 (lambda site, at: self.client(site, at.port))

@@ -31,11 +31,10 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.api.peer_server import PEER_ENVIRON, PeerServer
 from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, bootstrap
-from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
 
@@ -56,13 +55,10 @@ class Node:
 
     def begin(self):
         self.agent = Agent(
-            self.site,
-            node_name(self.site),
+            AgentSettings(self.site, node_name(self.site)),
             self.records,
             self.store,
             [],
-            Intervals(),
-            ReplicaSettings(),
         )
 
     def close(self):
