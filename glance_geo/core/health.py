@@ -158,6 +158,12 @@ def _check_nodes(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
         if worker['name'] == 'nodes' and worker['error']:
             # Another agent is running under this node's or this site's name.
             yield HealthFinding(Level.CRITICAL, worker['error'], disables=True)
+        if worker['name'] == 'watcher' and worker['error']:
+            yield HealthFinding(
+                Level.WARNING,
+                'the agent cannot keep its replicas up to date: '
+                f'{worker["error"]}',
+            )
 
 
 def _check_links(status: Mapping[str, Any]) -> Iterator[HealthFinding]:

@@ -86,9 +86,6 @@ class ReplicaService:
             ipfs,
             transfers.check_sources,
         )
-        self.chunks.inventory.is_on_other_node = (
-            transfers.source_finder.is_on_other_node
-        )
         self.chunks.filler.is_filled_by_other_node = (
             transfers.source_finder.is_filled_by_other_node
         )

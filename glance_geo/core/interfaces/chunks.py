@@ -290,6 +290,13 @@ class ChunkCounts(ChunkReader, Protocol):
             chunks)
         """
 
+    def has_lost_chunks(self, image: str, manifest: bytes) -> bool:
+        """Return True if an incomplete replica lacks chunks that it once had,
+        and False if the missing chunks were never downloaded.
+
+        :param image: the image ID under which the replica is stored
+        """
+
     def damage_count(self) -> int:
         """Return how often chunks have been quarantined or recovered, or a
         negative number if that is unknown.

@@ -247,12 +247,7 @@ class ChunkBackend(ImageController):
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
         if not self._is_checked:
             self._is_checked = True
-            return [
-                (
-                    'Initial consistency check of the chunk store',
-                    self.collector.check_consistency,
-                )
-            ]
+            self.collector.check_consistency()
         return [
             ('Closing idle packs', self._fetcher.close_idle_sessions),
             ('Reporting local replicas', self.inventory.report_touched),

@@ -73,6 +73,7 @@ class _CountEntry:
     :ivar received_at_query: value of ``received`` at the last query
     :ivar ended: monotonic time at which the full count ended
     :ivar recount_at: earliest monotonic time for the next full count
+    :ivar has_lost_chunks: whether missing chunks were lost; None if unknown
     """
 
     counts: ChunkTally | None
@@ -84,6 +85,7 @@ class _CountEntry:
     stored: int = 0
     before: tuple[int, int] = 0, 0
     received_at_query: int = 0
+    has_lost_chunks: bool | None = None
 
     @property
     def uncounted(self) -> int:
@@ -149,6 +151,25 @@ class ChunkCountCache:
         """
         present, total, _ = self.get_counts(images, manifest)
         return total > 0 and present == total
+
+    def has_lost_chunks(
+        self, images: Collection[str], manifest: bytes
+    ) -> bool:
+        """Return True if an incomplete replica lacks chunks that it once had.
+
+        The result is cached until the next full count.
+
+        :param images: the image IDs under which the manifest may be stored
+        """
+        stored_id = self._store.find_image_id(images, manifest)
+        if stored_id is None:
+            return False
+        entry = self._counted.get((stored_id, manifest), _CountEntry(None, 0))
+        if entry.has_lost_chunks is None:
+            entry.has_lost_chunks = self._store.has_lost_chunks(
+                stored_id, manifest
+            )
+        return entry.has_lost_chunks
 
     def _cached(self, stored_id: str, manifest: bytes) -> ChunkTally | None:
         """Return the cached count, or None if a full count is due."""

@@ -98,13 +98,13 @@ class ChunkGarbageCollector:
         """Check the chunk index against the disk, before any replica is
         reported.
 
-        :raises GeoError: the store is unreadable; also recorded in ``error``
+        A failure is recorded in ``error``. The next garbage collection repeats
+        the check, and logs or clears the error.
         """
         try:
             self._store.check_consistency()
         except errors.GeoError as error:
             self.error = str(error)
-            raise
 
     def update_evictable(self, name: str) -> None:
         """Recompute which local replicas of an image can be evicted.
@@ -201,5 +201,7 @@ class ChunkGarbageCollector:
                 self._evictor.evict(replica)
             except errors.GeoError as error:
                 self._inventory.mark_damaged(
-                    replica.image, f'its manifest cannot be read, and {error}'
+                    replica.image,
+                    replica.manifest,
+                    f'its manifest cannot be read, and {error}',
                 )

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tracks the replicas in a node's chunk store and reports them to all sites.
 
-Each replica's chunks are counted. A replica at its home site that lacks chunks
-is flagged as damaged.
+Each replica's chunks are counted. A replica at its home site that has lost
+chunks is flagged as damaged, until it is repaired or no longer needed.
 """
 
+import contextlib
 import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
@@ -32,6 +33,8 @@ from glance_geo.replication.replicas.reporter import ReplicaReporter
 LOG = logging.getLogger(__name__)
 
 _CACHE_SIZE = 1000
+# Damaged replicas that are checked again in each pass over the changes.
+_DAMAGE_RECHECKS = 50
 # Above this number of chunks, a shard is close to its expected fraction.
 _LARGE_CHUNK_COUNT, _MIN_SHARD_FRACTION = 10_000, 0.95
 
@@ -51,9 +54,6 @@ class ReplicaInventory:
     :param counts: cached chunk counts of the local replicas
     :param attempts: the trackers of unfinished downloads
     :param changed: called with an image ID when its local data changes
-    :ivar is_on_other_node: returns True if another node of this site has a
-        complete replica, from which missing chunks can be fetched
-    :ivar damaged: image ID -> description of the data that its replica lost
     """
 
     def __init__(
@@ -73,9 +73,6 @@ class ReplicaInventory:
         self._counts = counts
         self._attempts = attempts
         self._changed = changed
-        self.is_on_other_node: Callable[[ImageInfo, bytes], bool] = (
-            lambda image_info, manifest: False
-        )
         self._reporter = ReplicaReporter(records, node)
         # Manifest -> the site that sent its latest chunks.
         self._sources: dict[bytes, str] = {}
@@ -84,7 +81,9 @@ class ReplicaInventory:
         self._shards: dict[tuple[str, bytes], tuple[Shard, int, int]] = {}
         self._touched: set[tuple[str, bytes]] = set()
         self._reported: set[bytes] = set()
-        self.damaged: dict[str, str] = {}
+        # (Image ID, manifest) -> description of the lost data.
+        self._damaged: dict[tuple[str, bytes], str] = {}
+        self._damage_rechecks: list[tuple[str, bytes]] = []
 
     # -- change notifications ---------------------------------------------
     def mark_changed(self, image: str, manifest: bytes) -> None:
@@ -259,17 +258,18 @@ class ReplicaInventory:
             return False
         self._changed(image_info.image)
         if total and present == total or report.get('kept'):
-            self.damaged.pop(image_info.image, None)
+            self._damaged.pop((image_info.image, manifest), None)
             return present == total or self.has_complete_shard(
                 image_info, manifest
             )
         if (
             image_info.home == self._site
             and image_info.ready
-            and not self.is_on_other_node(image_info, manifest)
+            and self._counts.has_lost_chunks(image_info.names, manifest)
         ):
             self.mark_damaged(
                 image_info.image,
+                manifest,
                 f'only {present} of {total} chunks are present'
                 if total
                 else 'its manifest is incomplete',
@@ -294,6 +294,7 @@ class ReplicaInventory:
                 ):
                     self._touched.add((image, manifest))
         self._reporter.flush()
+        self._recheck_damage()
 
     def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:
         """Update this node's published reports of how much it stores.
@@ -337,17 +338,6 @@ class ReplicaInventory:
                     self.report(image_info, manifest, count)
         return seen
 
-    def mark_damaged(self, image: str, text: str) -> None:
-        """Flag a local replica as damaged, and log an error the first time.
-
-        :param text: description of the lost data, for operators
-        """
-        if image not in self.damaged:
-            LOG.error(
-                'The local replica of image %s is damaged: %s', image, text
-            )
-        self.damaged[image] = text
-
     def report_evicted(self, image: str) -> None:
         """Tell other sites that this node has evicted a replica.
 
@@ -383,3 +373,52 @@ class ReplicaInventory:
             return self._records.images_of(name)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return ()  # already logged; must not block other images
+
+    # -- damage -----------------------------------------------------------
+    @property
+    def damaged(self) -> dict[str, str]:
+        """Image ID -> description of the data that its replica has lost."""
+        return {
+            image: text for (image, _), text in self._damaged.copy().items()
+        }
+
+    def mark_damaged(self, image: str, manifest: bytes, text: str) -> None:
+        """Flag a local replica as damaged, and log an error the first time.
+
+        :param text: description of the lost data, for operators
+        """
+        if (image, manifest) not in self._damaged:
+            LOG.error(
+                'The local replica of image %s is damaged: %s', image, text
+            )
+        self._damaged[image, manifest] = text
+
+    def _recheck_damage(self) -> None:
+        """Compare the next few damage flags with the records and the store.
+
+        Damage can end without a notification, for example when a disk comes
+        back or the image's record is purged.
+        """
+        pending = self._damage_rechecks or list(self._damaged)
+        self._damage_rechecks = pending[_DAMAGE_RECHECKS:]
+        for replica in pending[:_DAMAGE_RECHECKS]:
+            # An unreadable record is no evidence that the damage has ended.
+            with contextlib.suppress(
+                errors.RecordCorrupt, errors.RecordTooNew
+            ):
+                if not self._is_still_damaged(*replica):
+                    self._damaged.pop(replica, None)
+
+    def _is_still_damaged(self, image: str, manifest: bytes) -> bool:
+        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        if (
+            image_info is None
+            or image_info.deleted
+            or not self.has_replica(image_info, manifest)
+        ):
+            return False
+        present, total, _ = self._counts.get_counts(image_info.names, manifest)
+        return not total or (
+            present < total
+            and self._counts.has_lost_chunks(image_info.names, manifest)
+        )

@@ -261,6 +261,20 @@ class ChunkStore(StoreState):
                     self.refs.mark_partial(stored_id, manifest)
         return counts
 
+    def has_lost_chunks(self, image: str, manifest: bytes) -> bool:
+        """Return True if an incomplete replica lacks chunks that it once had.
+
+        An upload had all its chunks. A downloaded replica may be partial, so
+        only its quarantined chunks count as lost.
+        """
+        view = self.view([image], manifest)
+        return any(
+            ref.manifest == manifest and ref.nonce != COPY
+            for ref in self.refs.all(image)
+        ) or self.damaged.has_any(
+            name for names, _ in view.walk() for name in view.missing(names)
+        )
+
     def damage_count(self) -> int:
         """Return a counter for detecting that cached chunk counts are stale.
 

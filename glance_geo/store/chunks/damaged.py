@@ -6,16 +6,17 @@ bytes stay for as long as an image needs them. The chunk is restored if it
 becomes readable again, since a disk failure may be temporary.
 """
 
+import itertools
 import sqlite3
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import ChunkLocation
 
-_PACKS_PER_QUERY = 500
+_PACKS_PER_QUERY = _NAMES_PER_QUERY = 500
 
 
 class DamagedChunks:
@@ -154,6 +155,23 @@ class DamagedChunks:
                 'SELECT 1 FROM damaged WHERE name = ? LIMIT 1', (name,)
             )
         )
+
+    def has_any(self, names: Iterable[bytes]) -> bool:
+        """Return True if a chunk with one of these hashes is in quarantine.
+
+        ``names`` is not consumed if the quarantine is empty.
+        """
+        if not self._index.query('SELECT 1 FROM damaged LIMIT 1'):
+            return False
+        remaining = iter(names)
+        while batch := list(itertools.islice(remaining, _NAMES_PER_QUERY)):
+            if self._index.query(
+                'SELECT 1 FROM damaged WHERE name IN '
+                f'({",".join("?" * len(batch))}) LIMIT 1',
+                batch,
+            ):
+                return True
+        return False
 
     def restore(self, name: bytes, location: ChunkLocation) -> None:
         """Move a chunk that is readable again from quarantine back into the

@@ -121,6 +121,9 @@ class NullChunkStore:
     ) -> tuple[int, int, int]:
         return 0, 0, 0
 
+    def has_lost_chunks(self, image: str, manifest: bytes) -> bool:
+        return False
+
     def damage_count(self) -> int:
         return 0
 
