@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from glance_geo.core.interfaces.nodes import SiteNodes
     from glance_geo.replication.agent import Agent
     from glance_geo.replication.pki.certificates import Certificate
-    from glance_geo.replication.pki.credentials import Credentials
+    from glance_geo.replication.pki.tls import Credentials
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
     from glance_geo.replication.rpc.limits import Limits
     from glance_geo.replication.rpc.peer_client import PeerClient
@@ -44,7 +44,7 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
 
     :raises ConfigurationInvalid: a file is missing, or the files do not match
     """
-    from glance_geo.replication.pki.credentials import Credentials
+    from glance_geo.replication.pki.tls import Credentials
 
     registration.register(conf)
     options.check_site(conf)
@@ -171,8 +171,7 @@ def limits(conf: cfg.ConfigOpts) -> Limits:
     """Return the configured connection, request and thread limits of the
     agent's server.
     """
-    from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
-    from glance_geo.replication.rpc.limits import Limits
+    from glance_geo.replication.rpc.limits import Limits, MinimumRatePolicy
 
     group = conf[options.GROUP]
     return Limits(

@@ -13,7 +13,7 @@ from glance_geo.conf import agent_options, options, registration
 from glance_geo.core import errors
 
 if TYPE_CHECKING:
-    from glance_geo.replication.rpc.local import LocalAgent
+    from glance_geo.replication.rpc.local_client import LocalAgent
 
 
 _local_agents: dict[str, LocalAgent] = {}
@@ -23,7 +23,7 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
     """Return the process-wide client for the agent's Unix socket on this
     node.
     """
-    from glance_geo.replication.rpc.local import LocalAgent
+    from glance_geo.replication.rpc.local_client import LocalAgent
 
     registration.register(conf)
     group = conf[options.GROUP]

@@ -8,7 +8,7 @@ from oslo_config import cfg
 from glance_geo.assembly import local, metadata, stores
 from glance_geo.conf import options
 from glance_geo.core import errors
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.rest.calls import Site
 
 # Timeouts prevent a hung agent from blocking the threads of glance-api.

@@ -9,12 +9,12 @@ from pathlib import Path
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.replication.pki import certificates, identity, issued
+from glance_geo.replication.pki import ca, certificates
+from glance_geo.replication.pki.ca import IssuedCertificate
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.issued import IssuedCertificate
 from glance_geo.replication.sync import membership
 
-DAYS = identity.DAYS
+DAYS = ca.DAYS
 """Default validity period of a certificate, in days."""
 
 
@@ -42,7 +42,7 @@ def create_ca(directory: Path, replaces: Path | None = None) -> KeyDirectory:
     :param replaces: directory of the previous CA, when rotating the CA
     :raises ConfigurationInvalid: the directory already contains a CA
     """
-    identity.create_authority(directory, replaces)
+    ca.create_authority(directory, replaces)
     return _list_directory(directory)
 
 
@@ -72,7 +72,7 @@ def create_node(
                 f'invalid site or node name {name!r}: use lower-case '
                 'letters, digits and hyphens'
             )
-    identity.create_node(
+    ca.create_node(
         ca_dir, directory, site, node or site, addresses, overwrite, days
     )
     return _list_directory(directory)
@@ -96,7 +96,7 @@ def select_for_renewal(
     :param everything: select all certificates
     :raises ConfigurationInvalid: no criterion is given, or a site is unknown
     """
-    issued_certificates = issued.list_issued(ca_dir)
+    issued_certificates = ca.list_issued(ca_dir)
     missing = set(sites) - {
         entry.certificate.site for entry in issued_certificates
     }
@@ -112,7 +112,7 @@ def select_for_renewal(
             '--expiring-within DAYS or --all'
         )
     now_us = time.time_ns() // 1000
-    return [issued.read(path) for path in files] + [
+    return [ca.read_issued(path) for path in files] + [
         entry
         for entry in issued_certificates
         if everything
@@ -159,7 +159,7 @@ def list_certificates(ca_dir: Path) -> list[CertificateSummary]:
     :raises ConfigurationInvalid: the directory contains no certificate
         authority
     """
-    return list(map(_summarize, issued.list_issued(ca_dir)))
+    return list(map(_summarize, ca.list_issued(ca_dir)))
 
 
 def renew(
@@ -177,9 +177,9 @@ def renew(
     renewed = []
     for entry in selected:
         node_dir = directory / entry.label
-        identity.renew_node(ca_dir, node_dir, entry, days)
+        ca.renew_node(ca_dir, node_dir, entry, days)
         renewed.append(
-            (_summarize(issued.read(node_dir / 'site.crt')), node_dir)
+            (_summarize(ca.read_issued(node_dir / 'site.crt')), node_dir)
         )
     return renewed
 
@@ -204,5 +204,5 @@ def finish_ca_rotation(ca_dir: Path, force: bool) -> Path:
     :raises ConfigurationInvalid: sites still have certificates from the old
         CA, or no rotation is in progress
     """
-    identity.remove_replaced_ca(ca_dir, force)
+    ca.remove_replaced_ca(ca_dir, force)
     return ca_dir / 'ca.crt'

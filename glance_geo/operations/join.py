@@ -16,10 +16,10 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster import admission, invitations
-from glance_geo.replication.pki import certificates, identity, tokens
+from glance_geo.replication.pki import ca, certificates, tokens
+from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.pki.identity import NodeKeys
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.pki.tokens import Token
 from glance_geo.replication.rpc.peer_client import PeerClient
 
@@ -87,16 +87,14 @@ def invite(
             '[glance_geo] advertise_address, and restart its agent'
         )
     trusted = agent.call('/status', {})['certificate']['trusted_cas']
-    name = identity.authority_name(ca_dir)
+    name = ca.authority_name(ca_dir)
     if name not in trusted:
         raise errors.ConfigurationInvalid(
             f'{ca_dir} contains the CA "{name}", but site {local_site} trusts '
             f'only {", ".join(trusted)}: specify the directory of a trusted '
             'CA'
         )
-    token_keys, site_keys = identity.invite(
-        ca_dir, site, addresses, hours, days
-    )
+    token_keys, site_keys = ca.invite(ca_dir, site, addresses, hours, days)
     token = Token(local_site, address, token_keys)
     agent.call(
         '/invite',
@@ -150,7 +148,7 @@ def accept(text: str, site: str, paths: Sequence[str]) -> Token:
             f'the clock is correct, run "glance-geo site invite {site}" at '
             f'site {token.inviter} to get a new token'
         )
-    identity.write_keys(_fetch(token, site), *paths)
+    ca.write_keys(_fetch(token, site), *paths)
     return token
 
 
@@ -172,7 +170,7 @@ def _has_keys(
 def _fetch(token: Token, site: str) -> NodeKeys:
     with tempfile.TemporaryDirectory() as directory:
         paths = [f'{directory}/{name}' for name in NodeKeys._fields]
-        identity.write_keys(token.keys, *paths)
+        ca.write_keys(token.keys, *paths)
         peer = PeerClient(
             token.inviter,
             *token.address,

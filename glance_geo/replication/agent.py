@@ -28,7 +28,7 @@ from glance_geo.replication.api.listeners import (
     serve_page,
     serve_peers,
 )
-from glance_geo.replication.api.local_actions import LocalActions
+from glance_geo.replication.api.local_server import LocalActions, LocalServer
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.throttled_response import ResponseThrottle
 from glance_geo.replication.cluster import liveness, site_keys
@@ -37,7 +37,7 @@ from glance_geo.replication.cluster.certificate_expiry import (
 )
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.monitoring.monitor import Monitor
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.placement import drain
 from glance_geo.replication.replica_service import ReplicaService
 from glance_geo.replication.replicas import (
@@ -49,8 +49,7 @@ from glance_geo.replication.replicas import (
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.local import (
-    LocalServer,
+from glance_geo.replication.rpc.local_client import (
     notification_path,
     retired_path,
 )

@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from glance_geo.store.ipfs.chunks import IPFSChunkProvider, IPFSChunkPublisher
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE, Site, data_of
@@ -46,7 +46,7 @@ class Case:
 def case(request, tmp_path):
     if request.param == 'swarm':
         nodes = request.getfixturevalue('nodes')
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     paris, rennes = (
         Site(name, tmp_path, tmp_path / 'ca') for name in ('paris', 'rennes')
     )

@@ -11,7 +11,7 @@ import time
 from geolab import processes
 
 from glance_geo.core import errors
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from tests.support import nodes, preloaded
 from tests.support.disks import SmallDisks
 from tests.support.links import Links
@@ -106,7 +106,7 @@ class Cloud:
 
     def __init__(self, folder, names, more=''):
         self.authority = folder / 'ca'
-        identity.create_authority(self.authority)
+        ca.create_authority(self.authority)
         self._relays = Links()
         self.nodes = {
             name: Node(folder, self.authority, name) for name in names

@@ -75,11 +75,11 @@ def test_a_slow_redis_is_waited_for(server, data_api):
 
 
 def test_p7_tls_with_certificates_of_both_sides(tmp_path):
-    from glance_geo.replication.pki import identity
+    from glance_geo.replication.pki import ca
 
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     for name in ('server', 'client'):
-        identity.create_node(
+        ca.create_node(
             tmp_path / 'ca', tmp_path / name, name, name, ['127.0.0.1']
         )
     at = tmp_path / 'server'

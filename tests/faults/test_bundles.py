@@ -16,7 +16,7 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
 from glance_geo.operations import bundle_files, site_inventory
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.session import WriteSession
 from glance_geo.store.download import ImageReader, NoSource
@@ -261,7 +261,7 @@ def test_p1_commands_that_are_killed_are_repeated(tmp_path, authority):
     configs = {}
     for site, other in (('paris', 'rennes'), ('rennes', 'paris')):
         folder = tmp_path / site
-        identity.create_node(authority, folder, site, site, ['127.0.0.1'])
+        ca.create_node(authority, folder, site, site, ['127.0.0.1'])
         configs[site] = folder / 'glance-api.conf'
         configs[site].write_text(
             CONF.format(site=site, other=other, folder=folder)

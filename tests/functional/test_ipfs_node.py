@@ -334,10 +334,10 @@ def test_a_unix_socket_and_basic_authentication(tmp_path):
 def test_p7_ipfs_over_tls_with_a_private_ca(here, tmp_path):
     import ssl
 
-    from glance_geo.replication.pki import identity
+    from glance_geo.replication.pki import ca
 
-    identity.create_authority(tmp_path / 'ca')
-    identity.create_node(
+    ca.create_authority(tmp_path / 'ca')
+    ca.create_node(
         tmp_path / 'ca', tmp_path / 'n', 'paris', 'paris', ['127.0.0.1'], False
     )
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

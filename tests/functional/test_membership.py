@@ -8,7 +8,7 @@ import re
 
 import pytest
 
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from tests.support.labs import Client, Lab, command, wait
 from tests.support.traffic import Traffic
 
@@ -126,7 +126,7 @@ def test_rejected_joins_explain_what_to_do(quiet):
             str(quiet.folder / ca_dir),
         )
 
-    identity.create_authority(quiet.folder / 'foreign')
+    ca.create_authority(quiet.folder / 'foreign')
     assert re.fullmatch(
         r'.*/foreign contains the CA "glance-geo authority \w+", '
         r'but site rennes trusts only '

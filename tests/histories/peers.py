@@ -13,11 +13,11 @@ import msgpack
 import webob
 
 from glance_geo.core import errors
-from glance_geo.replication.api.peer_server import PEER_ENVIRON
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
+from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 
 FrameCallback = Callable[[str, bytes], None]
 

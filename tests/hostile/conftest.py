@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.limits import Limits
 from tests.hostile import members
 from tests.hostile.sites import Site
@@ -15,7 +15,7 @@ met = members.met  # a fixture
 
 @pytest.fixture
 def authority(tmp_path):
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     return tmp_path / 'ca'
 
 

@@ -21,11 +21,10 @@ from glance_geo.core.records.record import (
     write,
 )
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.api import connection_limiter
 from glance_geo.replication.api.peer_server import BODY_MAXIMA, CHUNKS
 from glance_geo.replication.cluster import admission, retirement
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
 from glance_geo.replication.sync import bootstrap, membership
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import malicious_clients
@@ -199,12 +198,7 @@ def test_p6_stolen_key_does_not_use_the_sites_connection_quota(
     held = [
         opened(malicious_clients.body(Thief, victim.port)) for _ in range(6)
     ]
-    wait(
-        lambda: (
-            connection_limiter.TOO_MANY_FROM_SITE
-            in victim.refused(admission.REVOKED_KEYS)
-        )
-    )
+    wait(lambda: TOO_MANY_FROM_SITE in victim.refused(admission.REVOKED_KEYS))
     assert any(map(malicious_clients.is_connected, held))
     peer = nantes.client('paris', victim.port)
     peer.notify()

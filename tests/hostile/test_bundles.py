@@ -13,7 +13,7 @@ import zstandard
 from glance_geo.core import errors
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_files import ChunkFile
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import membership
 from tests.hostile import members
@@ -38,7 +38,7 @@ met = members.met
 def test_p7_a_strangers_bundle_is_refused(sites, tmp_path):
     paris, rennes = sites
     create(paris, IMAGE, b'x', geo_policy='everywhere')
-    identity.create_authority(tmp_path / 'elsewhere')
+    ca.create_authority(tmp_path / 'elsewhere')
     other = Site('paris', tmp_path / 'cloud', tmp_path / 'elsewhere')
     create(other, IMAGE, b'x', geo_policy='everywhere')
     make(other, rennes, tmp_path / 'usb')

@@ -8,9 +8,17 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.api import connection, connection_limiter
-from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
-from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.connection import (
+    HANDSHAKE,
+    SLOW_READER,
+    SLOW_REQUEST,
+    TOO_MANY_REQUESTS,
+)
+from glance_geo.replication.rpc.limits import (
+    TOO_MANY_FROM_SITE,
+    Limits,
+    MinimumRatePolicy,
+)
 from tests.hostile import malicious_clients
 from tests.support.agents import IMAGE, data_of, read, wait
 
@@ -131,14 +139,14 @@ def test_p6_honest_sites_progress_during_an_attack(
 @pytest.mark.parametrize(
     'name, drips, who, why',
     [
-        ('silent', False, '127.0.0.1', connection.HANDSHAKE),
-        ('half_handshake', False, '127.0.0.1', connection.HANDSHAKE),
-        ('half_handshake', True, '127.0.0.1', connection.HANDSHAKE),
+        ('silent', False, '127.0.0.1', HANDSHAKE),
+        ('half_handshake', False, '127.0.0.1', HANDSHAKE),
+        ('half_handshake', True, '127.0.0.1', HANDSHAKE),
         ('plain', False, '127.0.0.1', 'TLS: HTTP_REQUEST'),
-        ('body', False, 'nantes', connection.SLOW_REQUEST),
-        ('body', True, 'nantes', connection.SLOW_REQUEST),
-        ('bits', False, 'nantes', connection.SLOW_READER),
-        ('bits', True, 'nantes', connection.SLOW_READER),
+        ('body', False, 'nantes', SLOW_REQUEST),
+        ('body', True, 'nantes', SLOW_REQUEST),
+        ('bits', False, 'nantes', SLOW_READER),
+        ('bits', True, 'nantes', SLOW_READER),
     ],
 )
 def test_stalled_connection_is_closed(make, opened, name, drips, who, why):
@@ -246,11 +254,7 @@ def test_connections_per_site_are_limited(make, opened):
         )
     )
     opened(malicious_clients.body(hostile, victim.port))
-    wait(
-        lambda: (
-            connection_limiter.TOO_MANY_FROM_SITE in victim.refused('nantes')
-        )
-    )
+    wait(lambda: TOO_MANY_FROM_SITE in victim.refused('nantes'))
     assert all(map(malicious_clients.is_connected, first))
 
 
@@ -267,7 +271,7 @@ def test_requests_per_site_are_limited(make, opened):
     attack = attack_of('bits', victim)
     for _ in range(4):
         opened(attack(hostile, victim.port))
-    wait(lambda: connection.TOO_MANY_REQUESTS in victim.refused('nantes'))
+    wait(lambda: TOO_MANY_REQUESTS in victim.refused('nantes'))
     peer = hostile.agent.peers['paris']
     with pytest.raises(errors.Unreachable, match='503'):
         with peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames:

@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core.images import deltas
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.delta_frames import frame
+from glance_geo.replication.rpc.framing import delta_frame
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.tiers import variants
@@ -18,9 +18,11 @@ sites = agents.sites
 
 PLACE = 0, 1, 0
 FRAMES = {
-    'garbage': frame(b'no difference', [PLACE]),
-    'another chunk': frame(deltas.encode_delta(b'x' * 9, [b'']), [PLACE]),
-    'from what was not named': frame(b'', [(7, 1, 0)]),
+    'garbage': delta_frame(b'no difference', [PLACE]),
+    'another chunk': delta_frame(
+        deltas.encode_delta(b'x' * 9, [b'']), [PLACE]
+    ),
+    'from what was not named': delta_frame(b'', [(7, 1, 0)]),
 }
 
 

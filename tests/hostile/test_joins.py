@@ -7,9 +7,9 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.cluster import invitations
-from glance_geo.replication.pki import identity
-from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.pki.identity import NodeKeys
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.ca import NodeKeys
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.peer_client import PeerClient
 from tests.support.agents import IMAGE, wait
 
@@ -17,9 +17,9 @@ from tests.support.agents import IMAGE, wait
 @pytest.fixture
 def stranger(sites, authority, tmp_path):
     """A client with a token that the victim did not issue."""
-    keys, _ = identity.invite(authority, 'lyon', ['127.0.0.1'], 1, 1)
+    keys, _ = ca.invite(authority, 'lyon', ['127.0.0.1'], 1, 1)
     files = [str(tmp_path / name) for name in NodeKeys._fields]
-    identity.write_keys(keys, *files)
+    ca.write_keys(keys, *files)
     client = PeerClient(
         'paris',
         '127.0.0.1',

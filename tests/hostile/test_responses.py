@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
-from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
+from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.peer_client import PeerClient
 from tests.hostile import malicious_servers
 from tests.support.agents import IMAGE, wait

@@ -12,7 +12,8 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.chunks.view import LocalChunkView
@@ -169,14 +170,14 @@ def test_p7_a_response_is_freed_without_garbage_collection(sites):
 
 def test_p7_a_node_without_our_certificate_gets_nothing(sites, tmp_path):
     paris = sites[0]
-    identity.create_authority(tmp_path / 'other-ca')
+    ca.create_authority(tmp_path / 'other-ca')
     stranger = tmp_path / 'stranger'
-    identity.create_node(
+    ca.create_node(
         tmp_path / 'other-ca', stranger, 'rennes', 'rennes', ['127.0.0.1']
     )
     (stranger / 'ca.crt').unlink()
     (stranger / 'ca.crt').write_bytes((paris.keys / 'ca.crt').read_bytes())
-    tls = identity.context(
+    tls = create_context(
         ssl.Purpose.SERVER_AUTH,
         *(str(stranger / f) for f in ('ca.crt', 'site.crt', 'site.key')),
     )

@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.transfer.stats import TransferTracker
 from glance_geo.store.download import ImageReader
 from tests.support import agents

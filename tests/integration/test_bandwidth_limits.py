@@ -18,7 +18,7 @@ from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.operations import transfers
 from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.replicas import puller
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.transfer.pauses import ALL, Pauses
 from tests.support import agents
 from tests.support.agents import (

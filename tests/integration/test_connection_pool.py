@@ -15,9 +15,10 @@ from cheroot import wsgi
 
 from glance_geo.core import errors
 from glance_geo.replication.api.listeners import serve_local, serve_peers
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
@@ -54,8 +55,8 @@ def application():
 @pytest.fixture
 def proxied(tmp_path, application):
     """A client of a peer, and the connection-dropping proxy between them."""
-    identity.create_authority(tmp_path / 'ca')
-    identity.create_node(
+    ca.create_authority(tmp_path / 'ca')
+    ca.create_node(
         tmp_path / 'ca', tmp_path / 'keys', 'paris', 'paris', ['127.0.0.1']
     )
     files = [
@@ -64,7 +65,7 @@ def proxied(tmp_path, application):
     serving = serve_peers(
         application,
         ('127.0.0.1', 0),
-        identity.context(ssl.Purpose.CLIENT_AUTH, *files),
+        create_context(ssl.Purpose.CLIENT_AUTH, *files),
         5.0,
     )
     proxy = StaleProxy(serving.address[:2])
@@ -72,7 +73,7 @@ def proxied(tmp_path, application):
         'paris',
         '127.0.0.1',
         proxy.port,
-        identity.context(ssl.Purpose.SERVER_AUTH, *files),
+        create_context(ssl.Purpose.SERVER_AUTH, *files),
         5.0,
     )
     yield client, proxy

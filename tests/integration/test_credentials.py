@@ -10,8 +10,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.cluster import certificate_expiry
-from glance_geo.replication.pki import certificates, identity, issued
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki import ca, certificates
+from glance_geo.replication.pki.tls import Credentials
 from tests.support.agents import IMAGE, Site, wait
 
 FILES = ('ca.crt', 'site.crt', 'site.key')
@@ -19,7 +19,7 @@ FILES = ('ca.crt', 'site.crt', 'site.key')
 
 @pytest.fixture
 def authority(tmp_path):
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     return tmp_path / 'ca'
 
 
@@ -49,7 +49,7 @@ def copy(source, site, *files):
 def create_new_keys(site, tmp_path, authority, days=730):
     """Return a directory with new keys for a site."""
     directory = tmp_path / f'renewed-{time.time_ns()}'
-    identity.create_node(
+    ca.create_node(
         authority, directory, site.name, site.name, ['127.0.0.1'], days=days
     )
     return directory
@@ -89,19 +89,19 @@ def of_nobody(site, directory):
 
 def unsigned(site, directory):
     """Rotate the CA in the wrong order."""
-    identity.create_authority(directory / 'other')
+    ca.create_authority(directory / 'other')
     copy(directory / 'other', site, 'ca.crt')
 
 
 def of_another(site, directory):
-    identity.create_node(
+    ca.create_node(
         site.authority, directory / 'lyon', 'lyon', 'lyon', ['127.0.0.1']
     )
     copy(directory / 'lyon', site, *FILES)
 
 
 def ended(site, directory):
-    identity.create_node(
+    ca.create_node(
         site.authority,
         directory / 'ended',
         'paris',
@@ -161,25 +161,25 @@ def test_p7_ca_rotation_never_disconnects_sites(pair, tmp_path, authority):
             assert site.credentials.reload(immediately=True)
             talk()
 
-    identity.create_authority(new, replaces=authority)
+    ca.create_authority(new, replaces=authority)
     assert (new / 'location.keys').read_bytes() == (
         authority / 'location.keys'
     ).read_bytes()
     talk()
     with pytest.raises(errors.ConfigurationInvalid, match='paris, rennes'):
-        identity.remove_replaced_ca(new)
+        ca.remove_replaced_ca(new)
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
 
     def renew(site):
         (issued_entry,) = (
             entry
-            for entry in issued.list_issued(new)
+            for entry in ca.list_issued(new)
             if entry.certificate.site == site.name
         )
-        identity.renew_node(new, site.keys, issued_entry)
+        ca.renew_node(new, site.keys, issued_entry)
 
     each_in_turn(renew)
-    identity.remove_replaced_ca(new)
+    ca.remove_replaced_ca(new)
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
     assert len(paris.credentials.status()['trusted_cas']) == 1
 
@@ -188,13 +188,13 @@ def test_p7_a_removed_ca_is_no_longer_trusted(pair, tmp_path, authority):
     """This also applies to existing connections."""
     paris, rennes = pair
     new = tmp_path / 'new-ca'
-    identity.create_authority(new, replaces=authority)
+    ca.create_authority(new, replaces=authority)
     peer(rennes).notify()
     peer(paris).notify()
-    identity.create_node(
+    ca.create_node(
         new, paris.keys, 'paris', 'paris', ['127.0.0.1'], overwrite=True
     )
-    identity.remove_replaced_ca(new, force=True)
+    ca.remove_replaced_ca(new, force=True)
     copy(new, paris, 'ca.crt')
     assert paris.credentials.reload(immediately=True)
     with pytest.raises(errors.Unreachable):
@@ -207,7 +207,7 @@ def test_p7_a_removed_ca_is_no_longer_trusted(pair, tmp_path, authority):
 
 # -- certificate expiry -------------------------------------------------------
 def restart_with_expired_certificate(site):
-    identity.create_node(
+    ca.create_node(
         site.authority,
         site.keys,
         site.name,
@@ -280,7 +280,7 @@ def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
 
 def test_p9_an_expiry_warning_is_logged_once_a_day(pair, tmp_path, caplog):
     paris, rennes = pair
-    identity.create_node(
+    ca.create_node(
         rennes.authority,
         rennes.keys,
         'rennes',

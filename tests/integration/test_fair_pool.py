@@ -7,11 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.replication.api.fair_pool import FairThreadPool
-from glance_geo.replication.rpc.deadlines import (
-    MinimumRatePolicy,
-    TimeAllowance,
-)
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
+from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 
 
 @pytest.fixture

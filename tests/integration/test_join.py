@@ -18,9 +18,9 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
 from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.cluster import invitations, retirement
-from glance_geo.replication.pki import identity, tokens
-from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.pki.identity import NodeKeys
+from glance_geo.replication.pki import ca, tokens
+from glance_geo.replication.pki.ca import NodeKeys
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
@@ -195,7 +195,7 @@ def test_p7_a_token_is_used_once(tmp_path, paris):
     # The token's key grants no other access.
     stolen = tokens.decode(token)
     files = [str(tmp_path / each) for each in NodeKeys._fields]
-    identity.write_keys(stolen.keys, *files)
+    ca.write_keys(stolen.keys, *files)
     lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
     peer = lyon.client('paris', paris.port)
     with pytest.raises(errors.PeerRefused, match='an invitation'):
@@ -260,7 +260,7 @@ def test_p7_concurrent_uses_of_one_token_admit_one_site(paris):
 
 def test_p7_an_unused_token_grants_no_access(tmp_path, paris):
     files = [str(tmp_path / each) for each in NodeKeys._fields]
-    identity.write_keys(tokens.decode(paris.invite('lyon')).keys, *files)
+    ca.write_keys(tokens.decode(paris.invite('lyon')).keys, *files)
     lyon = JoiningSite('lyon', tmp_path)
     lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
     peer = lyon.client('paris', paris.port)
@@ -293,7 +293,7 @@ class ClockAhead(datetime.datetime):
 def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
     lyon = JoiningSite('lyon', tmp_path)
     with monkeypatch.context() as at_paris:
-        at_paris.setattr(identity.datetime, 'datetime', ClockAhead)
+        at_paris.setattr(ca.datetime, 'datetime', ClockAhead)
         token = paris.invite('lyon')
     with pytest.raises(
         errors.Unreachable, match='check the clocks of the peer'
@@ -313,12 +313,12 @@ def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
 
 def test_p7_a_foreign_token_is_rejected(tmp_path, paris, rennes):
     foreign = tmp_path / 'foreign'
-    identity.create_authority(foreign)
+    ca.create_authority(foreign)
     with pytest.raises(errors.ConfigurationInvalid, match='paris trusts'):
         paris.invite('lyon', ca_dir=foreign)
     lyon = JoiningSite('lyon', tmp_path)
     good = tokens.decode(paris.invite('lyon'))
-    entry, _ = identity.invite(foreign, 'lyon', ['127.0.0.1'], 1, 1)
+    entry, _ = ca.invite(foreign, 'lyon', ['127.0.0.1'], 1, 1)
     for keys in (entry, entry._replace(trusted=good.keys.trusted)):
         with pytest.raises(errors.Unreachable, match='certificate'):
             lyon.accept(tokens.encode(good._replace(keys=keys)))
@@ -372,8 +372,8 @@ def test_a_malformed_token_is_reported(tmp_path, paris, spoil):
 
 def test_keys_of_another_site_are_not_replaced(tmp_path, paris):
     lyon = JoiningSite('lyon', tmp_path)
-    keys, _ = identity.invite(paris.authority, 'nice', ['127.0.0.1'], 1, 1)
-    identity.write_keys(keys, *lyon.paths)
+    keys, _ = ca.invite(paris.authority, 'nice', ['127.0.0.1'], 1, 1)
+    ca.write_keys(keys, *lyon.paths)
     token = paris.invite('lyon')
     with pytest.raises(
         errors.ConfigurationInvalid, match='belongs to site nice'
@@ -387,7 +387,7 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
     sites.admit(paris.records, 'lyon', 'paris', is_new=True)
     token = paris.invite('lyon')
     thief = JoiningSite('lyon', tmp_path / 'thief')
-    identity.write_keys(tokens.decode(token).keys, *thief.paths)
+    ca.write_keys(tokens.decode(token).keys, *thief.paths)
     thief.credentials, thief.finds = (
         Credentials('lyon', *thief.paths[:3]),
         False,

@@ -12,9 +12,10 @@ from types import SimpleNamespace
 import pytest
 
 from glance_geo.core import errors, health
+from glance_geo.replication.api import peer_server
 from glance_geo.replication.cluster import liveness
 from glance_geo.replication.cluster.liveness import LivenessState
-from glance_geo.replication.rpc import clock_skew
+from glance_geo.replication.rpc.http_client import format_date
 from glance_geo.replication.sync.peer_sync import PeerSync
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, wait
@@ -213,9 +214,9 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
 
 def test_p9_a_clock_skew_of_a_year_is_reported(cut, monkeypatch):
     paris, rennes, _ = cut
-    honest = clock_skew.format_date
+    honest = format_date
     monkeypatch.setattr(
-        clock_skew, 'format_date', lambda now: honest(now - 365 * 24 * 3600)
+        peer_server, 'format_date', lambda now: honest(now - 365 * 24 * 3600)
     )
 
     def told():
@@ -223,10 +224,10 @@ def test_p9_a_clock_skew_of_a_year_is_reported(cut, monkeypatch):
 
     wait(lambda: (told() or 0) < -31_000_000)
     monkeypatch.setattr(
-        clock_skew, 'format_date', lambda now: 'no time at all'
+        peer_server, 'format_date', lambda now: 'no time at all'
     )
     wait(lambda: told() is None)
-    monkeypatch.setattr(clock_skew, 'format_date', honest)
+    monkeypatch.setattr(peer_server, 'format_date', honest)
     wait(lambda: told() is not None and abs(told()) < 30)
 
 

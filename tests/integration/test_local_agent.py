@@ -10,7 +10,8 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.rpc.local import LocalAgent, LocalServer
+from glance_geo.replication.api.local_server import LocalServer
+from glance_geo.replication.rpc.local_client import LocalAgent
 
 
 def error_classes(kind=errors.GeoError):
@@ -119,7 +120,7 @@ def test_p2_the_timeout_starts_when_the_agent_exits(tmp_path, monkeypatch):
     link.
     """
     clock = SimpleNamespace(now=0, monotonic=lambda: clock.now, sleep=float)
-    monkeypatch.setattr('glance_geo.replication.rpc.local.time', clock)
+    monkeypatch.setattr('glance_geo.replication.rpc.local_client.time', clock)
 
     def call(path, message):
         if not clock.now:

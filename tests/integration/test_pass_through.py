@@ -13,7 +13,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.store.chunks import packs
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload

@@ -10,15 +10,21 @@ import httpx
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.api import connection_limiter
 from glance_geo.replication.api.listeners import serve_local, serve_metrics
-from glance_geo.replication.api.rejection_counters import RejectionCounters
 from glance_geo.replication.monitoring import metrics
-from glance_geo.replication.pki import identity
-from glance_geo.replication.rpc import addresses, framing
+from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc import transport as rpc_transport
-from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.limits import (
+    TOO_MANY_CONNECTIONS,
+    TOO_MANY_FROM_SITE,
+    TOO_MANY_UNAUTHENTICATED,
+    ConnectionLimiter,
+    Limits,
+    RejectionCounters,
+    host_key,
+)
+from glance_geo.replication.rpc.local_client import LocalAgent
 from tests.support.agents import Site, wait
 
 
@@ -34,15 +40,13 @@ class FakeConnection:
 
 
 def test_the_oldest_unauthenticated_connection_per_address_is_closed():
-    limiter = connection_limiter.ConnectionLimiter(
-        Limits(handshakes_per_address=2)
-    )
+    limiter = ConnectionLimiter(Limits(handshakes_per_address=2))
     connections = [FakeConnection(limiter, address) for address in 'aabaa']
     for connection in connections:
         limiter.add_unauthenticated(connection)
     assert [connection.why for connection in connections] == [
-        connection_limiter.TOO_MANY_UNAUTHENTICATED,
-        connection_limiter.TOO_MANY_UNAUTHENTICATED,
+        TOO_MANY_UNAUTHENTICATED,
+        TOO_MANY_UNAUTHENTICATED,
         None,
         None,
         None,
@@ -51,21 +55,19 @@ def test_the_oldest_unauthenticated_connection_per_address_is_closed():
 
 
 def test_the_oldest_unauthenticated_connection_overall_is_closed():
-    limiter = connection_limiter.ConnectionLimiter(
+    limiter = ConnectionLimiter(
         Limits(handshakes_per_address=2, connections=16)
     )
     connections = [FakeConnection(limiter, str(number)) for number in range(6)]
     for connection in connections:
         limiter.add_unauthenticated(connection)
     assert [connection.why for connection in connections] == [
-        connection_limiter.TOO_MANY_UNAUTHENTICATED
+        TOO_MANY_UNAUTHENTICATED
     ] * 2 + [None] * 4
 
 
 def test_the_site_limit_closes_only_idle_connections():
-    limiter = connection_limiter.ConnectionLimiter(
-        Limits(connections_per_site=3)
-    )
+    limiter = ConnectionLimiter(Limits(connections_per_site=3))
     connections = [FakeConnection(limiter, 'a', 'nantes') for _ in range(3)]
     for connection in connections:
         assert limiter.admit_authenticated(connection)
@@ -73,16 +75,14 @@ def test_the_site_limit_closes_only_idle_connections():
     assert limiter.admit_authenticated(FakeConnection(limiter, 'a', 'nantes'))
     assert [connection.why for connection in connections] == [
         None,
-        connection_limiter.TOO_MANY_FROM_SITE,
+        TOO_MANY_FROM_SITE,
         None,
     ]
     assert limiter.admit_authenticated(FakeConnection(limiter, 'a', 'rennes'))
 
 
 def test_a_connection_is_rejected_if_all_of_its_site_are_busy():
-    limiter = connection_limiter.ConnectionLimiter(
-        Limits(connections_per_site=3)
-    )
+    limiter = ConnectionLimiter(Limits(connections_per_site=3))
     connections = [FakeConnection(limiter, 'a', 'nantes') for _ in range(3)]
     for connection in connections:
         assert limiter.admit_authenticated(connection)
@@ -90,13 +90,13 @@ def test_a_connection_is_rejected_if_all_of_its_site_are_busy():
     last = FakeConnection(limiter, 'a', 'nantes')
     assert (
         not limiter.admit_authenticated(last)
-        and last.why == connection_limiter.TOO_MANY_FROM_SITE
+        and last.why == TOO_MANY_FROM_SITE
     )
     assert not any(connection.why for connection in connections)
 
 
 def test_total_connections_are_limited():
-    limiter = connection_limiter.ConnectionLimiter(Limits(connections=2))
+    limiter = ConnectionLimiter(Limits(connections=2))
     busy, idle, more, refused = (
         FakeConnection(limiter, 'a', who) for who in 'wxyz'
     )
@@ -105,7 +105,7 @@ def test_total_connections_are_limited():
         idle
     )
     assert limiter.admit_authenticated(more)
-    assert idle.why == connection_limiter.TOO_MANY_CONNECTIONS
+    assert idle.why == TOO_MANY_CONNECTIONS
     assert not limiter.admit_authenticated(refused)
     assert limiter.state()['connections'] == 2
 
@@ -155,7 +155,7 @@ def test_p5_a_short_request_is_sent_in_one_write():
     ],
 )
 def test_the_addresses_of_one_host_count_as_one(address, counts_as):
-    assert addresses.host(address) == counts_as
+    assert host_key(address) == counts_as
 
 
 def test_p9_rejections_are_logged_when_they_begin_and_end(caplog):
@@ -268,7 +268,7 @@ def test_p9_metrics_are_served_beside_silent_connections():
 
 
 def test_p7_a_renewed_certificate_is_used_without_a_restart(tmp_path):
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     site = Site('paris', tmp_path, tmp_path / 'ca')
     site.serve()
 
@@ -292,7 +292,7 @@ def test_without_file_descriptors_the_server_waits_and_goes_on(
     """The server reports the problem once, and does not spin."""
     import resource
 
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     site = Site('paris', tmp_path, tmp_path / 'ca')
     site.serve()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -20,8 +20,8 @@ from glance.context import get_admin_context
 
 from glance_geo.core import errors, health
 from glance_geo.db import api
-from glance_geo.replication.pki import identity
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc.local_client import LocalAgent
 from tests.support import servers
 from tests.support.agents import wait
 
@@ -146,7 +146,7 @@ class Site:
 
     def __init__(self, directory, authority):
         self.folder, self.port = directory, servers.free_port()
-        identity.create_node(
+        ca.create_node(
             authority, directory / 'keys', 'paris', 'paris', ['127.0.0.1']
         )
         for name in ('staging', 'tasks', 'chunks'):
@@ -184,7 +184,7 @@ class Site:
 @pytest.fixture(scope='module')
 def authority(tmp_path_factory):
     directory = tmp_path_factory.mktemp('authority')
-    identity.create_authority(directory)
+    ca.create_authority(directory)
     return directory
 
 

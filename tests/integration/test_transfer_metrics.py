@@ -10,7 +10,10 @@ from prometheus_client import generate_latest
 from glance_geo.core import errors
 from glance_geo.replication.api.listeners import LocalNotificationListener
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.rpc.local import LocalAgent, notification_path
+from glance_geo.replication.rpc.local_client import (
+    LocalAgent,
+    notification_path,
+)
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 

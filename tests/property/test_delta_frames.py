@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from glance_geo.core import errors
 from glance_geo.core.images import deltas
 from glance_geo.core.images.chunker import MAXIMUM
-from glance_geo.replication.rpc import delta_frames
+from glance_geo.replication.rpc import framing
 
 
 class Base:
@@ -32,7 +32,7 @@ BASES = [Base([b'one', b'two' * 100]), Base([b'three' * 50, None])]
 
 
 def decode_frames(*frames):
-    return list(delta_frames.DeltaFrameReader(frames, BASES))
+    return list(framing.DeltaFrameReader(frames, BASES))
 
 
 @given(st.lists(st.tuples(chunks, st.integers(0, deltas.BASES))))
@@ -44,7 +44,7 @@ def test_p2_delta_frames_round_trip(wanted):
         if base_positions:
             bases = [BASES[which].read(*at) for which, *at in base_positions]
             data = deltas.encode_delta(data, bases)
-        frames.append(delta_frames.frame(data, base_positions))
+        frames.append(framing.delta_frame(data, base_positions))
     assert decode_frames(*frames) == [b'', *(data for data, _ in wanted)]
 
 
@@ -61,17 +61,17 @@ def test_p7_any_frame_decodes_to_a_chunk_or_is_rejected(frame):
 def test_p7_a_reference_outside_the_requested_bases_is_rejected(place):
     delta = deltas.encode_delta(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='outside the bases named'):
-        decode_frames(delta_frames.frame(delta, [place]))
+        decode_frames(framing.delta_frame(delta, [place]))
 
 
 def test_p7_a_frame_with_too_many_bases_is_rejected():
     delta = deltas.encode_delta(b'x', [b'one'])
     with pytest.raises(errors.PeerMisbehaved, match='too many'):
         decode_frames(
-            delta_frames.frame(delta, [(0, 1, 0)] * (deltas.BASES + 1))
+            framing.delta_frame(delta, [(0, 1, 0)] * (deltas.BASES + 1))
         )
 
 
 def test_a_missing_base_is_not_blamed_on_the_provider():
     with pytest.raises(errors.DeltaBaseMissing):
-        decode_frames(delta_frames.frame(b'x', [(1, 1, 1)]))
+        decode_frames(framing.delta_frame(b'x', [(1, 1, 1)]))

@@ -15,8 +15,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.cluster import admission
-from glance_geo.replication.pki import identity
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import Credentials, create_context
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.settings import AgentSettings
@@ -69,9 +69,7 @@ class Site:
         self.node = node
         self.folder = folder / (f'{name}-{node}' if node else name)
         self.keys = self.folder / 'keys'
-        identity.create_node(
-            authority, self.keys, name, node or name, ['127.0.0.1']
-        )
+        ca.create_node(authority, self.keys, name, node or name, ['127.0.0.1'])
         self.records = RecordStore(engine or MemoryBackend(), name)
         self.shares = engine is not None
         self.store = ChunkStore(self.folder / 'chunks')
@@ -84,7 +82,7 @@ class Site:
         self.finds = False
 
     def context(self, purpose):
-        return identity.context(purpose, *self.files)
+        return create_context(purpose, *self.files)
 
     def connect(self, peers, finds=False):
         """Create the agent, and stop the previous one if there is one.
@@ -143,7 +141,7 @@ class Site:
 
     def renew_keys(self):
         """Renew the keys, as ``site init --overwrite`` does."""
-        identity.create_node(
+        ca.create_node(
             self.authority,
             self.keys,
             self.name,
@@ -205,7 +203,7 @@ class Site:
 
 @pytest.fixture
 def authority(tmp_path):
-    identity.create_authority(tmp_path / 'ca')
+    ca.create_authority(tmp_path / 'ca')
     return tmp_path / 'ca'
 
 

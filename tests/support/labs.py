@@ -17,7 +17,7 @@ from geolab.layout import Stores  # noqa: E402, F401
 from geolab.processes import LabError  # noqa: E402, F401
 
 from glance_geo.operations import stores  # noqa: E402
-from glance_geo.replication.rpc.local import LocalAgent  # noqa: E402
+from glance_geo.replication.rpc.local_client import LocalAgent  # noqa: E402
 from glance_geo.store.chunks.chunkstore import ChunkStore  # noqa: E402
 from tests.support.polling import poll  # noqa: E402
 

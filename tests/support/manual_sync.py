@@ -4,7 +4,7 @@
 import pytest
 from geolab import uploads
 
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from glance_geo.replication.sync import anti_entropy, stability_rounds
 from glance_geo.replication.sync.pull import pull
 from tests.support.agents import Site
@@ -13,7 +13,7 @@ from tests.support.agents import Site
 @pytest.fixture
 def sites(tmp_path):
     authority = tmp_path / 'ca'
-    identity.create_authority(authority)
+    ca.create_authority(authority)
     all_sites = [
         Site(name, tmp_path, authority)
         for name in ('paris', 'rennes', 'nantes')

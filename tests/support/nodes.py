@@ -12,8 +12,8 @@ from glance_geo.core import errors
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.pki import identity
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from tests.support import servers
@@ -72,7 +72,7 @@ class RunningNode:
         self.name = node_name(site, node)
         self.folder = folder / f'{site}-{node}'
         self.port = servers.free_port()
-        identity.create_node(
+        ca.create_node(
             authority, self.folder / 'keys', site, node, ['127.0.0.1']
         )
         (self.folder / 'chunks').mkdir()

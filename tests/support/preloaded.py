@@ -46,7 +46,7 @@ _GLANCE = (
     'glance_geo.db.backends.sqlite.backend',
     'glance_geo.plugins.config_source',
     'glance_geo.plugins.geo_store',
-    'glance_geo.replication.rpc.local',
+    'glance_geo.replication.rpc.local_client',
     'glance_store._drivers.s3',
     'glance_store._drivers.swift.store',
     'oslo_messaging._drivers.impl_rabbit',

@@ -5,8 +5,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import fields
-from glance_geo.replication.pki import identity
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync.attestations import (
     MARK,
@@ -22,14 +22,14 @@ FIRST, SECOND = 'rennes.1-0123456789ab', 'rennes.2-0123456789ab'
 def make(tmp_path_factory):
     """Return a factory for the attestation store of a site."""
     directory = tmp_path_factory.mktemp('keys')
-    identity.create_authority(directory / 'ca')
+    ca.create_authority(directory / 'ca')
 
     def create(name, authority='ca'):
         if not (directory / authority).exists():
-            identity.create_authority(directory / authority)
+            ca.create_authority(directory / authority)
         keys = directory / f'{name}-{authority}'
         if not keys.exists():
-            identity.create_node(
+            ca.create_node(
                 directory / authority, keys, name, name, ['127.0.0.1']
             )
         credentials = Credentials(

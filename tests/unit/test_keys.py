@@ -9,13 +9,13 @@ import pytest
 from glance_geo.cmd import ca as cmd_ca
 from glance_geo.cmd import keys
 from glance_geo.core import errors
-from glance_geo.replication.pki import identity, issued
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import Credentials
 from tests.support.commands import run
 
 
 @pytest.fixture
-def ca(tmp_path):
+def ca_dir(tmp_path):
     """A CA that has issued certificates to three nodes of two sites."""
     directory = tmp_path / 'ca'
     run(cmd_ca.CAInit, '--dir', str(directory))
@@ -49,8 +49,8 @@ def run_json(command_class, *arguments):
     return json.loads(text)
 
 
-def test_ca_lists_the_issued_certificates(ca):
-    rows = run_json(keys.KeysList, '--ca-dir', ca)
+def test_ca_lists_the_issued_certificates(ca_dir):
+    rows = run_json(keys.KeysList, '--ca-dir', ca_dir)
     assert [(row['site'], row['node'], row['days_left']) for row in rows] == [
         ('rennes', 'a', 19),
         ('rennes', 'b', 39),
@@ -72,12 +72,14 @@ def test_ca_lists_the_issued_certificates(ca):
     ],
 )
 def test_renewal_reuses_the_certificate_details(
-    ca, tmp_path, arguments, folders
+    ca_dir, tmp_path, arguments, folders
 ):
-    before = {entry.label: entry for entry in issued.list_issued(ca)}
+    before = {entry.label: entry for entry in ca.list_issued(ca_dir)}
     old_key = (tmp_path / 'paris-paris' / 'site.key').read_bytes()
     out = tmp_path / 'out'
-    rows = run_json(keys.KeysRenew, '--ca-dir', ca, '--dir', out, *arguments)
+    rows = run_json(
+        keys.KeysRenew, '--ca-dir', ca_dir, '--dir', out, *arguments
+    )
     assert [row['directory'] for row in rows] == [
         str(out / name) for name in folders
     ]
@@ -89,31 +91,31 @@ def test_renewal_reuses_the_certificate_details(
         ]  # and no shared files
         assert (out / name / 'site.key').read_bytes() != old_key
         (now,) = (
-            entry for entry in issued.list_issued(ca) if entry.label == name
+            entry for entry in ca.list_issued(ca_dir) if entry.label == name
         )
         assert now.addresses == before[name].addresses
         assert now.certificate.issued > before[name].certificate.issued
         # The new certificate works with the CA file of the site.
         credentials = Credentials(
             now.certificate.site,
-            str(ca / 'ca.crt'),
+            str(ca_dir / 'ca.crt'),
             *(str(out / name / file) for file in ('site.crt', 'site.key')),
         )
         assert credentials.certificate == now.certificate
     unchanged = set(before) - set(folders)
     assert all(
         entry == before[entry.label]
-        for entry in issued.list_issued(ca)
+        for entry in ca.list_issued(ca_dir)
         if entry.label in unchanged
     )
 
 
-def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
-    identity.create_node(ca, tmp_path / 'lyon', 'lyon', 'lyon', ['10.0.3.1'])
-    (ca / 'issued' / 'lyon.crt').unlink()
-    entry = issued.read(tmp_path / 'lyon' / 'site.crt')
+def test_an_unknown_certificate_is_renewed_from_its_file(ca_dir, tmp_path):
+    ca.create_node(ca_dir, tmp_path / 'lyon', 'lyon', 'lyon', ['10.0.3.1'])
+    (ca_dir / 'issued' / 'lyon.crt').unlink()
+    entry = ca.read_issued(tmp_path / 'lyon' / 'site.crt')
     assert abs(entry.certificate.issued - time.time_ns() // 1000) < 60_000_000
-    renew = ('--ca-dir', str(ca), '--dir', str(tmp_path / 'out'))
+    renew = ('--ca-dir', str(ca_dir), '--dir', str(tmp_path / 'out'))
     with pytest.raises(errors.ConfigurationInvalid, match='--certificate'):
         run(keys.KeysRenew, 'lyon', *renew)
     with pytest.raises(errors.ConfigurationInvalid, match='--expiring-within'):
@@ -121,7 +123,7 @@ def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
     with pytest.raises(
         errors.ConfigurationInvalid, match='cannot read a node certificate'
     ):
-        run(keys.KeysRenew, *renew, '--certificate', str(ca / 'ca.key'))
+        run(keys.KeysRenew, *renew, '--certificate', str(ca_dir / 'ca.key'))
     (row,) = run_json(
         keys.KeysRenew, *renew, '--certificate', tmp_path / 'lyon' / 'site.crt'
     )
@@ -129,23 +131,21 @@ def test_an_unknown_certificate_is_renewed_from_its_file(ca, tmp_path):
     assert run_json(keys.KeysRenew, 'lyon', *renew)
 
 
-def test_certificate_does_not_outlive_its_ca(ca, tmp_path, monkeypatch):
-    monkeypatch.setattr(identity, '_AUTHORITY_DAYS', 10)
-    identity.create_authority(tmp_path / 'short')
-    identity.create_node(tmp_path / 'short', tmp_path / 'x', 'x', 'x', ['::1'])
-    (entry,) = issued.list_issued(tmp_path / 'short')
+def test_certificate_does_not_outlive_its_ca(ca_dir, tmp_path, monkeypatch):
+    monkeypatch.setattr(ca, '_AUTHORITY_DAYS', 10)
+    ca.create_authority(tmp_path / 'short')
+    ca.create_node(tmp_path / 'short', tmp_path / 'x', 'x', 'x', ['::1'])
+    (entry,) = ca.list_issued(tmp_path / 'short')
     assert entry.certificate.days_left(time.time_ns() // 1000) == 9
-    monkeypatch.setattr(identity, '_AUTHORITY_DAYS', 0)
-    identity.create_authority(tmp_path / 'ended')
+    monkeypatch.setattr(ca, '_AUTHORITY_DAYS', 0)
+    ca.create_authority(tmp_path / 'ended')
     with pytest.raises(errors.ConfigurationInvalid, match='ca init --repl'):
-        identity.create_node(
-            tmp_path / 'ended', tmp_path / 'y', 'y', 'y', ['::1']
-        )
+        ca.create_node(tmp_path / 'ended', tmp_path / 'y', 'y', 'y', ['::1'])
 
 
-def test_ca_is_replaced_by_commands(ca, tmp_path):
+def test_ca_is_replaced_by_commands(ca_dir, tmp_path):
     new = tmp_path / 'new'
-    run_json(cmd_ca.CAInit, '--dir', new, '--replaces', ca)
+    run_json(cmd_ca.CAInit, '--dir', new, '--replaces', ca_dir)
     assert (new / 'ca.crt').read_text().count('BEGIN CERTIFICATE') == 2
     with pytest.raises(errors.ConfigurationInvalid, match='paris, rennes'):
         run(keys.CAFinish, '--ca-dir', str(new))

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from glance_geo.replication.api.send_buffer import SendBufferTuner
+from glance_geo.replication.rpc.connection import SendBufferTuner
 
 STEP = 16 * 1024
 

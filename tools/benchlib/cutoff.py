@@ -14,7 +14,7 @@ from geolab import measuring, processes
 from geolab.lab import Lab
 
 from benchlib.apirequests import Client
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 
 _SITE, _HOME = 'nantes', 'paris'
 _IMAGES = 50

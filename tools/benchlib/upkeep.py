@@ -29,10 +29,11 @@ from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.api.peer_server import PEER_ENVIRON, PeerServer
+from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, bootstrap
 from glance_geo.store.chunks.chunkstore import ChunkStore

@@ -22,7 +22,7 @@ from benchlib.wanimages import Noise, SubstitutedFile
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
     TableCache,

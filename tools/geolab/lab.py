@@ -26,7 +26,7 @@ from geolab.links_relay import RelayLinks
 from geolab.links_wan import WanLinks
 from geolab.processes import LabError, program
 from geolab.shaping import Shape
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 
 _LINKS = {'relay': RelayLinks, 'wan': WanLinks, 'hosts': HostLinks}
 _START_TIMEOUT = 300.0
@@ -273,9 +273,9 @@ class Lab:
         ca_dir = self.folder / 'ca'
         # A lab that is restarted in its directory keeps its data and keys.
         if not ca_dir.exists():
-            identity.create_authority(ca_dir)
+            ca.create_authority(ca_dir)
         for name, site in sites.items():
-            identity.create_node(
+            ca.create_node(
                 ca_dir,
                 self.folder / name / 'etc' / 'keys',
                 name,

@@ -18,8 +18,8 @@ from geolab.processes import program
 
 from glance_geo.core.topology import node_name
 from glance_geo.db.site_records import open_records
-from glance_geo.replication.pki import identity
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.sync.gossip import Intervals
 from studylib.cloud import creation
 from studylib.network import Traffic
@@ -109,10 +109,10 @@ class Agents:
             name: '{}:{}'.format(*self.relay.serve(name, ('127.0.0.1', port)))
             for name, port in listens.items()
         }
-        identity.create_authority(folder / 'ca')
+        ca.create_authority(folder / 'ca')
         for name, peers in named.items():
             site_dir = folder / name
-            identity.create_node(
+            ca.create_node(
                 folder / 'ca', site_dir / 'keys', name, name, [hosts[name]]
             )
             (site_dir / 'agent.conf').write_text(

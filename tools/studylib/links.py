@@ -15,8 +15,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.pki import identity
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.relay import Crossed, Relay
@@ -49,11 +49,11 @@ def run() -> dict[str, Any]:
 
 
 def _run(folder: Path) -> dict[str, Any]:
-    identity.create_authority(folder / 'ca')
+    ca.create_authority(folder / 'ca')
     credentials = {}
     for name in ('paris', 'nantes'):
         keys = folder / name
-        identity.create_node(folder / 'ca', keys, name, name, ['127.0.0.1'])
+        ca.create_node(folder / 'ca', keys, name, name, ['127.0.0.1'])
         files = [str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')]
         credentials[name] = Credentials(name, *files)
     record_store = RecordStore(MemoryBackend(), 'paris')

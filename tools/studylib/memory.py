@@ -23,9 +23,9 @@ from glance_geo.core.records.digest_tree import DIGITS, SUM_BYTES
 from glance_geo.core.records.record import Context
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.pki import identity
-from glance_geo.replication.pki.credentials import Credentials
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import bootstrap
 from studylib.cloud import Progress
@@ -69,7 +69,7 @@ class _Running:
         self.folder, self.names = folder, names
         self._port = next(planning.free_ports())
         self.local = LocalAgent(f'{folder}/agent.sock')
-        identity.create_authority(folder / 'ca')
+        ca.create_authority(folder / 'ca')
         self._shown(names[0], folder / 'keys')
         (folder / 'agent.conf').write_text(
             _CONF.format(
@@ -90,9 +90,7 @@ class _Running:
         )
 
     def _shown(self, site: str, keys: Path) -> Credentials:
-        identity.create_node(
-            self.folder / 'ca', keys, site, site, ['127.0.0.1']
-        )
+        ca.create_node(self.folder / 'ca', keys, site, site, ['127.0.0.1'])
         return Credentials(
             site, *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key'))
         )

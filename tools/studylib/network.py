@@ -17,9 +17,9 @@ import httpx
 import webob
 
 from glance_geo.core.topology import Address, NodeName, node_name
-from glance_geo.replication.api.peer_server import PEER_ENVIRON
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 from studylib import overhead
 from studylib.clock import Clock
 

@@ -18,7 +18,7 @@ from glance_geo.core import errors
 from glance_geo.core.images import deltas
 from glance_geo.core.images.deltas import SimilarityIndex
 from glance_geo.core.images.manifest import NAME_BYTES
-from glance_geo.replication.rpc import delta_frames
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
@@ -143,7 +143,7 @@ class DeltaEncoder:
 
         One frame is yielded per chunk. It contains a delta against similar
         chunks that the requester has if that is much smaller, and otherwise
-        the chunk itself (see ``rpc.delta_frames`` for the format). An empty
+        the chunk itself (see ``rpc.framing`` for the format). An empty
         chunk yields an empty frame.
 
         :param manifest: hash of the requested image's manifest
@@ -237,5 +237,5 @@ def _frame(
                 ],
             )
             if len(delta) < len(data) * _MAX_DELTA_RATIO:
-                return delta_frames.frame(delta, positions)
-    return delta_frames.frame(data)
+                return framing.delta_frame(delta, positions)
+    return framing.delta_frame(data)

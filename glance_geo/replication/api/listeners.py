@@ -17,17 +17,13 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.disk import ownership
-from glance_geo.replication.api.fair_pool import FairThreadPool
-from glance_geo.replication.api.http_server import (
-    HTTPServer,
-    RequestRoute,
-    Service,
-)
 from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.pki.credentials import TLS
+from glance_geo.replication.pki.tls import TLS
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.server import HTTPServer, RequestRoute, Service
 
 LOG = logging.getLogger(__name__)
 

@@ -29,7 +29,6 @@ from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address, node_name
 from glance_geo.replication.api import messages
 from glance_geo.replication.api.chunk_handlers import ChunkHandlers
-from glance_geo.replication.api.rejection_counters import RejectionCounters
 from glance_geo.replication.api.throttled_response import ResponseThrottle
 from glance_geo.replication.cluster import invitations, liveness
 from glance_geo.replication.cluster.admission import Admission
@@ -37,8 +36,11 @@ from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.placement import drain
 from glance_geo.replication.replicas import leases, remote_progress, shards
-from glance_geo.replication.rpc import clock_skew, framing
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.http_client import DATE_HEADER, format_date
+from glance_geo.replication.rpc.limits import RejectionCounters
 from glance_geo.replication.rpc.vector_cache import SentVectorCache
+from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 from glance_geo.replication.sync import (
     anti_entropy,
     home,
@@ -52,7 +54,6 @@ from glance_geo.replication.transfer.seeding_logs import SeedingLogs
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-PEER_ENVIRON = 'glance_geo.peer_certificate'
 # A readmitted site may use the bootstrap paths to reinitialize. Any site with
 # a certificate may request its own record, which shows whether it must.
 _BOOTSTRAP_PATHS = ('/v1/records', '/v1/digest')
@@ -249,9 +250,7 @@ class PeerServer:
                 message,
             )
             INCIDENTS.succeeded(f'Request {request.path_info}')
-            response.headers[clock_skew.HEADER] = clock_skew.format_date(
-                time.time()
-            )
+            response.headers[DATE_HEADER] = format_date(time.time())
             return response
         except errors.PeerMisbehaved as error:
             if caller is not None:

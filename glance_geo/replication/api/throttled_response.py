@@ -6,7 +6,7 @@ without occupying a thread, and does not count the delay against the client.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Protocol, runtime_checkable
+from typing import Any
 
 import webob
 
@@ -16,19 +16,6 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.rate_limiter import RateLimiter
 
 Call = Callable[[str, dict[str, Any]], webob.Response]
-
-
-@runtime_checkable
-class ThrottledBody(Protocol):
-    """A WSGI response body that is subject to a bandwidth limit."""
-
-    def wait(self, length: int) -> float:
-        """Request permission to send ``length`` bytes, without blocking.
-
-        :returns: 0 if the bytes may be sent now, or else the seconds to wait
-            before calling again
-        :raises TransferPaused: an operator has paused the transfer
-        """
 
 
 class _RateLimitedBody:

@@ -28,7 +28,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.rpc.addresses import host
+from glance_geo.replication.rpc.limits import host_key
 from glance_geo.replication.sync import membership
 from glance_geo.replication.sync.membership import Nodes
 
@@ -314,7 +314,7 @@ class Admission:
         """
         sites_by_host: dict[str, list[str]] = {}
         for site, name in site_hosts:
-            sites_by_host.setdefault(host(name), []).append(site)
+            sites_by_host.setdefault(host_key(name), []).append(site)
         self.hosts = {
             address: sites[0]
             for address, sites in sites_by_host.items()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from glance_geo.core.health import EXPIRY_DAYS
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.credentials import Credentials
+from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 

@@ -19,8 +19,8 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core.images.replica_reports import shorten
-from glance_geo.replication.api.wsgi_call import Live
 from glance_geo.replication.monitoring.catalogue import View
+from glance_geo.replication.rpc.wsgi import Live
 from glance_geo.replication.runtime.worker import Worker
 
 WATCHERS_MAXIMUM = 32

@@ -10,7 +10,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.replication.api.fair_pool import FairThreadPool
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
 
 _FRESH_SECONDS = 1.0
 # Prometheus' default scrape timeout is ten seconds.

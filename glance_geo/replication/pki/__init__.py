@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The public key infrastructure with which nodes authenticate each other (P7).
 
-- ``identity``: creates the certificate authority (CA) and node certificates
-- ``issued``: the CA's list of issued certificates
-- ``tokens``: invitation tokens for new sites
-- ``credentials``: loads and reloads a node's certificate, key and trusted CAs
+- ``ca``: the certificate authority (CA), which issues node certificates
 - ``certificates``: reads the node identity from a certificate
+- ``tls``: loads a node's credentials, and explains handshake errors
 - ``signing``: signs and verifies messages with node keys
-- ``tls_errors``: translates TLS errors into advice for operators
+- ``tokens``: invitation tokens for new sites
 """

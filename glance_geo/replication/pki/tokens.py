@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from glance_geo.core import errors, topology
 from glance_geo.core.topology import Address
 from glance_geo.replication.pki import certificates
+from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.identity import NodeKeys
 
 _PREFIX = 'geo1.'
 _MAX_BYTES = 64 * 1024

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The protocol between agents, and its clients.
+"""The protocol between agents, with its HTTP clients and server.
 
-- ``peer_client``, ``node_clients``: send requests to other nodes
-- ``local``: requests from glance-api to the agent of the same node
-- ``framing``, ``chunk_positions``, ``delta_frames``: wire formats
+- ``framing``, ``chunk_positions``: wire formats
 - ``vector_cache``: sends version vectors as deltas
-- ``clock_skew``: measures the clock offset of a peer
+- ``peer_client``, ``node_clients``: send requests to other nodes
+- ``local_client``: sends requests to the agent of the same node
 - ``http_client``, ``transport``, ``connection_pool``: the HTTP client
-- ``limits``, ``deadlines``, ``addresses``: limits on the time and the
-  connections that a request can use
+- ``server``, ``connection``, ``wsgi``: the HTTP server
+- ``fair_pool``: the server's threads, shared fairly between sites
+- ``limits``: limits on the time and the connections that a client can use
 """

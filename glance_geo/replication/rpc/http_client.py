@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from email import utils
 from typing import Any
 
 import httpx
@@ -19,12 +20,16 @@ import httpx
 from glance_geo.core import errors
 from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.topology import Address, NodeName, node_name
-from glance_geo.replication.pki import certificates, tls_errors
+from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.credentials import TLS
-from glance_geo.replication.rpc import clock_skew, framing, transport
+from glance_geo.replication.pki.tls import (
+    TLS,
+    is_certificate_error,
+    is_expiry_error,
+)
+from glance_geo.replication.rpc import framing, transport
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
-from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
+from glance_geo.replication.rpc.limits import MinimumRatePolicy
 
 LOG = logging.getLogger(__name__)
 
@@ -177,8 +182,8 @@ class PeerHTTPClient:
             ):
                 self._timers.begin_body(self._pace)
                 self._check(response)
-                self.clock_ahead = clock_skew.offset_seconds(
-                    response.headers.get(clock_skew.HEADER), time.time()
+                self.clock_ahead = offset_seconds(
+                    response.headers.get(DATE_HEADER), time.time()
                 )
                 with self._lock:
                     self._rtt_samples.append(
@@ -202,12 +207,12 @@ class PeerHTTPClient:
         except (httpx.TransportError, OSError) as error:
             text = str(error) or type(error).__name__
             self.last_error, self._failed_at = text, time.monotonic()
-            self.certificate_expired = tls_errors.is_expiry_error(error)
+            self.certificate_expired = is_expiry_error(error)
             self._fail_over(address)
             raise errors.Unreachable(
                 f'site {self.site} ({address}): {text}',
                 None
-                if tls_errors.is_certificate_error(error)
+                if is_certificate_error(error)
                 else f'{self.label} is unreachable',
             ) from error
 
@@ -337,3 +342,32 @@ class PeerHTTPClient:
                     f'is {maximum} bytes'
                 )
         return bytes(body)
+
+
+DATE_HEADER = 'date'
+
+
+def format_date(now: float) -> str:
+    """Format a time as the value of an HTTP Date header.
+
+    :param now: seconds since 1970
+    """
+    return utils.formatdate(now, usegmt=True)
+
+
+def offset_seconds(date_header: str | None, now: float) -> int | None:
+    """Return the number of seconds by which a peer's clock is ahead of the
+    local one. Replication does not depend on the result, which is only
+    reported to operators.
+
+    :param date_header: HTTP Date header of the peer's response
+    :param now: local time in seconds since 1970
+    :returns: a negative number if the peer is behind; None if the header is
+        absent or malformed
+    """
+    if date_header is None:
+        return None
+    try:
+        return int(utils.parsedate_to_datetime(date_header).timestamp() - now)
+    except (ValueError, OverflowError):
+        return None

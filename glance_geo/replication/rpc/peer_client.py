@@ -20,15 +20,15 @@ from glance_geo.core.transfer.requests import (
     PositionedNames,
 )
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.credentials import TLS
+from glance_geo.replication.pki.tls import TLS
 from glance_geo.replication.rpc import chunk_positions, framing
-from glance_geo.replication.rpc.deadlines import MinimumRatePolicy
-from glance_geo.replication.rpc.delta_frames import DeltaFrameReader
+from glance_geo.replication.rpc.framing import DeltaFrameReader
 from glance_geo.replication.rpc.http_client import (
     DEFAULT_RATE_POLICY,
     TEXT_MAXIMUM,
     PeerHTTPClient,
 )
+from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 
 # Factor by which each new rate sample reduces the weight of earlier ones.

@@ -20,12 +20,8 @@ from typing import Any
 import httpcore
 import httpx
 
-from glance_geo.replication.pki import identity, tls_errors
-from glance_geo.replication.pki.credentials import TLS
-from glance_geo.replication.rpc.deadlines import (
-    MinimumRatePolicy,
-    TimeAllowance,
-)
+from glance_geo.replication.pki.tls import TLS, explain_error, is_superseded
+from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 
 _SLOW = 'the peer is too slow'
 _ENDLESS = 'the request exceeded its total time limit (rpc_timeout)'
@@ -129,7 +125,7 @@ class _TimedStream(httpcore.NetworkStream):
                 str(error) if allowance.left else _SLOW
             ) from error
         except OSError as error:
-            raise io_error(tls_errors.explain(error)) from error
+            raise io_error(explain_error(error)) from error
         allowance.record_wait(time.monotonic() - started_at, length(result))
         return result
 
@@ -198,7 +194,7 @@ class _TimedStream(httpcore.NetworkStream):
             raise httpcore.ConnectTimeout(str(error)) from error
         except OSError as error:
             self.close()
-            raise httpcore.ConnectError(tls_errors.explain(error)) from error
+            raise httpcore.ConnectError(explain_error(error)) from error
 
     def get_extra_info(self, info: str) -> Any:
         if info == 'ssl_object' and isinstance(self._socket, ssl.SSLSocket):
@@ -209,7 +205,7 @@ class _TimedStream(httpcore.NetworkStream):
             # The pool discards idle connections that are reported as readable.
             return _is_readable(self._socket) or (
                 isinstance(self._socket, ssl.SSLSocket)
-                and identity.is_superseded(self._socket)
+                and is_superseded(self._socket)
             )
         return None
 

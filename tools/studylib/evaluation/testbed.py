@@ -11,7 +11,7 @@ import subprocess
 
 from geolab import environments, keystone, planning, processes
 
-from glance_geo.replication.pki import identity
+from glance_geo.replication.pki import ca
 from studylib.evaluation import rally
 from studylib.evaluation.clouds import Cloud
 
@@ -35,7 +35,7 @@ class Testbed(Cloud):
     def up(self):
         logs, programs = self.folder / 'enos' / 'log', rally.programs()
         logs.mkdir(parents=True)
-        identity.create_authority(self.folder / 'ca')
+        ca.create_authority(self.folder / 'ca')
         source = self.folder / 'source.tar'
         processes.check(
             ['git', '-C', environments.TOP, 'archive', '-o', source, 'HEAD']

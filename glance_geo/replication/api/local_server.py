@@ -4,18 +4,115 @@ socket.
 """
 
 import dataclasses
+import logging
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
 from typing import Any
 
+import webob
+import webob.dec
+
+from glance_geo import logs
 from glance_geo.core import errors, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.site_keys import SiteKeys
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.local_client import ERROR_HEADER
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.index_check import PeriodicIndexCheck
+
+INCIDENTS = logs.Incidents(logging.getLogger(__name__))
+
+
+def _activity_name(path: str, image: str) -> str:
+    """Return the name under which a request from glance-api is logged."""
+    return f'{path.strip("/").capitalize()} for glance-api, image {image}'
+
+
+class LocalServer:
+    """The agent's WSGI application for requests from the local glance-api and
+    commands.
+
+    :param source: downloads the chunks that a read is missing
+    :param claim: makes this site the home site of an image, given its ID
+    :param status: returns the agent's status report
+    :param act: handles every path that has no other handler
+    :param handlers: additional request handlers, by path
+    """
+
+    def __init__(
+        self,
+        source: ChunkSource,
+        claim: Callable[[str], None],
+        status: Callable[[], dict[str, Any]],
+        act: Callable[[str], dict[str, Any]],
+        handlers: Mapping[
+            str, Callable[[dict[str, Any]], dict[str, Any]]
+        ] = MappingProxyType({}),
+    ):
+        self._source = source
+        self._claim = claim
+        self._status = status
+        self._act = act
+        self._handlers = handlers
+
+    @webob.dec.wsgify
+    def __call__(self, request: webob.Request) -> webob.Response:
+        try:
+            message = framing.unpack(request.body)
+            result = self._dispatch(request.path_info, message)
+            if image := message.get('image'):
+                INCIDENTS.succeeded(_activity_name(request.path_info, image))
+            return webob.Response(
+                framing.pack(result),
+                charset=None,
+                content_type='application/octet-stream',
+            )
+        except errors.GeoError as error:
+            # Log only image requests: commands show errors themselves.
+            if image := message.get('image'):
+                INCIDENTS.failed(
+                    _activity_name(request.path_info, image), error
+                )
+            response = webob.Response(
+                framing.pack([str(error), error.plain]),
+                status=409,
+                charset=None,
+                content_type='application/octet-stream',
+            )
+            response.headers[ERROR_HEADER] = type(error).__name__
+            return response
+
+    def _dispatch(self, path: str, message: dict[str, Any]) -> Any:
+        if path == '/fetch':
+            reading = message.get('reading')
+            return {
+                'chunks': dict(
+                    self._source.ensure(
+                        message['image'],
+                        message['manifest'],
+                        message['names'],
+                        message.get('kept', True),
+                        Priority.from_wire(message.get('purpose')),
+                        reading and ReadPosition(*reading),
+                    )
+                )
+            }
+        if path == '/claim':
+            self._claim(message['image'])
+            return {}
+        if path == '/status':
+            return self._status()
+        if path in self._handlers:
+            return self._handlers[path](message)
+        return self._act(path)
 
 
 class LocalActions:

@@ -7,10 +7,14 @@ to send a request or to read a response.
 
 import asyncio
 import contextlib
+import fcntl
 import logging
 import socket
 import ssl
 import struct
+import sys
+import termios
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -18,16 +22,12 @@ from tornado import http1connection, httputil, iostream
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.replication.api import wsgi_call
-from glance_geo.replication.api.fair_pool import FairThreadPool
-from glance_geo.replication.api.peer_server import PEER_ENVIRON
-from glance_geo.replication.api.send_buffer import SendBufferTuner
-from glance_geo.replication.pki import certificates, identity, tls_errors
-from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.deadlines import (
-    MinimumRatePolicy,
-    TimeAllowance,
-)
+from glance_geo.replication.pki import certificates
+from glance_geo.replication.pki.tls import explain_error, is_superseded
+from glance_geo.replication.rpc import framing, wsgi
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
+from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
+from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
@@ -136,7 +136,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         """
         admission = self.server.service.admission
         site = admission and admission.hosts.get(self.address)
-        return f'TLS: {tls_errors.explain(error)}' + (
+        return f'TLS: {explain_error(error)}' + (
             f' (the address belongs to site {site})' if site else ''
         )
 
@@ -149,7 +149,7 @@ class Connection(httputil.HTTPServerConnectionDelegate):
             return False
         if self.stream.closed():
             return True  # closed while the next request was arriving
-        if identity.is_superseded(self.stream.socket):
+        if is_superseded(self.stream.socket):
             return True
         with contextlib.suppress(errors.PeerRefused):
             return self._account() != self.client
@@ -361,11 +361,11 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             if response is not None and pool is not None:
                 pool.submit(self._connection.client, response.close)
 
-    def _call(self) -> wsgi_call.WSGIResponse:
+    def _call(self) -> wsgi.WSGIResponse:
         if self._connection.ended.done():
             # The client has left, so free the thread for other requests.
             raise iostream.StreamClosedError
-        environ = wsgi_call.environ(
+        environ = wsgi.environ(
             self._start,
             self._headers,
             bytes(self._body),
@@ -373,9 +373,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             'https' if self._connection.certificate else 'http',
         )
         environ[PEER_ENVIRON] = self._connection.certificate
-        return wsgi_call.WSGIResponse(
-            self._server.service.application, environ
-        )
+        return wsgi.WSGIResponse(self._server.service.application, environ)
 
     async def _work(self, work: Callable[[], Any]) -> Any:
         assert self._pool is not None
@@ -383,7 +381,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             self._pool.submit(self._connection.client, work)
         )
 
-    async def _send(self, response: wsgi_call.WSGIResponse) -> None:
+    async def _send(self, response: wsgi.WSGIResponse) -> None:
         watch = self._connection.watch
         watch.begin(self._response_policy, SLOW_READER)
         if self._connection.send_buffer is not None:
@@ -415,9 +413,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         watch.end()
         self._finish()
 
-    async def _write(
-        self, response: wsgi_call.WSGIResponse, part: bytes
-    ) -> None:
+    async def _write(self, response: wsgi.WSGIResponse, part: bytes) -> None:
         """Write part of a response as soon as the bandwidth limit allows."""
         while seconds := response.wait(len(part)):
             # Time spent throttling is not charged to the client.
@@ -447,3 +443,70 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         self._connection.watch.record_progress(length)
         if self._connection.send_buffer is not None:
             self._connection.send_buffer.record_sent(length)
+
+
+_MIN_BUFFER_BYTES = 32 * 1024
+_MAX_BUFFER_BYTES = 1024 * 1024
+_BUFFER_SECONDS = 0.25
+
+
+class SendBufferTuner:
+    """Limits a socket's unsent data to about 0.25 seconds at its current
+    sending rate.
+
+    The limit is set with TCP_NOTSENT_LOWAT. With a larger buffer, a slow link
+    would appear stalled, because the socket only becomes writable when half of
+    the buffer has drained. With a smaller one, a fast link would sometimes run
+    out of data. BBR then treats the flow as limited by the application, never
+    learns the link's capacity, and sends almost three times too fast: a fifth
+    of the data was lost in measurements.
+
+    :param sock: a connected TCP socket
+    :param clock: returns a monotonic time in seconds
+    """
+
+    def __init__(
+        self, sock: socket.socket, clock: Callable[[], float] = time.monotonic
+    ):
+        self._socket = sock
+        self._clock = clock
+        self._set_limit(_MIN_BUFFER_BYTES)
+        self.begin()
+
+    def begin(self) -> None:
+        """Restart the rate measurement for a new response, to exclude idle
+        time.
+        """
+        self._since, self._sent_bytes = self._clock(), 0
+
+    def record_sent(self, length: int) -> None:
+        """Record that the kernel accepted ``length`` bytes, and adjust the
+        buffer limit.
+        """
+        self._sent_bytes += length
+        now = self._clock()
+        if now - self._since >= _BUFFER_SECONDS:
+            rate = self._sent_bytes / (now - self._since)
+            limit = min(
+                _MAX_BUFFER_BYTES,
+                max(_MIN_BUFFER_BYTES, int(rate * _BUFFER_SECONDS)),
+            )
+            if limit != self.bytes:
+                self._set_limit(limit)
+            self._since, self._sent_bytes = now, 0
+
+    @property
+    def queued(self) -> int:
+        """The number of bytes in the kernel's send queue that the peer has not
+        acknowledged.
+        """
+        if self._socket.fileno() < 0:
+            return 0  # the socket is closed
+        result = fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4))
+        return int.from_bytes(result, sys.byteorder)
+
+    def _set_limit(self, limit: int) -> None:
+        self.bytes = limit
+        self._socket.setsockopt(
+            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, limit
+        )

@@ -13,23 +13,25 @@ import errno
 import socket
 import threading
 from collections import Counter
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple, Protocol
 
 from tornado import http1connection, iostream
 
-from glance_geo.replication.api.connection import (
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.pki.tls import TLS
+from glance_geo.replication.rpc.connection import (
     READ_BUFFER_MAXIMUM,
     SLICE,
     Connection,
 )
-from glance_geo.replication.api.connection_limiter import ConnectionLimiter
-from glance_geo.replication.api.fair_pool import FairThreadPool
-from glance_geo.replication.api.rejection_counters import RejectionCounters
-from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.pki.credentials import TLS
-from glance_geo.replication.rpc.addresses import host
-from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.fair_pool import FairThreadPool
+from glance_geo.replication.rpc.limits import (
+    ConnectionLimiter,
+    Limits,
+    RejectionCounters,
+    host_key,
+)
 
 NO_FILES = 'this host has no file descriptors left'
 
@@ -39,6 +41,17 @@ _PAUSE_SECONDS = 0.5
 _ENDED_SECONDS = 5.0
 _STOP_SECONDS = 5.0
 _RESOURCE_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+
+
+class ClientDirectory(Protocol):
+    """Identifies the clients of the server for peers."""
+
+    @property
+    def hosts(self) -> Mapping[str, str]:
+        """The name of the site at each known address, by ``host_key``."""
+
+    def account(self, certificate: Certificate, /) -> str:
+        """Return the name under which a client counts towards limits."""
 
 
 class RequestRoute(NamedTuple):
@@ -71,7 +84,7 @@ class Service(NamedTuple):
     tls: TLS | None = None
     idle: float = 75.0
     max_requests: int | None = None
-    admission: Admission | None = None
+    admission: ClientDirectory | None = None
 
 
 class HTTPServer:
@@ -154,7 +167,7 @@ class HTTPServer:
                     return
                 continue  # the client left before it was accepted
             self._start_connection(
-                accepted, host(address[0]) if address else ''
+                accepted, host_key(address[0]) if address else ''
             )
 
     def _pause(self) -> None:

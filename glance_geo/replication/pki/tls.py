@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads a node's certificate, key and trusted CAs, and reloads them on change.
+"""Mutual TLS: a node's credentials, and explanations of handshake errors.
 
 New files take effect without a restart. Certificates cannot be removed from a
 TLS context, so each reload creates new contexts, and every new connection uses
@@ -7,6 +7,7 @@ the latest one.
 """
 
 import logging
+import os
 import socket
 import ssl
 import threading
@@ -18,7 +19,7 @@ from typing import Any, NamedTuple, Protocol
 from cryptography import x509
 
 from glance_geo.core import errors
-from glance_geo.replication.pki import certificates, identity, signing
+from glance_geo.replication.pki import certificates, signing
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
 
@@ -38,13 +39,69 @@ class TLS(Protocol):
     ) -> ssl.SSLSocket: ...
 
 
+class Context(ssl.SSLContext):
+    """A TLS context that records whether it has been replaced.
+
+    :ivar superseded: newer certificate files were loaded, so connections that
+        use this context must be re-established
+    """
+
+    superseded = False
+
+
+def is_superseded(sock: ssl.SSLSocket) -> bool:
+    """Return True if the certificate files were reloaded since a socket
+    connected.
+    """
+    tls_context = sock.context
+    return isinstance(tls_context, Context) and tls_context.superseded
+
+
+def create_context(
+    purpose: ssl.Purpose, ca_file: str, cert_file: str, key_file: str
+) -> Context:
+    """Create a context for mutual TLS, which presents and requires a
+    certificate.
+
+    :param purpose: ``CLIENT_AUTH`` for a server, ``SERVER_AUTH`` for a client
+    :raises ConfigurationInvalid: a file is unreadable or invalid, or the key
+        does not match the certificate
+    """
+    for option, path in (
+        ('ca_file', ca_file),
+        ('cert_file', cert_file),
+        ('key_file', key_file),
+    ):
+        if not os.access(path, os.R_OK):
+            raise errors.ConfigurationInvalid(
+                f'[glance_geo] {option}: cannot read {path}; check its '
+                'permissions, or create it with "glance-geo site init"'
+            )
+    tls_context = Context(
+        ssl.PROTOCOL_TLS_SERVER
+        if purpose is ssl.Purpose.CLIENT_AUTH
+        else ssl.PROTOCOL_TLS_CLIENT
+    )
+    tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
+    try:
+        tls_context.load_verify_locations(ca_file)
+        tls_context.load_cert_chain(cert_file, key_file)
+    except (ssl.SSLError, OSError) as error:
+        raise errors.ConfigurationInvalid(
+            f'[glance_geo] cannot load the TLS files {ca_file}, {cert_file}, '
+            f'{key_file}: {error}'
+        ) from error
+    tls_context.verify_mode = ssl.CERT_REQUIRED
+    return tls_context
+
+
 class _ReloadableContext:
     """Wraps sockets with the most recently loaded TLS context."""
 
-    def __init__(self, context: identity.Context):
+    def __init__(self, context: Context):
         self._context = context
 
-    def replace(self, context: identity.Context) -> None:
+    def replace(self, context: Context) -> None:
         self._context.superseded = True
         self._context = context
 
@@ -62,8 +119,8 @@ class _State(NamedTuple):
     """
 
     content: tuple[bytes, ...]
-    server: identity.Context
-    client: identity.Context
+    server: Context
+    client: Context
     signer: Signer
     certificate: Certificate
     addresses: Sequence[str]
@@ -191,7 +248,7 @@ class Credentials:
 
     def _load(self) -> _State:
         server, client = (
-            identity.context(purpose, *self._files)
+            create_context(purpose, *self._files)
             for purpose in (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH)
         )
         ca_file, cert_file, _ = self._files
@@ -230,3 +287,83 @@ class Credentials:
             [certificates.common_name(ca.subject) for ca in authorities],
             fault,
         )
+
+
+_RENEWAL_ADVICE = (
+    'to renew, run "glance-geo keys renew" on the host that has the CA'
+)
+_UNKNOWN_CA = (
+    "the peer's certificate is not signed by any CA in this node's ca_file"
+)
+_EXPIRED_CODE = 10
+# Problems with the peer's certificate, by OpenSSL X509_V_ERR code.
+_PEER_CERTIFICATE_ERRORS = {
+    9: "the peer's certificate is not valid yet: check the clocks of this "
+    'node and of the host that has the CA',
+    _EXPIRED_CODE: f"the peer's certificate has expired: {_RENEWAL_ADVICE}",
+    2: _UNKNOWN_CA,
+    18: _UNKNOWN_CA,
+    19: _UNKNOWN_CA,
+    20: _UNKNOWN_CA,
+    21: _UNKNOWN_CA,
+    62: "the peer's certificate is not valid for this address: reissue it "
+    'with "glance-geo site init --address"',
+}
+_PEER_CERTIFICATE_ERRORS[64] = _PEER_CERTIFICATE_ERRORS[62]
+# Problems with this node's certificate, by the TLS alert that the peer sends.
+_LOCAL_CERTIFICATE_ERRORS = {
+    'ALERT_CERTIFICATE_EXPIRED': 'the peer reports that the certificate of '
+    f'this node has expired: {_RENEWAL_ADVICE}',
+    'ALERT_UNKNOWN_CA': "the peer's ca_file does not contain the CA that "
+    'signed the certificate of this node',
+    'ALERT_BAD_CERTIFICATE': 'the peer rejects the certificate of this '
+    'node, which may not be valid yet (check the clocks of the peer and the '
+    'CA host), or may not include the address that the peer connected to '
+    '("glance-geo site init --address")',
+}
+
+
+def is_expiry_error(error: BaseException | None) -> bool:
+    """Return True if an error, or its cause, is an expired peer
+    certificate.
+    """
+    while error is not None:
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return error.verify_code == _EXPIRED_CODE
+        error = error.__cause__ or error.__context__
+    return False
+
+
+def is_certificate_error(error: BaseException | None) -> bool:
+    """Return True if an error, or its cause, is a certificate rejected by
+    either side.
+
+    Other connection errors indicate a network problem.
+    """
+    while error is not None:
+        if isinstance(error, ssl.SSLCertVerificationError) or (
+            isinstance(error, ssl.SSLError)
+            and any(
+                reason in (error.reason or '')
+                for reason in _LOCAL_CERTIFICATE_ERRORS
+            )
+        ):
+            return True
+        error = error.__cause__ or error.__context__
+    return False
+
+
+def explain_error(error: OSError) -> str:
+    """Return a message for a connection error, with advice for certificate
+    problems.
+    """
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return _PEER_CERTIFICATE_ERRORS.get(
+            error.verify_code, error.verify_message
+        )
+    if isinstance(error, ssl.SSLError):
+        for reason, text in _LOCAL_CERTIFICATE_ERRORS.items():
+            if reason in (error.reason or ''):
+                return text
+        return error.reason or str(error)
+    return str(error)

@@ -2,32 +2,25 @@
 """RPC between glance-api and the agent of the same node, over a Unix socket.
 
 ``LocalAgent`` is the client in glance-api (a ``ChunkSource`` and a
-``NodeAgent``), and ``LocalServer`` is the application in the agent. The
-permissions of the socket's directory control who can connect.
+``NodeAgent``). The permissions of the socket's directory control who can
+connect.
 """
 
-import logging
 import os
 import socket
 import time
-from collections.abc import Callable, Mapping, Sequence
-from types import MappingProxyType
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import httpx
-import webob
-import webob.dec
 
-from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
+from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
 from glance_geo.replication.transfer import read_stats
-
-INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 # A download over a slow link takes long, and the agent has its own timeouts.
 _RESPONSE_SECONDS = 3600.0
@@ -35,7 +28,7 @@ _CONNECT_SECONDS = 5.0
 _RETRY_SECONDS = 0.25
 # Large, because chunks that are not stored are returned in the response.
 _RESPONSE_MAXIMUM = 256 * 1024 * 1024
-_ERROR = 'x-geo-error'
+ERROR_HEADER = 'x-geo-error'
 # Errors that a read passes on unchanged.
 _READ_ERRORS = (
     errors.PlacementForbidden,
@@ -184,11 +177,12 @@ class LocalAgent:
             ) from error
         if response.status_code == 200:
             return framing.unpack(response.content, _RESPONSE_MAXIMUM)
-        if _ERROR not in response.headers:  # rejected by the HTTP server
+        if ERROR_HEADER not in response.headers:  # rejected by the HTTP server
             raise errors.AgentUnavailable(response.text.strip())
         # An agent of another release may send an unknown error class.
         error_class = (
-            errors.class_by_name(response.headers[_ERROR]) or errors.GeoError
+            errors.class_by_name(response.headers[ERROR_HEADER])
+            or errors.GeoError
         )
         raise error_class(*framing.unpack(response.content))
 
@@ -256,87 +250,3 @@ class LocalAgent:
             self.call('/claim', {'image': image_id})
         except errors.Unreachable as error:
             raise errors.HomeUnreachable(str(error)) from error
-
-
-def _activity_name(path: str, image: str) -> str:
-    """Return the name under which a request from glance-api is logged."""
-    return f'{path.strip("/").capitalize()} for glance-api, image {image}'
-
-
-class LocalServer:
-    """The agent's WSGI application for requests from the local glance-api and
-    commands.
-
-    :param source: downloads the chunks that a read is missing
-    :param claim: makes this site the home site of an image, given its ID
-    :param status: returns the agent's status report
-    :param act: handles every path that has no other handler
-    :param handlers: additional request handlers, by path
-    """
-
-    def __init__(
-        self,
-        source: ChunkSource,
-        claim: Callable[[str], None],
-        status: Callable[[], dict[str, Any]],
-        act: Callable[[str], dict[str, Any]],
-        handlers: Mapping[
-            str, Callable[[dict[str, Any]], dict[str, Any]]
-        ] = MappingProxyType({}),
-    ):
-        self._source = source
-        self._claim = claim
-        self._status = status
-        self._act = act
-        self._handlers = handlers
-
-    @webob.dec.wsgify
-    def __call__(self, request: webob.Request) -> webob.Response:
-        try:
-            message = framing.unpack(request.body)
-            result = self._dispatch(request.path_info, message)
-            if image := message.get('image'):
-                INCIDENTS.succeeded(_activity_name(request.path_info, image))
-            return webob.Response(
-                framing.pack(result),
-                charset=None,
-                content_type='application/octet-stream',
-            )
-        except errors.GeoError as error:
-            # Log only image requests: commands show errors themselves.
-            if image := message.get('image'):
-                INCIDENTS.failed(
-                    _activity_name(request.path_info, image), error
-                )
-            response = webob.Response(
-                framing.pack([str(error), error.plain]),
-                status=409,
-                charset=None,
-                content_type='application/octet-stream',
-            )
-            response.headers[_ERROR] = type(error).__name__
-            return response
-
-    def _dispatch(self, path: str, message: dict[str, Any]) -> Any:
-        if path == '/fetch':
-            reading = message.get('reading')
-            return {
-                'chunks': dict(
-                    self._source.ensure(
-                        message['image'],
-                        message['manifest'],
-                        message['names'],
-                        message.get('kept', True),
-                        Priority.from_wire(message.get('purpose')),
-                        reading and ReadPosition(*reading),
-                    )
-                )
-            }
-        if path == '/claim':
-            self._claim(message['image'])
-            return {}
-        if path == '/status':
-            return self._status()
-        if path in self._handlers:
-            return self._handlers[path](message)
-        return self._act(path)

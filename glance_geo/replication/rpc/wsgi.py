@@ -3,13 +3,13 @@
 
 import io
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Protocol, runtime_checkable
 from urllib.parse import unquote_to_bytes
 
 from tornado import httputil
 
-from glance_geo.replication.api.throttled_response import ThrottledBody
-
+PEER_ENVIRON = 'glance_geo.peer_certificate'
+"""The key of the client's certificate in the WSGI environment."""
 # Bytes of a response produced at a time, enough to make the cost of switching
 # threads negligible.
 _PIECE = 256 * 1024
@@ -54,6 +54,19 @@ def environ(
         elif key != 'CONTENT_LENGTH':
             variables[f'HTTP_{key}'] = value
     return variables
+
+
+@runtime_checkable
+class ThrottledBody(Protocol):
+    """A WSGI response body that is subject to a bandwidth limit."""
+
+    def wait(self, length: int) -> float:
+        """Request permission to send ``length`` bytes, without blocking.
+
+        :returns: 0 if the bytes may be sent now, or else the seconds to wait
+            before calling again
+        :raises TransferPaused: an operator has paused the transfer
+        """
 
 
 class Live:

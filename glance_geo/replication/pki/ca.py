@@ -1,17 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Creates the certificate authority (CA), node certificates and TLS contexts
-(P7).
+"""The certificate authority (CA), which issues the node certificates (P7).
 
 The operator keeps the CA in a directory. The CA signs one certificate for each
-node, and stores a copy. The ``certificates`` module reads a node's identity
-from its certificate.
+node, and stores a copy. Renewal reads the node names and addresses from these
+copies, so the operator does not have to enter them again.
 """
 
 import datetime
 import ipaddress
 import os
 import secrets
-import ssl
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -24,7 +22,88 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from glance_geo.core import errors
 from glance_geo.disk import ownership
-from glance_geo.replication.pki import certificates, issued
+from glance_geo.replication.pki import certificates
+from glance_geo.replication.pki.certificates import Certificate
+
+_ISSUED_DIRECTORY = 'issued'
+
+
+class IssuedCertificate(NamedTuple):
+    """A node certificate that the certificate authority has issued.
+
+    :ivar addresses: host names and IP addresses at which peers reach the node
+    """
+
+    certificate: Certificate
+    addresses: Sequence[str]
+
+    @property
+    def label(self) -> str:
+        """The base name of the certificate's files: ``site`` or ``site.node``.
+
+        This is unambiguous because site and node names contain no dot.
+        """
+        site, node = self.certificate[:2]
+        return site if node == site else f'{site}.{node}'
+
+
+def read_issued(path: Path) -> IssuedCertificate:
+    """Read a node's identity and addresses from a PEM certificate file.
+
+    :raises ConfigurationInvalid: the file is unreadable or is not a node
+        certificate
+    """
+    try:
+        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+        return IssuedCertificate(
+            certificates.read(certificate), certificates.addresses(certificate)
+        )
+    except (OSError, ValueError, errors.ConfigurationInvalid) as error:
+        raise errors.ConfigurationInvalid(
+            f'cannot read a node certificate from {path}: {error}'
+        ) from error
+
+
+def save_issued(authority: Path, encoded: bytes) -> None:
+    """Store a copy of an issued certificate, replacing the node's previous
+    one.
+
+    :param authority: directory of the certificate authority
+    :param encoded: the certificate as PEM
+    """
+    directory = authority / _ISSUED_DIRECTORY
+    ownership.make_directory(directory, 0o700)
+    temporary = directory / 'new'
+    with open(temporary, 'wb', opener=ownership.opener) as file:
+        file.write(encoded)
+    temporary.rename(directory / f'{read_issued(temporary).label}.crt')
+
+
+def list_issued(authority: Path) -> list[IssuedCertificate]:
+    """Return the latest issued certificate of each node, earliest expiry
+    first.
+
+    :param authority: directory of the certificate authority (CA)
+    :raises ConfigurationInvalid: the directory contains no CA
+    """
+    if not (authority / 'ca.key').exists():
+        raise errors.ConfigurationInvalid(
+            f'{authority} contains no certificate authority: specify the '
+            'directory that "glance-geo ca init" created'
+        )
+    return sorted(
+        map(read_issued, (authority / _ISSUED_DIRECTORY).glob('*.crt')),
+        key=lambda entry: (entry.certificate.expires_at, entry.label),
+    )
+
+
+def copy_issued(previous: Path, authority: Path) -> None:
+    """Copy the issued certificates from a previous CA's directory to a new
+    CA's.
+    """
+    for path in (previous / _ISSUED_DIRECTORY).glob('*.crt'):
+        save_issued(authority, path.read_bytes())
+
 
 DAYS = 730
 """Default validity period of a node certificate, in days."""
@@ -131,7 +210,7 @@ def create_authority(directory: Path, replaces: Path | None = None) -> None:
         .sign(key, hashes.SHA256())
     )
     if replaces is not None:
-        issued.copy_issued(replaces, directory)
+        copy_issued(replaces, directory)
     _write(directory / 'location.keys', location_keys, 0o600)
     _write(
         directory / 'ca.crt',
@@ -157,7 +236,7 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
     affected_sites = sorted(
         {
             entry.certificate.site
-            for entry in issued.list_issued(directory)
+            for entry in list_issued(directory)
             if entry.certificate.authority != name
         }
     )
@@ -287,7 +366,7 @@ class _Authority:
         certificate as issued.
         """
         pair = self.sign(site, node, addresses, days)
-        issued.save_issued(self.directory, pair[0])
+        save_issued(self.directory, pair[0])
         return pair
 
 
@@ -326,7 +405,7 @@ def create_node(
 def renew_node(
     authority: Path,
     directory: Path,
-    previous: issued.IssuedCertificate,
+    previous: IssuedCertificate,
     days: int = DAYS,
 ) -> None:
     """Write a new key and certificate with the names and addresses of a
@@ -412,59 +491,3 @@ def write_keys(keys: NodeKeys, *paths: str) -> None:
 def _write_pair(directory: Path, certificate: bytes, key: bytes) -> None:
     _write(directory / 'site.crt', certificate, 0o644)
     _write(directory / 'site.key', key, 0o640)
-
-
-class Context(ssl.SSLContext):
-    """A TLS context that records whether it has been replaced.
-
-    :ivar superseded: newer certificate files were loaded, so connections that
-        use this context must be re-established
-    """
-
-    superseded = False
-
-
-def is_superseded(sock: ssl.SSLSocket) -> bool:
-    """Return True if the certificate files were reloaded since a socket
-    connected.
-    """
-    tls_context = sock.context
-    return isinstance(tls_context, Context) and tls_context.superseded
-
-
-def context(
-    purpose: ssl.Purpose, ca_file: str, cert_file: str, key_file: str
-) -> Context:
-    """Create a context for mutual TLS, which presents and requires a
-    certificate.
-
-    :param purpose: ``CLIENT_AUTH`` for a server, ``SERVER_AUTH`` for a client
-    :raises ConfigurationInvalid: a file is unreadable or invalid, or the key
-        does not match the certificate
-    """
-    for option, path in (
-        ('ca_file', ca_file),
-        ('cert_file', cert_file),
-        ('key_file', key_file),
-    ):
-        if not os.access(path, os.R_OK):
-            raise errors.ConfigurationInvalid(
-                f'[glance_geo] {option}: cannot read {path}; check its '
-                'permissions, or create it with "glance-geo site init"'
-            )
-    tls_context = Context(
-        ssl.PROTOCOL_TLS_SERVER
-        if purpose is ssl.Purpose.CLIENT_AUTH
-        else ssl.PROTOCOL_TLS_CLIENT
-    )
-    tls_context.minimum_version = ssl.TLSVersion.TLSv1_2
-    try:
-        tls_context.load_verify_locations(ca_file)
-        tls_context.load_cert_chain(cert_file, key_file)
-    except (ssl.SSLError, OSError) as error:
-        raise errors.ConfigurationInvalid(
-            f'[glance_geo] cannot load the TLS files {ca_file}, {cert_file}, '
-            f'{key_file}: {error}'
-        ) from error
-    tls_context.verify_mode = ssl.CERT_REQUIRED
-    return tls_context
