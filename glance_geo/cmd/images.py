@@ -10,9 +10,9 @@ from glance_geo.cmd.output import Column
 from glance_geo.cmd.screen import Screen
 from glance_geo.conf import options
 from glance_geo.core import errors, units
-from glance_geo.core.images import progress as replica_progress
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.placement.policy import POLICIES
+from glance_geo.core.replicas import progress as replica_progress
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.operations import images as operations
 
 _TABLE_COLUMNS = (
@@ -71,7 +71,7 @@ _MICROSECONDS = 1_000_000
 def _make_detail_row(replica, now):
     """Return the raw values of one replica, in the order of the keys."""
     fields = replica_progress.as_fields(replica.progress, now)
-    report = replica.report or {}
+    report = replica.report
     return (
         replica.site,
         replica.node,
@@ -79,13 +79,21 @@ def _make_detail_row(replica, now):
         *(fields[key] for key in _PROGRESS_KEYS),
         replica.placement,
         replica.reason,
-        None if report.get('settled') else report.get('here', 0),
-        None if report.get('settled') else report.get('total') or None,
-        report.get('stored', 0),
+        *_get_chunk_counts(report),
+        report.stored_bytes if report else 0,
         None
         if replica.reported_at is None
         else units.moment(replica.reported_at),
     )
+
+
+def _get_chunk_counts(report):
+    """Return (present chunks, total chunks); None stands for unknown."""
+    if report is None:
+        return 0, None
+    if report.is_compacted:
+        return None, None
+    return report.present_chunks, report.total_chunks or None
 
 
 def _make_table_row(replica, now):

@@ -12,8 +12,8 @@ from glance_geo.cmd.output import Column
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
 from glance_geo.core import errors, units
-from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.user_messages import shorten
 from glance_geo.operations import prefetch, prefetch_status
 
 _DETAIL_KEYS = (

@@ -5,16 +5,17 @@ No module in this package reads a clock, the network, a file or a configuration
 option.
 
 - ``records``: metadata documents that every site can write, and how they merge
-- ``images``: chunking, manifests, locations and replica reports
+- ``images``: chunking, manifests and locations
+- ``replicas``: replica reports, and where an image is stored according to them
 - ``placement``: which sites should store an image's data, within their
   capacity
 - ``transfer``: scheduling of chunk transfers between nodes
 - ``ipfs``: the identifiers and data formats of IPFS
 - ``interfaces``: the interfaces between the layers
 - ``backups``: the manifest of a node's backup
-- ``replicas``: where an image is stored, according to replica reports
 - ``decisions``: where an image is required or allowed, according to the
   records
+- ``site_info``: the description that a site publishes about itself
 - ``topology``: names and addresses of sites and nodes
 - ``overlay``: selection of gossip peers
 - ``coordinates``: estimates of round-trip times between sites

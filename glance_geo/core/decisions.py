@@ -31,16 +31,14 @@ from glance_geo.core.records.families import PREFETCHES, PROPERTIES
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.site_info import SiteInfo
 
 
 def zone_of(record: Record | None) -> str:
     """Return the zone that a site record declares, or '' if it declares
     none.
     """
-    site_fields = (
-        {} if record is None else resolved_values(record).get('site') or {}
-    )
-    return site_fields.get('zone') or ''
+    return SiteInfo.from_record(record).zone
 
 
 def replica_set_of(record: Record | None) -> ReplicaSet | None:

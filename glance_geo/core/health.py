@@ -10,7 +10,7 @@ from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple
 
 from glance_geo.core import units
-from glance_geo.core.images.progress import ReplicaState
+from glance_geo.core.replicas.model import ReplicaState
 
 _MIN_FREE_BYTES = 64 * 1024 * 1024
 

@@ -10,6 +10,10 @@ message.
 
 from glance_geo.core import errors
 
+ERROR_MAXIMUM = 160
+"""The maximum length of an error that is sent to other sites, in characters.
+"""
+
 _TRY_AGAIN = 'Try again later.'
 # {image} and {site} are noun phrases, such as "image 1-2-3" and "site paris".
 # {why} is the exception's public text in parentheses.
@@ -111,3 +115,14 @@ def read_forbidden_error(
         'site that its placement allows, or ask its owner to change the '
         'placement'
     )
+
+
+def shorten(text: str, max_length: int = ERROR_MAXIMUM) -> str:
+    """Reduce a text to one printable line of at most ``max_length``
+    characters, so that it can be sent to other sites.
+    """
+    line = ''.join(
+        letter if letter.isprintable() else '?'
+        for letter in ' '.join(text.split())
+    )
+    return line if len(line) <= max_length else f'{line[: max_length - 1]}…'

@@ -12,14 +12,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from glance_geo.core import backups, replicas
+from glance_geo.core import backups
 from glance_geo.core.backups import BackupFile
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.replicas import lookup
 from glance_geo.replication.sync import membership
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -139,26 +139,22 @@ def _list_active_replicas(
         if not image_info.ready or not image_info.manifests:
             continue
         stored_reports = list(
-            replicas.read_reports(records, image_info, {node, *nodes})
+            lookup.read_reports(records, image_info, {node, *nodes})
         )
         is_spread = Placement(records, image_info).spread is not None
         for manifest in image_info.manifests:
             reports = [
                 entry.report
                 for entry in stored_reports
-                if entry.report['manifest'] == manifest.hex()
+                if entry.report.manifest == manifest.hex()
             ]
-            complete = {
-                entry['node']
-                for entry in reports
-                if is_complete_replica(entry)
-            }
+            complete = {entry.node for entry in reports if entry.is_complete}
             yield _Replicas(
                 image_info,
                 manifest,
                 node in complete,
                 bool(complete - {node})
-                or replicas.has_enough_shards(records, image_info, reports),
+                or lookup.has_enough_shards(records, image_info, reports),
                 is_spread,
             )
 

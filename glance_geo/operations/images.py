@@ -6,28 +6,23 @@ this node's agent.
 """
 
 import dataclasses
-from collections.abc import (
-    Callable,
-    Iterable,
-    Iterator,
-    Mapping,
-    Sequence,
-    Set,
-)
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 
-from glance_geo.core import decisions, errors, replicas
+from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import PULL_STATES, Progress, ReplicaState
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    is_complete_replica,
-    is_healthy,
-)
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import (
+    PULL_STATES,
+    Replica,
+    ReplicaState,
+    decode_reports,
+)
+from glance_geo.core.replicas.progress import Progress
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
 from glance_geo.replication.sync import membership
@@ -87,7 +82,7 @@ def list_replicas(
     records: RecordReader,
     image: Record,
     configured_sites: Iterable[str],
-    live: Iterable[Mapping[str, object]] = (),
+    live: Iterable[Replica] = (),
 ) -> list[ReplicaStatus]:
     """Return an image's placement and download progress at each site.
 
@@ -100,11 +95,7 @@ def list_replicas(
     nodes = replica_status.members(
         records, {*configured_sites, *filter(None, [image_info.home])}
     )
-    return list(
-        replica_status.list_replicas(
-            records, image_info, nodes, map(dict, live)
-        )
-    )
+    return list(replica_status.list_replicas(records, image_info, nodes, live))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -166,7 +157,7 @@ def get_status(
     try:
         response = agent.call('/replica-progress', {'image': record.id})
         live, unreachable_sites = (
-            response['reports'],
+            decode_reports(response['reports']),
             {*response.get('away', ())},
         )
         missing = response.get('missing')
@@ -293,7 +284,9 @@ class ImageSummarizer:
             return None
         return self._summary(
             image_info,
-            self._find_replica_sites(image_info, is_complete_replica),
+            self._find_replica_sites(
+                image_info, lambda report: report.is_complete
+            ),
             True,
         )
 
@@ -318,16 +311,14 @@ class ImageSummarizer:
                 )
 
     def _find_replica_sites(
-        self, image_info: ImageInfo, predicate: Callable[[ReplicaReport], bool]
+        self, image_info: ImageInfo, predicate: Callable[[Replica], bool]
     ) -> set[str]:
         nodes = [
             node for site_nodes in self.sites.values() for node in site_nodes
         ]
         return {
-            stored.report['site']
-            for stored in replicas.read_reports(
-                self._records, image_info, nodes
-            )
+            stored.report.site
+            for stored in lookup.read_reports(self._records, image_info, nodes)
             if predicate(stored.report)
         }
 
@@ -343,7 +334,9 @@ class ImageSummarizer:
             self._records, image_info, is_prefetched
         )
         if name == policy.SPREAD and (spread := placement.spread):
-            healthy = self._find_replica_sites(image_info, is_healthy)
+            healthy = self._find_replica_sites(
+                image_info, lambda report: report.is_healthy
+            )
             count = max(
                 count, spread.chunk_replicas - len({*spread.sites} - healthy)
             )

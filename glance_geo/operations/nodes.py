@@ -10,8 +10,8 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import is_complete, read_reports
+from glance_geo.core.replicas.lookup import is_complete, read_reports
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
@@ -84,17 +84,16 @@ def remove(
 
 
 def _remove_from_record(present: Any, node: str) -> dict[str, Any] | None:
-    site_info = (
-        resolved_values(present).get('site') if present else None
-    ) or {}
-    if node not in site_info.get('nodes', {}):
+    site_info = SiteInfo.from_record(present)
+    if node not in site_info.nodes:
         return None
     remaining = {
         name: address
-        for name, address in site_info['nodes'].items()
+        for name, address in site_info.nodes.items()
         if name != node
     }
-    return {'site': {**site_info, 'nodes': remaining}}
+    updated = dataclasses.replace(site_info, nodes=remaining)
+    return {'site': updated.to_document()}
 
 
 def _find_sole_replicas(
@@ -122,9 +121,9 @@ def _find_sole_replicas(
             stored.report
             for stored in read_reports(records, image_info, nodes)
         ]
-        others = [report for report in reports if report['node'] != node]
+        others = [report for report in reports if report.node != node]
         may_be_there = image_info.home == records.site or any(
-            report['node'] == node and report['total'] for report in reports
+            report.node == node and report.total_chunks for report in reports
         )
         if may_be_there and not is_complete(records, image_info, others):
             at_risk.append(

@@ -18,15 +18,19 @@ from collections.abc import (
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images import progress as image_progress
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas import progress as image_progress
+from glance_geo.core.replicas.model import (
+    Replica,
+    ReplicaState,
+    decode_reports,
+)
 from glance_geo.operations.prefetch import list_requests
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
@@ -131,7 +135,11 @@ def get_status(
         entries, image_info = requests_by_image[image]
         statuses[image] = list(
             _get_image_status(
-                records, image_info, entries, nodes, response['reports']
+                records,
+                image_info,
+                entries,
+                nodes,
+                decode_reports(response['reports']),
             )
         )
     rows = _add_estimates(
@@ -161,7 +169,7 @@ def _get_image_status(
     image_info: ImageInfo,
     requests: Mapping[str, PrefetchRequest],
     nodes: Mapping[str, Collection[Any]],
-    live: Iterable[Mapping[str, Any]] = (),
+    live: Iterable[Replica] = (),
 ) -> Iterator[PrefetchStatus]:
     """Yield an image's progress at each site that has a prefetch request.
 
@@ -172,7 +180,7 @@ def _get_image_status(
         records,
         image_info,
         {site: nodes[site] for site in requests},
-        [entries for entries in live if entries['site'] in requests],
+        [report for report in live if report.site in requests],
     ):
         if replica.placement != 'site-local':
             by_site[replica.site].append(replica)

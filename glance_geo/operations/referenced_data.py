@@ -10,18 +10,15 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 
-from glance_geo.core import errors, replicas
-from glance_geo.core.images.image_info import (
-    chunk_project,
-    live_reports,
-    read_image_info,
-)
-from glance_geo.core.images.replica_reports import is_complete_replica
+from glance_geo.core import errors
+from glance_geo.core.images.image_info import chunk_project, read_image_info
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import IPFS_SUFFIX
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.lookup import live_reports
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.store.chunks.check import ExpectedReplica
 from glance_geo.store.chunks.rebuild import ListedLocation
@@ -64,9 +61,9 @@ def list_locations(
             continue
         if record.kind == 'holding':
             reported += [
-                (report['image'], bytes.fromhex(report['manifest']))
+                (report.image, bytes.fromhex(report.manifest))
                 for report in live_reports([record])
-                if report['node'] == node and report['manifest']
+                if report.node == node and report.manifest
             ]
             if replica_index.owner_of(record.id) == node:
                 reported += records.load_page_images(record.id).items()
@@ -118,29 +115,26 @@ def list_expected_replicas(
             continue
         reports = [
             entry.report
-            for entry in replicas.read_reports(
+            for entry in lookup.read_reports(
                 records, image_info, {node, *nodes}
             )
-            if entry.report['manifest'] and entry.report['total']
+            if entry.report.manifest and entry.report.total_chunks
         ]
         elsewhere = any(
-            is_complete_replica(report)
-            for report in reports
-            if report['node'] != node
+            report.is_complete for report in reports if report.node != node
         )
         for manifest in image_info.manifests:
             own = [
                 report
                 for report in reports
-                if report['node'] == node
-                and report['manifest'] == manifest.hex()
+                if report.node == node and report.manifest == manifest.hex()
             ]
             if own or (image_info.home == site and not elsewhere):
                 yield ExpectedReplica(
                     image_info.image,
                     image_info.names,
                     manifest,
-                    all(map(is_complete_replica, own)),
+                    all(report.is_complete for report in own),
                 )
 
 

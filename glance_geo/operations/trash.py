@@ -11,15 +11,15 @@ import uuid
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from glance_geo.core import errors, replicas
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import clock, image_fields, resolution
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import lookup
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import membership
 
@@ -185,18 +185,16 @@ def _find_source_site(
     ]
     reports = [
         stored.report
-        for stored in replicas.read_reports(
+        for stored in lookup.read_reports(
             records, image_info, membership.nodes_at(sites)
         )
     ]
-    complete = {
-        report['site'] for report in reports if is_complete_replica(report)
-    }
+    complete = {report.site for report in reports if report.is_complete}
     if complete:
         return min(complete, key=lambda site: (site != records.site, site))
     return (
         records.site
-        if replicas.has_enough_shards(records, image_info, reports)
+        if lookup.has_enough_shards(records, image_info, reports)
         else None
     )
 

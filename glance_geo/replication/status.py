@@ -9,7 +9,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.sync import membership
 
@@ -36,11 +36,9 @@ def metadata_status(records: SiteRecords) -> dict[str, Any]:
         ),
         'zones': decisions.member_zones(sites),
         'releases': {
-            record.id: site_info['release']
+            record.id: release
             for record in sites
-            if (site_info := resolved_values(record).get('site') or {}).get(
-                'release'
-            )
+            if (release := SiteInfo.from_record(record).release)
         },
         'unreadable': dict(sorted(records.unreadable.items())[:_MAX_LISTED]),
         'large_records': sorted(records.large)[:_MAX_LISTED],

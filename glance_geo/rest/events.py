@@ -2,7 +2,7 @@
 """API handlers that list recent changes to images, replicas and links."""
 
 from glance_geo.core import units
-from glance_geo.core.images.progress import ReplicaState
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.operations import events
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes

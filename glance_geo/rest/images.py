@@ -6,9 +6,9 @@ import time
 from collections.abc import Iterable
 
 from glance_geo.core import units
-from glance_geo.core.images import progress
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.placement.policy import POLICIES
+from glance_geo.core.replicas import progress
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.operations import images
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
 from glance_geo.rest import placement, policies, sites

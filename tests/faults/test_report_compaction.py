@@ -8,9 +8,10 @@ import itertools
 
 import pytest
 
-from glance_geo.core import errors, replicas
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
-from glance_geo.core.records import replica_index, report_compaction, vectors
+from glance_geo.core.records import replica_index, vectors
+from glance_geo.core.replicas import lookup, report_compaction
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.report_compaction import ReportCompactor
@@ -76,7 +77,7 @@ class Node:
         """Return the images for which the node reports a replica."""
         images = set()
         for image in IMAGES:
-            single, page = replicas.read_report_and_page(self.log, image, NODE)
+            single, page = lookup.read_report_and_page(self.log, image, NODE)
             if single or (single is None and page and page.find_any(image)):
                 images.add(image)
         return images

@@ -8,6 +8,7 @@ import json
 from types import SimpleNamespace
 
 from glance_geo.cmd import prefetch as commands
+from glance_geo.core.replicas.model import Replica
 from glance_geo.operations import prefetch_status
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas.reporter import ReplicaReporter
@@ -150,24 +151,26 @@ def write_all_kinds(data_api, site):
         },
     )
     ReplicaReporter(data_api.records, f'{site}/{site}').publish(
-        {
-            'image': IMAGE,
-            'site': site,
-            'node': f'{site}/{site}',
-            'manifest': MANIFEST.hex(),
-            'here': 1,
-            'total': 2,
-            'stored': 7,
-            'source': 'rennes',
-            'data': 9,
-            'pull': {
-                'state': 'failed',
-                'since': 1,
-                'error': 'e',
-                'next': 2,
-                'pause': 3,
-            },
-        }
+        Replica.from_document(
+            {
+                'image': IMAGE,
+                'site': site,
+                'node': f'{site}/{site}',
+                'manifest': MANIFEST.hex(),
+                'here': 1,
+                'total': 2,
+                'stored': 7,
+                'source': 'rennes',
+                'data': 9,
+                'pull': {
+                    'state': 'failed',
+                    'since': 1,
+                    'error': 'e',
+                    'next': 2,
+                    'pause': 3,
+                },
+            }
+        )
     )
 
 

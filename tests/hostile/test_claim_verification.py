@@ -6,9 +6,10 @@
 import pytest
 
 from glance_geo.core.images import image_info
-from glance_geo.core.records import codec, replica_index, report_compaction
+from glance_geo.core.records import codec, replica_index
 from glance_geo.core.records.record import REVOKED, Sibling, write
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import report_compaction
 from glance_geo.db.records import restores
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import attestations

@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from glance_geo.core.images.image_info import report_id
-from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.replica_index import CompleteReplica
+from glance_geo.core.replicas import report_compaction
 from tests.hostile import greedy, members
 from tests.support.agents import wait
 from tests.support.callers import caller

@@ -13,11 +13,11 @@ import logging
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images import progress
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import progress
 from glance_geo.operations import images
 from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester

@@ -8,8 +8,9 @@ The receiving node keeps working and still shows the reports of other sites
 import itertools
 
 from glance_geo.core.images.image_info import read_image_info, report_id
-from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.replica_index import CompleteReplica
+from glance_geo.core.replicas import report_compaction
 from glance_geo.replication.replicas import replica_status
 from tests.hostile import ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange

@@ -13,7 +13,7 @@ import pytest
 from glance_geo.cmd import store as commands
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
-from glance_geo.core.images.progress import ReplicaState
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.replication.replicas import capacity, maintenance, watcher
 from glance_geo.replication.transfer import writer
 from glance_geo.store.chunks.chunkstore import ChunkStore

@@ -6,7 +6,7 @@ reads or evicting other replicas (P5, P6, P8).
 import pytest
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import ReplicaState
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.transfer import schedule
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas import fill, replica_status, watcher

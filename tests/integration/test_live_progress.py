@@ -10,7 +10,8 @@ import pytest
 
 from glance_geo.cmd import images, main
 from glance_geo.cmd import screen as cmd_screen
-from glance_geo.core.images.progress import Progress, ReplicaState
+from glance_geo.core.replicas.model import ReplicaState
+from glance_geo.core.replicas.progress import Progress
 from glance_geo.core.transfer import rates
 from glance_geo.core.transfer.stats import RateMeter, TransferStats
 from glance_geo.operations import images as operations
@@ -254,7 +255,8 @@ def test_keyboard_interrupt_ends_the_watch(monkeypatch, capsys):
 def test_p7_invalid_progress_from_a_peer_is_not_shown(slow, monkeypatch):
     _, rennes, nantes = slow
     real_reports = rennes.agent.storage.local_progress.current_reports
-    (good,) = real_reports(IMAGE)
+    (real_report,) = real_reports(IMAGE)
+    good = real_report.to_document()
     bad_reports = itertools.cycle(
         [
             None,

@@ -13,16 +13,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.cmd import images
-from glance_geo.core import errors, units
-from glance_geo.core.images import progress, replica_reports
+from glance_geo.core import errors, units, user_messages
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import Coverage
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.records import codec, fields, replica_index, validation
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import progress
+from glance_geo.core.replicas.model import (
+    PULL_STATES,
+    Replica,
+    ReplicaState,
+    ReportUrgency,
+    change_urgency,
+)
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
@@ -57,14 +62,17 @@ MINIMAL = {
     'stored': 9,
 }
 """A replica report without optional entries."""
+REMOVED = {**MINIMAL, 'here': 0, 'total': 0, 'stored': 0}
 
 counts = st.integers(0, 1 << 40)
 pulls = st.none() | st.fixed_dictionaries(
     {},
     optional={
-        'state': st.sampled_from([*ReplicaState, 'a word of a later release']),
+        'state': st.sampled_from(
+            [*map(str, ReplicaState), 'a word of a later release']
+        ),
         'since': counts,
-        'error': st.text(),
+        'error': st.text().map(user_messages.shorten).filter(bool),
         'next': counts,
         'pause': counts,
     },
@@ -78,7 +86,7 @@ held = st.builds(
     here=counts,
     total=counts,
     stored=counts,
-)
+).map(Replica.from_document)
 
 
 @given(
@@ -98,22 +106,24 @@ def test_p9_any_report_gives_a_valid_state_and_consistent_numbers(
     if ready and decision.required:
         assert (
             result.state is ReplicaState.COMPLETE
-            or result.state in progress.PULL_STATES
+            or result.state in PULL_STATES
         )
     else:
-        assert result.state not in progress.PULL_STATES
+        assert result.state not in PULL_STATES
     assert json.dumps(progress.as_fields(result, 7))
 
 
 def test_p9_a_report_without_optional_entries_is_read():
-    result = progress.compute_progress(4000, ALLOWED, True, MINIMAL)
+    result = progress.compute_progress(
+        4000, ALLOWED, True, Replica.from_document(MINIMAL)
+    )
     assert (result.state, result.present_bytes, result.percent) == (
         ReplicaState.PARTIAL,
         3000,
         75.0,
     )
     complete = progress.compute_progress(
-        4000, REQUIRED, True, {**MINIMAL, 'here': 40}
+        4000, REQUIRED, True, Replica.from_document({**MINIMAL, 'here': 40})
     )
     assert (complete.state, complete.present_bytes) == (
         ReplicaState.COMPLETE,
@@ -128,29 +138,24 @@ def test_p9_a_report_without_optional_entries_is_read():
 def test_p9_pull_reports_are_throttled_except_for_completion():
     reported, writes = None, 0
     for here in range(20_001):
-        now = {
-            **MINIMAL,
-            'here': here,
-            'total': 20_000,
-            'data': here,
-            'pull': {'state': 'pulling', 'since': 1},
-        }
+        now = Replica.from_document(
+            {
+                **MINIMAL,
+                'here': here,
+                'total': 20_000,
+                'data': here,
+                'pull': {'state': 'pulling', 'since': 1},
+            }
+        )
         if here == 20_000:
-            now = {**MINIMAL, 'here': here, 'total': here}
-            assert (
-                replica_reports.change_urgency(reported, now)
-                is ReportUrgency.IMMEDIATE
+            now = Replica.from_document(
+                {**MINIMAL, 'here': here, 'total': here}
             )
-        elif (
-            replica_reports.change_urgency(reported, now)
-            is not ReportUrgency.NOTHING
-        ):
+            assert change_urgency(reported, now) is ReportUrgency.IMMEDIATE
+        elif change_urgency(reported, now) is not ReportUrgency.NOTHING:
             reported, writes = now, writes + 1
     assert 90 < writes < 110
-    assert (
-        replica_reports.change_urgency(now, replica_reports.as_removed(now))
-        is ReportUrgency.IMMEDIATE
-    )
+    assert change_urgency(now, now.as_removed()) is ReportUrgency.IMMEDIATE
 
 
 def test_p9_a_failure_is_not_reported_on_every_retry():
@@ -163,16 +168,19 @@ def test_p9_a_failure_is_not_reported_on_every_retry():
             'next': tries * 900,
             'pause': min(900, 5 * 2**tries),
         }
-        now = {**replica_reports.as_removed(MINIMAL), 'data': 0, 'pull': pull}
-        if (
-            replica_reports.change_urgency(reported, now)
-            is not ReportUrgency.NOTHING
-        ):
+        now = Replica.from_document({**REMOVED, 'data': 0, 'pull': pull})
+        if change_urgency(reported, now) is not ReportUrgency.NOTHING:
             reported, writes = now, writes + 1
     assert writes <= 10
     assert (
-        replica_reports.change_urgency(
-            reported, {**now, 'pull': {**pull, 'error': 'site b is away'}}
+        change_urgency(
+            reported,
+            Replica.from_document(
+                {
+                    **now.to_document(),
+                    'pull': {**pull, 'error': 'site b is away'},
+                }
+            ),
         )
         is ReportUrgency.STATE_CHANGE
     )
@@ -192,16 +200,20 @@ def test_p9_failure_reports_are_throttled_but_not_lost(monkeypatch):
 
     for number in range(200):
         replica_reporter.publish(
-            {
-                **replica_reports.as_removed(MINIMAL),
-                'image': f'i{number}',
-                'data': 0,
-                'pull': {'state': 'failed', 'since': 1},
-            }
+            Replica.from_document(
+                {
+                    **REMOVED,
+                    'image': f'i{number}',
+                    'data': 0,
+                    'pull': {'state': 'failed', 'since': 1},
+                }
+            )
         )
     assert len(written()) == reporter._BURST
     # Completion is reported at once, and replaces the pending older report.
-    replica_reporter.publish({**MINIMAL, 'image': 'i199', 'here': 40})
+    replica_reporter.publish(
+        Replica.from_document({**MINIMAL, 'image': 'i199', 'here': 40})
+    )
     assert written()['i199']['here'] == 40
     replica_reporter._limiter = EventRateLimiter(200, 3600)
     replica_reporter.flush()
@@ -227,7 +239,11 @@ def test_p9_throttled_reports_include_the_last_step(monkeypatch):
 
     for here in range(1, 36):
         for image in 'ab':
-            replica_reporter.publish({**MINIMAL, 'image': image, 'here': here})
+            replica_reporter.publish(
+                Replica.from_document(
+                    {**MINIMAL, 'image': image, 'here': here}
+                )
+            )
         now[0] += 1
         replica_reporter.flush()
         assert {*reported().values()} == {1 if here < 30 else 30}
@@ -363,8 +379,8 @@ def test_p7_pull_reports_from_peers_are_validated(changes, is_fine):
 
 @given(st.text())
 def test_p7_shortened_errors_pass_validation(text):
-    reported = replica_reports.shorten(text or 'x')
-    assert len(reported) <= replica_reports.ERROR_MAXIMUM
+    reported = user_messages.shorten(text or 'x')
+    assert len(reported) <= user_messages.ERROR_MAXIMUM
     assert not reported or fields.is_name(reported)
 
 

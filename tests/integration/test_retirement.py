@@ -7,9 +7,10 @@ import pytest
 import webob.exc
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import live_reports, report_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.lookup import live_reports
 from glance_geo.db import api
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.rpc.local_client import LocalAgent, retired_path
@@ -156,8 +157,8 @@ def test_p9_replica_reports_of_a_retired_site_are_removed(sites):
     sync_sites(sites, 'paris', 'rennes')
     for name in ('paris', 'rennes'):
         assert [
-            holding['site']
-            for holding in live_reports(sites[name].records.list('holding'))
+            report.site
+            for report in live_reports(sites[name].records.list('holding'))
         ] == ['rennes']
 
 

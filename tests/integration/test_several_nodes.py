@@ -10,8 +10,8 @@ import pytest
 from glance_geo.cmd import images
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info, report_id
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.db.backends.memory import MemoryBackend
@@ -182,9 +182,7 @@ def replicate_to(node, manifest, *others):
 
     def is_told(site):
         record = site.records.get('holding', id)
-        return record and is_complete_replica(
-            resolved_values(record)['holding']
-        )
+        return record and Replica.from_record(record).is_complete
 
     for site in others:
         wait(lambda s=site: is_told(s), 60)

@@ -6,7 +6,6 @@ from geolab import uploads
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.replica_reports import is_healthy
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.operations import prefetch
 from tests.support import agents
@@ -47,7 +46,7 @@ def spread(sites):
 
 def is_healthy_at(site):
     (report,) = site.agent.chunks.inventory.current_reports(IMAGE)
-    return is_healthy(report)
+    return report.is_healthy
 
 
 def trim_to_shard(site):
@@ -71,7 +70,7 @@ def test_p8_no_site_needs_a_complete_replica(spread):
         assert 0.5 < stored_fraction(site, manifest) < 0.8
     assert not trim_to_shard(sites[0])
     (report,) = sites[0].agent.chunks.inventory.current_reports(IMAGE)
-    assert report['here'] < report['total'] and is_healthy(report)
+    assert report.present_chunks < report.total_chunks and report.is_healthy
     assert sites[0].store.cached_count(IMAGE, manifest) is None
     # The missing chunks stay missing, and are not mistaken for damage.
     sites[0].agent.chunks.collector.recheck_replicas()

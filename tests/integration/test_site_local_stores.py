@@ -11,13 +11,13 @@ from types import SimpleNamespace
 import pytest
 from glance_store import exceptions
 
-from glance_geo.core import errors, replicas
+from glance_geo.core import errors
 from glance_geo.core.images import location as geo_location
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.records import families
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import lookup
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
 from glance_geo.replication.replicas import site_local_stores
@@ -343,13 +343,13 @@ def test_a_required_replica_is_materialized_once_complete(sites_of_agents):
     wait(lambda: requests)
     (remote,) = [
         report
-        for report in replicas.read_reports(
+        for report in lookup.read_reports(
             rennes.records,
             read_image_info(rennes.records.get('image', agents.IMAGE)),
             ['rennes/rennes'],
         )
     ]
-    assert is_complete_replica(remote.report)
+    assert remote.report.is_complete
     # An import that was accepted but has to be repeated counts as a failure.
     wait(lambda: len(failed) > 2)
     assert failed[:2] == ['', 'store ceph: 403']

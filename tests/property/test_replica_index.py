@@ -9,26 +9,17 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from glance_geo.core import replicas
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.images.replica_reports import (
-    is_complete_replica,
-    is_empty,
-)
-from glance_geo.core.records import (
-    codec,
-    fields,
-    replica_index,
-    report_compaction,
-    vectors,
-)
+from glance_geo.core.records import codec, fields, replica_index, vectors
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import (
     FIELD,
     CompleteReplica,
     IndexPage,
 )
+from glance_geo.core.replicas import lookup, report_compaction
+from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import (
@@ -206,23 +197,23 @@ class Site:
             image_info = _image_info(image)
             reports[image] = {
                 (
-                    report['manifest'],
-                    'whole' if is_complete_replica(report) else report['here'],
-                    report['stored'] and bool(report['stored']),
+                    report.manifest,
+                    'whole' if report.is_complete else report.present_chunks,
+                    bool(report.stored_bytes),
                 )
                 for report in (
                     entry.report
-                    for entry in replicas.read_reports(
+                    for entry in lookup.read_reports(
                         self.records, image_info, [NODE]
                     )
                 )
-                if not is_empty(report)
+                if not report.is_empty
             }
         return reports
 
     def complete_images(self):
         """Return the images that have a complete replica, queried in bulk."""
-        replica_map = replicas.ReplicaMap(
+        replica_map = lookup.ReplicaMap(
             self.records,
             map(_image_info, IMAGES),
             self.records.list('holding'),
@@ -308,15 +299,17 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
             image, manifest, here = arguments
             for site in (paris, plain):
                 site.reporter.publish(
-                    {
-                        'image': image,
-                        'site': 'paris',
-                        'node': NODE,
-                        'manifest': manifest,
-                        'here': here,
-                        'total': 3,
-                        'stored': here,
-                    }
+                    Replica.from_document(
+                        {
+                            'image': image,
+                            'site': 'paris',
+                            'node': NODE,
+                            'manifest': manifest,
+                            'here': here,
+                            'total': 3,
+                            'stored': here,
+                        }
+                    )
                 )
         elif step == 'end':
             image, manifest = arguments

@@ -9,6 +9,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.records import deletion_markers, vectors
+from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
@@ -91,11 +92,10 @@ def test_seals_are_not_counted_as_writes():
 def test_missed_events_are_reported_as_incomplete(monkeypatch):
     monkeypatch.setattr(events, 'MAX_EVENTS', 2)
     event_log = events.Events({}, lambda: True)
-    report = {'site': 's', 'node': 's/n', 'here': 1, 'total': 1}
 
     def after(at, images):
         for image in images:
-            event_log.report_changed({**report, 'image': image})
+            event_log.report_changed(Replica(image, 's', 's/n', '', 1, 1))
         return event_log.answer({'after': at, 'of': None, 'limit': 9})
 
     (first,) = after(0, 'aa')['events']

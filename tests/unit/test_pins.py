@@ -7,9 +7,9 @@ from geolab.uploads import KEY
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import pins, replica_status
@@ -116,7 +116,7 @@ def test_p9_progress_is_reported_in_bytes_until_complete(site):
     assert (progress.present_bytes, progress.percent) == (33 << 20, 82.5)
     assert 'nothing came' in progress.error
     wait(lambda: reported_progress(records, pinner).retry_seconds is not None)
-    assert 'next' in pinner.current_reports(IMAGE)[0]['pull']
+    assert pinner.current_reports(IMAGE)[0].pull.next_attempt
     node.gives = SIZE
     pinner.retry_now()
     wait(

@@ -8,10 +8,10 @@ from geolab import uploads
 
 from glance_geo.core import decisions
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import validation
+from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.placement import controller, exclusions
@@ -201,11 +201,11 @@ def test_p8_briefly_full_site_is_selected_again_after_backoff(monkeypatch):
     world = World(paris=100 * GIB, rennes=100 * GIB)
     placer, image = world.decider('paris'), world.create(1, GIB)
     world.follow(placer)
-    pull = {'state': ReplicaState.DOES_NOT_FIT}
+    pull = PullStatus(ReplicaState.DOES_NOT_FIT)
     for seconds in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
         for _ in range(2):  # A repeated report does not extend the backoff.
             placer.report_changed(
-                {'image': image, 'site': 'rennes', 'pull': pull}
+                Replica(image, 'rennes', 'rennes/rennes', '', pull=pull)
             )
         clock.now += seconds - 1
         world.follow(placer)

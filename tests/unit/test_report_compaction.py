@@ -2,24 +2,21 @@
 """Reports of complete replicas are compacted into replica index pages."""
 
 import contextlib
+import dataclasses
 import uuid
 
 import msgpack
 import pytest
 
-from glance_geo.core import errors, replicas, topology
-from glance_geo.core.images import replica_reports
+from glance_geo.core import errors, topology
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.records import (
-    codec,
-    replica_index,
-    report_compaction,
-    vectors,
-)
+from glance_geo.core.records import codec, replica_index, vectors
 from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.vectors import Vector
+from glance_geo.core.replicas import lookup, report_compaction
+from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
@@ -39,16 +36,9 @@ def image(number):
 
 
 def make_report(number, here=3):
-    return {
-        'image': image(number),
-        'site': 'paris',
-        'node': NODE,
-        'manifest': MANIFEST,
-        'here': here,
-        'total': 3,
-        'stored': 5000,
-        'source': 'rennes',
-    }
+    return Replica(
+        image(number), 'paris', NODE, MANIFEST, here, 3, 5000, 'rennes'
+    )
 
 
 class Node:
@@ -180,11 +170,11 @@ def test_p8_removal_is_reported_immediately(node):
     assert not node.telling.withdraw(image(2), b'another')
     node.telling.publish(make_report(3, here=1))
     reports = {
-        replica_index.image_of(entry.id): resolved_values(entry)['holding']
+        replica_index.image_of(entry.id): Replica.from_record(entry)
         for entry in node.singles
     }
-    assert replica_reports.is_empty(reports[image(1)])
-    assert reports[image(3)]['here'] == 1 and len(reports) == 2
+    assert reports[image(1)].is_empty
+    assert reports[image(3)].present_chunks == 1 and len(reports) == 2
     node.gather(everything=True)
     (page,) = node.pages
     assert len(page) == 18 and page.find_any(image(1)) is None
@@ -324,7 +314,7 @@ def test_interrupted_page_merge_loses_no_report(node, monkeypatch):
         assert {
             number
             for number in range(40)
-            if replicas.read_page(node.log, image(number), NODE).find_any(
+            if lookup.read_page(node.log, image(number), NODE).find_any(
                 image(number)
             )
         } == {*range(20, 40)}
@@ -397,7 +387,7 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
         node.telling.publish(make_report(number))
     node.gather()
     other = ReplicaReporter(node.log, 'paris/second')
-    other.publish({**make_report(1), 'node': 'paris/second'})
+    other.publish(dataclasses.replace(make_report(1), node='paris/second'))
     second = ReportCompactor(node.log, 'paris/second')
     second._round = 0
     for record in list(node.log.list('holding')):
@@ -422,12 +412,12 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
         ),
         {},
     )
-    replica_map = replicas.ReplicaMap(
+    replica_map = lookup.ReplicaMap(
         node.log, [image_info], node.log.list('holding')
     )
     assert replica_map.complete_at(image(1)) == {'paris'}
     other.withdraw(image(1))
-    replica_map = replicas.ReplicaMap(
+    replica_map = lookup.ReplicaMap(
         node.log, [image_info], node.log.list('holding')
     )
     assert replica_map.complete_at(image(1)) == frozenset()

@@ -6,13 +6,15 @@ import contextlib
 import pytest
 from geolab import uploads
 
-from glance_geo.core import decisions, errors, replicas
+from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records import fields
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
@@ -143,27 +145,29 @@ def test_p8_spread_image_survives_a_site_loss_if_others_have_all_shards():
     image_info = read_image_info(records.get('image', IMAGE))
 
     def make_report(site, kept, here=1):
-        report = {'site': site, 'manifest': MANIFEST.hex(), 'kept': kept}
-        return {**report, 'here': here, 'total': 3}
+        node = f'{site}/{site}'
+        return Replica(
+            IMAGE, site, node, MANIFEST.hex(), here, 3, shard_layout=kept
+        )
 
     now, before = layout_id(orders.AFTER, 1), layout_id(TWO, 1)
     paris = make_report('paris', now)
-    assert replicas.has_enough_shards(
+    assert lookup.has_enough_shards(
         records, image_info, [paris, make_report('nantes', now)]
     )
-    assert replicas.has_enough_shards(
+    assert lookup.has_enough_shards(
         records, image_info, [paris, make_report('nantes', None, 3)]
     )
-    assert not replicas.has_enough_shards(
+    assert not lookup.has_enough_shards(
         records, image_info, [paris, make_report('nantes', before)]
     )
-    assert not replicas.has_enough_shards(records, image_info, [paris])
+    assert not lookup.has_enough_shards(records, image_info, [paris])
     # With two replicas of each chunk, one site may be unavailable.
     (records,) = orders.decided(2, orders.SITES)
     now = layout_id(orders.SITES, 2)
     reports = [make_report('paris', now), make_report('nantes', now)]
-    assert replicas.has_enough_shards(records, image_info, reports)
-    assert not replicas.has_enough_shards(records, image_info, reports[:1])
+    assert lookup.has_enough_shards(records, image_info, reports)
+    assert not lookup.has_enough_shards(records, image_info, reports[:1])
 
 
 def test_prefetch_at_a_shard_site_fetches_the_whole_image():

@@ -18,8 +18,9 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.backend import PutResult, Term
-from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.replica_index import CompleteReplica
+from glance_geo.core.replicas import report_compaction
 from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend

@@ -9,7 +9,5 @@
 - ``image_info``: the facts about an image's data in its record
 - ``site_local_stores``: locations in stores that only one site can access
 - ``unreferenced``: finds references to data that the metadata no longer needs
-- ``replica_reports``: what a node reports about its replicas
-- ``progress``: the replication state of an image at a site
 - ``publication``: represents an image as IPFS files
 """

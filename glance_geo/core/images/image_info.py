@@ -7,7 +7,6 @@ that control its placement.
 
 import dataclasses
 from collections.abc import Iterable, Mapping
-from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
@@ -111,27 +110,6 @@ class ImageInfo:
         collision.
         """
         return min(self.names - {self.image}, default=self.image)
-
-    def matches_report(self, report: Mapping[str, Any]) -> bool:
-        """Return True if a replica report is about this image's current data.
-
-        The report must name this image, and the manifest or IPFS file of one
-        of the image's current locations.
-
-        :param report: a node's published statement of how much of an image it
-            stores
-        """
-        return report['image'] == self.image and (
-            any(
-                report['manifest'] == image_location.manifest.hex()
-                for image_location in self.locations
-            )
-            or any(
-                report.get('cid') == image_location.cid
-                and report.get('store') == image_location.store
-                for image_location in self.files
-            )
-        )
 
     @property
     def manifests(self) -> list[bytes]:
@@ -305,20 +283,3 @@ def report_id(image: str, node: str) -> str:
     :param node: name of the node
     """
     return f'{image}.{node}'
-
-
-def live_reports(records: Iterable[Record]) -> list[dict[str, Any]]:
-    """Extract the replica reports that describe stored image data.
-
-    A replica report states how much of an image one node stores. Reports whose
-    total chunk count is 0, because the replica was removed or its size is not
-    yet known, are omitted.
-
-    :param records: metadata records that each contain one report
-    """
-    reports = []
-    for record in records:
-        report = resolved_values(record).get('holding')
-        if report and report['total']:
-            reports.append(report)
-    return reports

@@ -16,8 +16,7 @@ merged.
 - ``site_properties``: image properties that are local to one site
 - ``fields``, ``validation``: the schema of records and of peer messages
 - ``limits``: size limits for user metadata
-- ``replica_index``, ``report_compaction``: read and write the pages that list
-  the complete replicas of a node
+- ``replica_index``: the pages that list the complete replicas of a node
 - ``deletion_markers``, ``field_gc``: garbage collection of tombstones
 - ``sibling_pruning``: shrinks records that grew too large by merging
 - ``lifetimes``: expiry of tasks

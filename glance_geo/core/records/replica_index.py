@@ -102,17 +102,15 @@ def image_hash(image: str) -> bytes:
     return _hash(image)[:_IMAGE_BYTES]
 
 
-def data_id_of(report: Mapping[str, Any]) -> str:
+def data_id(
+    manifest: str = '', cid: str | None = None, store: str | None = None
+) -> str:
     """Return a string that identifies the data of a node's replica.
 
-    This is the store name and CID for a file in IPFS, and the manifest ID
-    otherwise.
-
-    :param report: the status that the node published for the replica
+    This is the store name and CID for a file in IPFS, and the manifest's hash
+    in hexadecimal otherwise.
     """
-    if report.get('cid'):
-        return f'{report.get("store")} {report["cid"]}'
-    return str(report['manifest'])
+    return f'{store} {cid}' if cid else manifest
 
 
 def page_id(owner: str, prefix: str) -> str:

@@ -13,13 +13,13 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
 from glance_geo.core.records.quarantine import (
     REFUSED,
     TAKEN_OUT,
     QuarantineEntry,
 )
+from glance_geo.core.user_messages import shorten
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import LocalStateStore, unpack, wall_ms
 

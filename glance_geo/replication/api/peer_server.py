@@ -20,13 +20,13 @@ import webob.exc
 
 from glance_geo import logs
 from glance_geo.core import errors, topology
-from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, stability_rounds, validation
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address, node_name
+from glance_geo.core.user_messages import shorten
 from glance_geo.replication.api import messages
 from glance_geo.replication.api.chunk_handlers import ChunkHandlers
 from glance_geo.replication.api.throttled_response import ResponseThrottle

@@ -25,6 +25,7 @@ from glance_geo.core import errors, overlay, topology
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import Address
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
@@ -47,8 +48,7 @@ def vouched_sites(record: Record) -> Iterable[str]:
 
     These are the site's configured peers and the sites that it invited.
     """
-    peers = (resolved_values(record).get('site') or {}).get('peers') or ()
-    return {*peers, *invited_by(record)}
+    return {*SiteInfo.from_record(record).peers, *invited_by(record)}
 
 
 def invited_by(record: Record | None) -> Iterable[str]:
@@ -87,9 +87,7 @@ def address_of(record: Record) -> Address | None:
     """Return the address advertised in a site record, or None if there is
     none.
     """
-    return topology.parse_address(
-        (resolved_values(record).get('site') or {}).get('address')
-    )
+    return topology.parse_address(SiteInfo.from_record(record).address)
 
 
 def trusted_sites(

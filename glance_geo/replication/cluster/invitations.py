@@ -13,7 +13,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.replication.cluster import admission
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
@@ -43,7 +43,7 @@ def check_new(records: SiteRecords, site: str) -> None:
             f'the name {site} belongs to a retired site: use another name, '
             f'or readmit that site with "glance-geo site admit {site}"'
         )
-    if resolved_values(record).get('site'):
+    if SiteInfo.from_record(record).is_published:
         raise errors.PeerRefused(
             f'site {site} already exists: use another name'
         )

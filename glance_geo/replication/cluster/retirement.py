@@ -9,18 +9,19 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import live_reports, read_image_info
-from glance_geo.core.images.replica_reports import as_removed, shorten
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
-from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import (
+from glance_geo.core.replicas.lookup import (
     ReplicaMap,
     has_enough_shards,
+    live_reports,
     read_reports,
 )
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import pruned_key
+from glance_geo.core.user_messages import shorten
 from glance_geo.replication.sync.membership import nodes_at, retired
 
 # Maximum number of images listed in an error message.
@@ -241,7 +242,10 @@ def _is_held_by(record: Record, of: str, name: str) -> bool:
     """Return True if a record reports replicas of the given site or node."""
     page = replica_index.read_page(record)
     if page is None:
-        return any(report[of] == name for report in live_reports([record]))
+        return any(
+            (report.site if of == 'site' else report.node) == name
+            for report in live_reports([record])
+        )
     if of == 'site':
         return replica_index.site_of(page.owner) == name
     return page.owner.removesuffix(replica_index.IPFS_SUFFIX) == name
@@ -253,7 +257,7 @@ def _ended(present: Record | None) -> dict[str, Any] | None:
     """
     if replica_index.read_page(present) is not None:
         return {replica_index.FIELD: None}
-    report = resolved_values(present).get('holding') if present else None
-    if not report or not report['total']:
+    report = Replica.from_record(present)
+    if not report or not report.total_chunks:
         return None
-    return {'holding': as_removed(report)}
+    return {'holding': report.as_removed().to_document()}

@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import capacity
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import admission
 from glance_geo.replication.sync import membership
@@ -27,16 +27,6 @@ def release() -> str | None:
         return metadata.version('glance_geo')
     except metadata.PackageNotFoundError:
         return None
-
-
-def _free(record: Record | None) -> int | None:
-    """Return the free space in bytes that a site record advertises, or
-    None.
-    """
-    advertised = (
-        {} if record is None else resolved_values(record).get('site') or {}
-    )
-    return advertised.get('free')
 
 
 class SiteRecordPublisher:
@@ -95,24 +85,25 @@ class SiteRecordPublisher:
         named = admission.peers_to_list(
             self._site, self.peers, self._records.list('site')
         )
-        present = {
-            'name': self._site,
-            'node': self._node,
-            'reads': codec.VERSION,
-            'pages': True,
-            'peers': sorted({*named, *invited}),
-            **({} if self.release is None else {'release': self.release}),
-            **({} if address is None else {'address': str(address)}),
-            **({'zone': self.zone} if self.zone else {}),
-            'free': capacity.advertised_free_space(self.free(), _free(stated)),
-            **({'nodes': nodes} if len(nodes) > 1 else {}),
-        }
+        present = SiteInfo(
+            name=self._site,
+            node=self._node,
+            record_version=codec.VERSION,
+            reads_index_pages=True,
+            peers=tuple(sorted({*named, *invited})),
+            release=self.release,
+            address=None if address is None else str(address),
+            zone=self.zone,
+            free_bytes=capacity.advertised_free_space(
+                self.free(), SiteInfo.from_record(stated).free_bytes
+            ),
+            nodes=nodes if len(nodes) > 1 else {},
+        )
 
         def change(record: Record | None) -> Mapping[str, Any] | None:
-            is_current = (
-                record and resolved_values(record).get('site') == present
-            )
-            return None if is_current else {'site': present}
+            if SiteInfo.from_record(record) == present:
+                return None
+            return {'site': present.to_document()}
 
         if change(stated):
             recorded_addresses = {

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo import logs
-from glance_geo.core.images.replica_reports import shorten
+from glance_geo.core.user_messages import shorten
 from glance_geo.replication.monitoring.catalogue import View
 from glance_geo.replication.rpc.wsgi import Live
 from glance_geo.replication.runtime.worker import Worker

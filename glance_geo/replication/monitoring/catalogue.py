@@ -15,6 +15,7 @@ from glance_geo.core.records import collisions, image_fields, validation
 from glance_geo.core.records.limits import display_name
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
+from glance_geo.core.replicas.model import Replica
 
 PAGE = 20
 """Number of images on one page of the status page."""
@@ -73,9 +74,9 @@ class Catalogue:
         if self.lists_images and record.kind == 'image':
             self._note_image(record)
         if self.lists_images and record.kind == 'holding':
-            report = resolved_values(record).get('holding') or {}
-            if report.get('pull'):
-                self._note_transfer(report['image'])
+            report = Replica.from_record(record)
+            if report and report.pull:
+                self._note_transfer(report.image)
 
     def invalid(self) -> dict[str, str]:
         """Return {key: reason} for up to 100 stored records that fail

@@ -9,14 +9,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import PULL_STATES, ReplicaState
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    is_complete_replica,
-    is_healthy,
-)
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts
+from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync.peer_sync import PeerSync
@@ -37,20 +32,6 @@ class Event(NamedTuple):
     type: str
     image: str | None
     site: str | None
-
-
-def _state(report: ReplicaReport) -> ReplicaState:
-    if is_healthy(report):
-        return (
-            ReplicaState.COMPLETE
-            if is_complete_replica(report)
-            else ReplicaState.SHARD
-        )
-    pull_state = (report.get('pull') or {}).get('state')
-    idle_state = ReplicaState.PARTIAL if report['here'] else ReplicaState.NONE
-    return next(
-        (state for state in PULL_STATES if state == pull_state), idle_state
-    )
 
 
 class Events(ImageController):
@@ -95,15 +76,13 @@ class Events(ImageController):
                 None,
             )
 
-    def report_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: Replica | None) -> None:
         if not report or not self._is_live():
             return
-        state = _state(report)
-        if self._differs((report['image'], report['node']), state):
+        state = report.state
+        if self._differs((report.image, report.node), state):
             self._add(
-                f'replica.{state.name.lower()}',
-                report['image'],
-                report['site'],
+                f'replica.{state.name.lower()}', report.image, report.site
             )
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:

@@ -9,7 +9,7 @@ import webob.dec
 
 from glance_geo.core import errors, health
 from glance_geo.core.health import Readiness
-from glance_geo.core.images.replica_reports import shorten
+from glance_geo.core.user_messages import shorten
 
 _REASONS = 20
 _REASON_LENGTH = 300

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.replication.monitoring import healthz, metrics, overview
 from glance_geo.replication.monitoring.board import Board
@@ -38,7 +38,7 @@ class Monitor:
         site: str,
         records: SiteRecords,
         status: Callable[[], dict[str, Any]],
-        live: Callable[[str], Iterable[ReplicaReport]],
+        live: Callable[[str], Iterable[Replica]],
     ):
         self._site = site
         self._records = records

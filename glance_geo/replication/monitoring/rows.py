@@ -12,13 +12,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import PULL_STATES, ReplicaState
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
+from glance_geo.core.replicas.model import PULL_STATES, Replica, ReplicaState
 from glance_geo.core.topology import NodeName, incarnation_site
 from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue
 from glance_geo.replication.replicas import replica_status
@@ -82,7 +81,7 @@ class Rows:
         self,
         records: SiteRecords,
         catalogue: Catalogue,
-        live: Callable[[str], Iterable[ReplicaReport]],
+        live: Callable[[str], Iterable[Replica]],
     ):
         self._records = records
         self._catalogue = catalogue

@@ -24,7 +24,6 @@ from typing import Any, NamedTuple
 from glance_geo import logs
 from glance_geo.core import coordinates, decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.planner import (
     Plan,
@@ -34,7 +33,8 @@ from glance_geo.core.placement.planner import (
 )
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.model import Replica
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.placement.exclusions import ExclusionList
 from glance_geo.replication.placement.planner_input import PlannerInput
@@ -153,19 +153,17 @@ class PlacementController(ImageController):
         self.dead_sites = dead_sites
         self._replan_all()
 
-    def report_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: Replica | None) -> None:
         """Choose an image's sites again if a node has no space for it.
 
         :param report: a node's new or changed report on its replica of the
             image; None (a removed report) is ignored
         """
-        image = (report or {}).get('image')
-        if (
-            report
-            and image in self._homes
-            and self._exclusions.record_report(report)
-        ):
-            self._replan(report['image'])
+        if report is None:
+            return
+        image = report.image
+        if image in self._homes and self._exclusions.record_report(report):
+            self._replan(report.image)
 
     def exclude_site(self, image: str, site: str) -> None:
         """Exclude a site that failed to replicate an image, and replan the
@@ -400,7 +398,7 @@ class PlacementController(ImageController):
 
         A site that has not reported its free space is given no replicas.
         """
-        free = (resolved_values(record).get('site') or {}).get('free') or 0
+        free = SiteInfo.from_record(record).free_bytes or 0
         last_free, planned = self._planned.get(record.id, (free, {}))
         if last_free != free:
             planned = {}  # the new report includes the reserved space

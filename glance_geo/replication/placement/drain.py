@@ -24,14 +24,14 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images import progress
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
-from glance_geo.core.replicas import read_reports
+from glance_geo.core.replicas import progress
+from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.cluster import retirement
@@ -315,7 +315,7 @@ class DrainController:
                     itertools.product(image_info.names, image_info.manifests)
                 )
                 or any(
-                    report['total']
+                    report.total_chunks
                     for report in self._read_reports(image_info, local_nodes)
                 )
             ):
@@ -431,7 +431,7 @@ class DrainController:
 
     def _read_reports(
         self, image_info: ImageInfo, nodes: Iterable[NodeName]
-    ) -> list[ReplicaReport]:
+    ) -> list[Replica]:
         """Return the replica reports of the given nodes for an image.
 
         A report without data is included if it describes a pull.
@@ -439,13 +439,13 @@ class DrainController:
         return [
             timed.report
             for timed in read_reports(self._records, image_info, nodes)
-            if timed.report['total'] or timed.report.get('pull')
+            if timed.report.total_chunks or timed.report.pull
         ]
 
     def _remaining_bytes(
         self,
         image_info: ImageInfo,
-        reports: Iterable[ReplicaReport],
+        reports: Iterable[Replica],
         staying: Collection[str],
     ) -> int:
         """Return the bytes that the most complete non-draining site lacks."""
@@ -458,14 +458,10 @@ class DrainController:
         return size - max(
             (
                 progress.compute_progress(
-                    size,
-                    placement.at(report['site']),
-                    image_info.ready,
-                    report,
+                    size, placement.at(report.site), image_info.ready, report
                 ).present_bytes
                 for report in reports
-                if report['site'] in staying
-                and image_info.matches_report(report)
+                if report.site in staying and report.describes(image_info)
             ),
             default=0,
         )

@@ -11,8 +11,7 @@ import threading
 import time
 from typing import NamedTuple
 
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import ReplicaReport
+from glance_geo.core.replicas.model import Replica, ReplicaState
 
 # How long a site is excluded for an image that did not fit. A disk may be full
 # only briefly, so the period starts short and doubles each time.
@@ -43,7 +42,7 @@ class ExclusionList:
         # Site -> monotonic time until which it is assigned no new images.
         self._excluded_until: dict[str, float] = {}
 
-    def record_report(self, report: ReplicaReport) -> bool:
+    def record_report(self, report: Replica) -> bool:
         """Stop choosing a site for an image if it reports a lack of space.
 
         The exclusion lasts 30 seconds and doubles with each recurrence, up to
@@ -52,20 +51,20 @@ class ExclusionList:
         :param report: a node's report on its replica of the image
         :returns: True if the report says that a required image does not fit
         """
-        pull = report.get('pull') or {}
-        if pull.get('state') != ReplicaState.DOES_NOT_FIT or pull.get('fill'):
+        pull = report.pull
+        if not pull or pull.state != ReplicaState.DOES_NOT_FIT or pull.fill:
             return False
         with self._lock:
-            sites = self._by_image.setdefault(report['image'], {})
+            sites = self._by_image.setdefault(report.image, {})
             last, now = (
-                sites.get(report['site'], _Exclusion()),
+                sites.get(report.site, _Exclusion()),
                 time.monotonic(),
             )
             if last.expires_at <= now:
                 seconds = min(
                     2 * last.seconds or _UNFIT_SECONDS, _UNFIT_MAX_SECONDS
                 )
-                sites[report['site']] = _Exclusion(now + seconds, seconds)
+                sites[report.site] = _Exclusion(now + seconds, seconds)
         return True
 
     def exclude_site(self, image: str, site: str) -> None:

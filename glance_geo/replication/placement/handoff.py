@@ -21,13 +21,6 @@ from typing import NoReturn
 
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    fill_mode,
-    is_complete_replica,
-    is_healthy,
-)
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement.replica_set import ReplicaSet
@@ -35,6 +28,7 @@ from glance_geo.core.records.resolution import (
     UPLOADING_STATUSES,
     resolved_values,
 )
+from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.replication.replicas.leases import LeaseRequest
 from glance_geo.replication.replicas.shards import read_shard_set
 from glance_geo.replication.sync import home
@@ -116,7 +110,7 @@ class ImageHandoff:
     def hand_off(
         self,
         image_info: ImageInfo,
-        reports: Sequence[ReplicaReport],
+        reports: Sequence[Replica],
         members: Set[str],
     ) -> list[LeaseRequest]:
         """Check that an image is stored at other sites, or start moving it
@@ -143,17 +137,17 @@ class ImageHandoff:
         others = [
             report
             for report in reports
-            if report['site'] in members and image_info.matches_report(report)
+            if report.site in members and report.describes(image_info)
         ]
-        complete = [report for report in others if is_complete_replica(report)]
+        complete = [report for report in others if report.is_complete]
         lease_requests = []
         for manifest in image_info.manifests:
             if not self._is_complete_locally(image_info, manifest, reports):
                 continue
             nodes = frozenset(
-                report['node']
+                report.node
                 for report in complete
-                if report['manifest'] == manifest.hex()
+                if report.manifest == manifest.hex()
             )
             if not nodes:
                 self._assign_target(image_info, others, members)
@@ -176,10 +170,9 @@ class ImageHandoff:
             )
         if self._site not in (
             complete_sites := {
-                report['site']
+                report.site
                 for report in reports
-                if image_info.matches_report(report)
-                and is_complete_replica(report)
+                if report.describes(image_info) and report.is_complete
             }
         ):
             if complete_sites:
@@ -194,7 +187,7 @@ class ImageHandoff:
         required = Placement(
             self._records, image_info, include_prefetch=False
         ).required_at(members)
-        if not required.intersection(report['site'] for report in complete):
+        if not required.intersection(report.site for report in complete):
             self._assign_target(image_info, others, members)
         return lease_requests
 
@@ -202,7 +195,7 @@ class ImageHandoff:
         self,
         image_info: ImageInfo,
         shard_set: ReplicaSet,
-        reports: Sequence[ReplicaReport],
+        reports: Sequence[Replica],
     ) -> None:
         """Check that other sites store and have leased all shards of an image.
 
@@ -213,7 +206,7 @@ class ImageHandoff:
             raise HandoffPending(
                 'waiting for the shards to be assigned to other sites'
             )
-        have = {report['site'] for report in reports if is_healthy(report)}
+        have = {report.site for report in reports if report.is_healthy}
         if receiving := sorted({*shard_set.sites} - have):
             raise HandoffPending(
                 f'shards are being replicated to {", ".join(receiving)}'
@@ -229,7 +222,7 @@ class ImageHandoff:
         self,
         image_info: ImageInfo,
         manifest: bytes,
-        reports: Iterable[ReplicaReport],
+        reports: Iterable[Replica],
     ) -> bool:
         """Return True if any node of this site has a complete replica."""
         stored_id = self._store.find_image_id(image_info.names, manifest)
@@ -241,9 +234,9 @@ class ImageHandoff:
             if present == total > 0:
                 return True
         return any(
-            report['site'] == self._site
-            and report['manifest'] == manifest.hex()
-            and is_complete_replica(report)
+            report.site == self._site
+            and report.manifest == manifest.hex()
+            and report.is_complete
             for report in reports
         )
 
@@ -281,7 +274,7 @@ class ImageHandoff:
     def _assign_target(
         self,
         image_info: ImageInfo,
-        others: Sequence[ReplicaReport],
+        others: Sequence[Replica],
         members: Set[str],
     ) -> NoReturn:
         """Make another site pull an image that only this site has. Always
@@ -334,7 +327,7 @@ class ImageHandoff:
         raise HandoffPending(f'being replicated to site {target}')
 
     def _full_sites(
-        self, image: str, others: Sequence[ReplicaReport], required: Set[str]
+        self, image: str, others: Sequence[Replica], required: Set[str]
     ) -> set[str]:
         """Return the sites that have no space for an image.
 
@@ -343,11 +336,10 @@ class ImageHandoff:
         """
         now = time.monotonic()
         reported_full = {
-            report['site']
+            report.site
             for report in others
-            if (report.get('pull') or {}).get('state')
-            == ReplicaState.DOES_NOT_FIT
-            and not fill_mode(report)  # a required pull could evict
+            if report.pull_state == ReplicaState.DOES_NOT_FIT
+            and not report.fill_mode  # a required pull could evict
         }
         until = self._full.setdefault(image, {})
         until.update(dict.fromkeys(reported_full, now + _FULL_SECONDS))

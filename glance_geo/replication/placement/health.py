@@ -19,9 +19,9 @@ from typing import Any
 
 from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement import policy
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
 from glance_geo.replication.placement.under_replication import (
     Nodes,
@@ -107,10 +107,9 @@ class ReplicaHealthMonitor(ImageController):
             self._watched.pop(image_info.image, None)
             self._missing.pop(image_info.image, None)
 
-    def report_changed(self, report: ReplicaReport | None) -> None:
-        image = (report or {}).get('image')
-        if image in self._watched:
-            self._due[str(image)] = None
+    def report_changed(self, report: Replica | None) -> None:
+        if report and report.image in self._watched:
+            self._due[report.image] = None
 
     # -- worker -----------------------------------------------------------
     def _run(self) -> float:

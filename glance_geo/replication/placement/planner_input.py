@@ -4,13 +4,13 @@
 import dataclasses
 from collections.abc import Collection, Iterable
 
-from glance_geo.core import decisions, replicas
+from glance_geo.core import decisions
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement.planner import PlannerImage
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas import lookup
 from glance_geo.replication.sync import membership
 
 
@@ -72,16 +72,16 @@ class PlannerInput:
         assert self._image is not None
         complete = [
             timed.report
-            for timed in replicas.read_reports(
+            for timed in lookup.read_reports(
                 records, self.image_info, membership.nodes_at(sites)
             )
-            if is_complete_replica(timed.report)
+            if timed.report.is_complete
         ]
         return dataclasses.replace(
             self._image,
             # Use the logical size until a complete replica exists.
-            size=max((report['stored'] for report in complete), default=0)
+            size=max((report.stored_bytes for report in complete), default=0)
             or self._image.size,
             complete_at=self._image.complete_at
-            | {report['site'] for report in complete},
+            | {report.site for report in complete},
         )

@@ -9,18 +9,15 @@ import dataclasses
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
-from glance_geo.core import replicas, units
+from glance_geo.core import units
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    is_healthy,
-    shorten,
-)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
 from glance_geo.core.topology import NodeName
+from glance_geo.core.user_messages import shorten
 
 # Maximum number of sites named in one reason.
 _MAX_NAMED_SITES = 5
@@ -129,10 +126,9 @@ def find_under_replication(
         ),
         '; '.join(reasons),
         {
-            site: reports[site].report['here'] if site in reports else 0
+            site: reports[site].report.present_chunks if site in reports else 0
             for site in lacking
-            if _pull(reports.get(site)).get('state')
-            != ReplicaState.DOES_NOT_FIT
+            if _pull(reports.get(site)).state != ReplicaState.DOES_NOT_FIT
         },
     )
 
@@ -142,57 +138,57 @@ def _best_reports(
     image_info: ImageInfo,
     nodes: Nodes,
     sites: Iterable[str],
-) -> dict[str, replicas.TimedReport]:
+) -> dict[str, lookup.TimedReport]:
     """Return site -> the report of its node with the most complete replica."""
-    best: dict[str, replicas.TimedReport] = {}
-    for timed in replicas.read_reports(
+    best: dict[str, lookup.TimedReport] = {}
+    for timed in lookup.read_reports(
         records, image_info, [node for site in sites for node in nodes[site]]
     ):
-        site = timed.report['site']
+        site = timed.report.site
         if site not in best or _rank(best[site].report) < _rank(timed.report):
             best[site] = timed
     return best
 
 
-def _rank(report: ReplicaReport) -> tuple[bool, int]:
-    return is_healthy(report), report['here']
+def _rank(report: Replica) -> tuple[bool, int]:
+    return report.is_healthy, report.present_chunks
 
 
 def _healthy_sites(
-    reports: Mapping[str, replicas.TimedReport], dead_sites: Collection[str]
+    reports: Mapping[str, lookup.TimedReport], dead_sites: Collection[str]
 ) -> set[str]:
     return {
         site
         for site, timed in reports.items()
-        if is_healthy(timed.report) and site not in dead_sites
+        if timed.report.is_healthy and site not in dead_sites
     }
 
 
-def _pull(timed: replicas.TimedReport | None) -> Mapping[str, Any]:
-    """Return the pull state in a report, or an empty mapping."""
-    return (timed and timed.report.get('pull')) or {}
+def _pull(timed: lookup.TimedReport | None) -> PullStatus:
+    """Return the download in a report; an unreported one is waiting."""
+    return (timed and timed.report.pull) or PullStatus(ReplicaState.WAITING)
 
 
 def _reason(
-    timed: replicas.TimedReport | None, dead_seconds: float | None
+    timed: lookup.TimedReport | None, dead_seconds: float | None
 ) -> str:
     """Return a short reason why a site has no healthy replica."""
     if dead_seconds is not None:
         return 'site is dead'
     pull = _pull(timed)
-    state = str(pull.get('state') or 'waiting')
-    error = pull.get('error')
+    state = str(pull.state)
+    error = pull.error
     return shorten(f'{state} ({error})' if error else state)
 
 
 def _since(
-    timed: replicas.TimedReport | None, dead_seconds: float | None, now: int
+    timed: lookup.TimedReport | None, dead_seconds: float | None, now: int
 ) -> int:
     """Return since when a site has lacked a healthy replica (Unix
     microseconds).
     """
     if dead_seconds is not None:
         return now - int(dead_seconds * 1_000_000)
-    since = _pull(timed).get('since') or now
+    since = _pull(timed).since or now
     # The reporting node's clock may be wrong.
     return int(since) if 0 < since < now else now

@@ -8,11 +8,10 @@ sites receive.
 import dataclasses
 import threading
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
 
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import shorten
+from glance_geo.core.replicas.model import PullStatus, ReplicaState
+from glance_geo.core.user_messages import shorten
 
 NextTry = Callable[[str], tuple[float, float] | None]
 """Returns (seconds until an image's next retry, backoff delay in seconds), or
@@ -132,28 +131,23 @@ class PullAttempts:
                 for image, attempt in self._open.items()
             }
 
-    def report_fields(self, image: str) -> Mapping[str, Any] | None:
-        """Describe an image's unfinished download for reporting to other
-        sites.
+    def report_fields(self, image: str) -> PullStatus | None:
+        """Describe an image's unfinished download for a replica report.
 
-        :returns: the download state, last error and next retry time, which
-            form the ``pull`` field of this node's replica report; None if the
-            image has no unfinished download
+        :returns: None if the image has no unfinished download
         """
         with self._lock:
             attempt = self._open.get(image)
             if attempt is None:
                 return None
-            fields: dict[str, Any] = {
-                'state': str(attempt.state),
-                'since': attempt.since,
-            }
-            if attempt.brief is not None:
-                fields['error'] = attempt.brief
-            if attempt.fill is not None:
-                fields['fill'] = attempt.fill
+            pull = PullStatus(
+                attempt.state, attempt.since, attempt.brief, fill=attempt.fill
+            )
         retry = self._next_try(image)
-        if retry is not None:
-            fields['next'] = _now() + int(retry[0] * 1_000_000)
-            fields['pause'] = max(1, round(retry[1]))
-        return fields
+        if retry is None:
+            return pull
+        return dataclasses.replace(
+            pull,
+            next_attempt=_now() + int(retry[0] * 1_000_000),
+            retry_seconds=max(1, round(retry[1])),
+        )

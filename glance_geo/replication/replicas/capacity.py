@@ -10,11 +10,10 @@ import time
 from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.manifest import Coverage
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.capacity import Capacity, stored_size
-from glance_geo.core.replicas import read_reports
+from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.replication.sync import membership
 
 # Interval between estimates of reclaimable space. The evictable bytes change
@@ -117,12 +116,12 @@ class CapacityChecker:
         )
         return next(
             (
-                int(timed.report['stored'])
+                int(timed.report.stored_bytes)
                 for timed in read_reports(
                     self._records, image_info, membership.nodes_at(sites)
                 )
-                if timed.report['manifest'] == manifest.hex()
-                and is_complete_replica(timed.report)
+                if timed.report.manifest == manifest.hex()
+                and timed.report.is_complete
             ),
             None,
         )

@@ -14,10 +14,10 @@ from typing import Any
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, chunk_project
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.replicas.capacity import CapacityChecker
 from glance_geo.replication.replicas.chunk_counts import ChunkCountCache
 from glance_geo.replication.replicas.eviction import Evictor
@@ -208,7 +208,7 @@ class ChunkBackend(ImageController):
         return {'stored': stored}
 
     # -- change notifications ---------------------------------------------
-    def report_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: Replica | None) -> None:
         self.puller.report_changed(report)
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:

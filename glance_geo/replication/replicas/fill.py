@@ -21,9 +21,9 @@ from glance_geo.core.images.image_info import (
     find_by_manifest,
     read_image_info,
 )
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.capacity import CapacityChecker

@@ -6,9 +6,9 @@ chunks is flagged as damaged, until it is repaired or no longer needed.
 """
 
 import contextlib
+import dataclasses
 import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import Any
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
@@ -17,12 +17,13 @@ from glance_geo.core.images.image_info import (
     read_image_info,
 )
 from glance_geo.core.images.manifest import NAME_BYTES
-from glance_geo.core.images.replica_reports import is_empty
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas.model import Replica
+from glance_geo.core.topology import NodeName
 from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.chunk_counts import (
     ChunkCountCache,
@@ -117,7 +118,7 @@ class ReplicaInventory:
             self._store.find_image_id(image_info.names, manifest) is not None
         )
 
-    def current_reports(self, image: str) -> list[dict[str, Any]]:
+    def current_reports(self, image: str) -> list[Replica]:
         """Describe how much of an image this node stores right now.
 
         :returns: one report of chunk counts and download state for each
@@ -141,25 +142,22 @@ class ReplicaInventory:
 
     def _build_report(
         self, image_info: ImageInfo, manifest: bytes, tally: ChunkTally
-    ) -> dict[str, Any]:
+    ) -> Replica:
         """Build the report for one local replica."""
         present, total, stored = tally
-        report: dict[str, Any] = {
-            'image': image_info.image,
-            'site': self._site,
-            'node': self._node,
-            'manifest': manifest.hex(),
-            'here': present,
-            'total': total,
-            'stored': stored,
-        }
-        if present and manifest in self._sources:
-            report['source'] = self._sources[manifest]
-        if total and present == total:
+        report = Replica(
+            image_info.image,
+            self._site,
+            NodeName(self._node),
+            manifest.hex(),
+            present,
+            total,
+            stored,
+            self._sources.get(manifest) if present else None,
+        )
+        if report.is_complete:
             return report
         shard = self._complete_shard(image_info, manifest, tally)
-        if shard is not None:
-            report['kept'] = layout_id(shard.sites, shard.replicas)
         pull = next(
             filter(
                 None,
@@ -170,11 +168,18 @@ class ReplicaInventory:
             ),
             None,
         )
-        return {
-            **report,
-            'data': self._counts.present_bytes(image_info.names, manifest),
-            **({} if pull is None else {'pull': pull}),
-        }
+        return dataclasses.replace(
+            report,
+            present_bytes=self._counts.present_bytes(
+                image_info.names, manifest
+            ),
+            pull=pull,
+            shard_layout=(
+                None
+                if shard is None
+                else layout_id(shard.sites, shard.replicas)
+            ),
+        )
 
     def has_complete_shard(
         self, image_info: ImageInfo, manifest: bytes
@@ -250,14 +255,14 @@ class ReplicaInventory:
             image_info.names, manifest
         )
         report = self._build_report(image_info, manifest, tally)
-        if is_empty(report):
+        if report.is_empty:
             self.withdraw(image_info.image, manifest)
         else:
             self._reporter.publish(report)
         if not is_stored:
             return False
         self._changed(image_info.image)
-        if total and present == total or report.get('kept'):
+        if report.is_healthy:
             self._damaged.pop((image_info.image, manifest), None)
             return present == total or self.has_complete_shard(
                 image_info, manifest

@@ -11,6 +11,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.replicas.attempts import PullAttempt
 from glance_geo.replication.replicas.pins import PinBackend
@@ -175,7 +176,7 @@ class IPFSBackend:
         """Return image ID -> state of its unfinished IPFS pin."""
         return {} if self._pins is None else self._pins.attempts.states()
 
-    def current_reports(self, image: str) -> list[dict[str, Any]]:
+    def current_reports(self, image: str) -> list[Replica]:
         """Describe the progress of pinning an image in IPFS at this site.
 
         :returns: a list with one report of the replica's state and the pin

@@ -13,15 +13,13 @@ from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from glance_geo import logs
-from glance_geo.core import errors, replicas
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    is_complete_replica,
-)
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.work_queue import WorkQueue
@@ -106,14 +104,14 @@ class Materializer(ImageController):
             self._pending.add(image_info.image)
             self._queue.put_if_absent(image_info.image, None)
 
-    def report_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: Replica | None) -> None:
         if (
             report
-            and report['image'] in self._pending
-            and report['site'] == self._site
-            and is_complete_replica(report)
+            and report.image in self._pending
+            and report.site == self._site
+            and report.is_complete
         ):
-            self._queue.put(report['image'], None)
+            self._queue.put(report.image, None)
 
     # -- worker -----------------------------------------------------------
     def _target_store(self, image_info: ImageInfo) -> str | None:
@@ -150,10 +148,8 @@ class Materializer(ImageController):
         site = self._records.get('site', self._site)
         nodes = membership.nodes_at([site] if site else [])
         return any(
-            is_complete_replica(timed.report)
-            for timed in replicas.read_reports(
-                self._records, image_info, nodes
-            )
+            timed.report.is_complete
+            for timed in lookup.read_reports(self._records, image_info, nodes)
         )
 
     def _work(self, image: str, _: None) -> bool:

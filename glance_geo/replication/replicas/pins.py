@@ -22,15 +22,14 @@ from glance_geo.core.images.image_info import (
     report_id,
 )
 from glance_geo.core.images.location import IPFSLocation
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import is_complete_replica
 from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.core.interfaces.pins import FilePins, PinReference
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import IPFS_SUFFIX
-from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import read_reports
+from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.topology import NodeName
 from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.release import has_only_deletion_marker
 from glance_geo.replication.replicas.reporter import ReplicaReporter
@@ -293,8 +292,7 @@ class PinBackend(ImageController):
             self._records.get('site', image_info.home), image_info.home
         )
         return any(
-            timed.report.get('cid') == cid
-            and is_complete_replica(timed.report)
+            timed.report.cid == cid and timed.report.is_complete
             for timed in read_reports(self._records, image_info, nodes)
         )
 
@@ -307,29 +305,30 @@ class PinBackend(ImageController):
         :param complete: False while the file is still being downloaded
         """
         blocks = 0 if size is None else max(1, -(-size // _BLOCK))
-        report = {
-            'image': image,
-            'site': self._site,
-            'node': self._node,
-            'store': self.store,
-            'manifest': '',
-            'cid': cid,
-            'here': blocks,
-            'total': blocks,
-            'stored': size or 0,
-        }
+        report = Replica(
+            image,
+            self._site,
+            NodeName(self._node),
+            manifest='',
+            present_chunks=blocks,
+            total_chunks=blocks,
+            stored_bytes=size or 0,
+            cid=cid,
+            store=self.store,
+        )
         if not complete:
             current_cid, received = self._received
             received = received if current_cid == cid else 0
-            report |= {
-                'here': min(received // _BLOCK, blocks - 1),
-                'stored': received,
-                'data': received,
-                'pull': self.attempts.report_fields(image),
-            }
+            report = dataclasses.replace(
+                report,
+                present_chunks=min(received // _BLOCK, blocks - 1),
+                stored_bytes=received,
+                present_bytes=received,
+                pull=self.attempts.report_fields(image),
+            )
         self._reporter.publish(report)
 
-    def current_reports(self, image: str) -> list[dict[str, Any]]:
+    def current_reports(self, image: str) -> list[Replica]:
         """Describe the progress of pinning an image in IPFS at this site.
 
         :returns: a list with one report of the replica's state and the pin
@@ -338,12 +337,12 @@ class PinBackend(ImageController):
         record = self._records.get(
             'holding', report_id(image, self._node) + IPFS_SUFFIX
         )
-        stored_report = (
-            None if record is None else resolved_values(record).get('holding')
-        )
+        stored_report = Replica.from_record(record)
         pull = self.attempts.report_fields(image)
         return (
-            [{**stored_report, 'pull': pull}] if stored_report and pull else []
+            [dataclasses.replace(stored_report, pull=pull)]
+            if stored_report and pull
+            else []
         )
 
     # -- maintenance ------------------------------------------------------

@@ -4,6 +4,7 @@ commands.
 """
 
 import collections
+import dataclasses
 import heapq
 import itertools
 import time
@@ -11,12 +12,12 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import decisions
-from glance_geo.core.images import progress
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas import progress
+from glance_geo.core.replicas.model import PULL_STATES, Replica, ReplicaState
 from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.replication.replicas.attempts import PullAttempt
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
@@ -53,12 +54,12 @@ class LocalProgress:
         self.deadlines: Callable[[], Mapping[str, int]] = dict
         self._speed = 0
 
-    def current_reports(self, image: str) -> list[dict[str, Any]]:
+    def current_reports(self, image: str) -> list[Replica]:
         """Describe how much of an image this node stores or has downloaded.
 
         :returns: a report for each replica in the chunk store, and for an
             unfinished IPFS pin. Those of the chunk store include live transfer
-            statistics under the key ``movement``.
+            statistics.
         """
         return [
             *map(
@@ -67,9 +68,9 @@ class LocalProgress:
             *self._ipfs.current_reports(image),
         ]
 
-    def _with_stats(self, report: dict[str, Any]) -> dict[str, Any]:
-        stats = self._tracker.get_stats(bytes.fromhex(report['manifest']))
-        return {**report, 'movement': (stats or TransferStats())._asdict()}
+    def _with_stats(self, report: Replica) -> Replica:
+        stats = self._tracker.get_stats(bytes.fromhex(report.manifest))
+        return dataclasses.replace(report, stats=stats or TransferStats())
 
     def status(self) -> dict[str, Any]:
         """Return the download section of the agent status.
@@ -89,10 +90,7 @@ class LocalProgress:
         states[str(ReplicaState.WAITING)] += self._chunks.puller.queued
         before = time.time_ns() // 1000 - _LONG_SECONDS * 1_000_000
         return {
-            'pulls': {
-                str(state): states[str(state)]
-                for state in progress.PULL_STATES
-            },
+            'pulls': {str(state): states[str(state)] for state in PULL_STATES},
             'pulls_failing': sum(
                 attempt.state is ReplicaState.FAILED and attempt.since < before
                 for attempt in attempts.values()
@@ -170,7 +168,7 @@ class LocalProgress:
                 image_info = read_image_info(record)
                 present = max(
                     (
-                        report.get('data', 0)
+                        report.present_bytes or 0
                         for report in self.current_reports(record.id)
                     ),
                     default=0,
@@ -217,7 +215,7 @@ class LocalProgress:
             image_info = read_image_info(record)
             now = time.time_ns() // 1000
             for report in self.current_reports(image):
-                if report.get('pull'):
+                if report.pull:
                     details[image] = {
                         **progress.as_fields(
                             progress.compute_progress(

@@ -13,14 +13,10 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.manifest import all_chunks
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    is_complete_replica,
-)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.shards import Shard
+from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.capacity import CapacityChecker
@@ -47,15 +43,11 @@ def _task_name(image: str) -> str:
     return f'Pull of image {image}'
 
 
-def _is_finished(report: ReplicaReport) -> bool:
+def _is_finished(report: Replica) -> bool:
     """Return True if a report shows a complete replica or a failed
     download.
     """
-    state = (report.get('pull') or {}).get('state')
-    return is_complete_replica(report) or state in (
-        ReplicaState.FAILED,
-        ReplicaState.DOES_NOT_FIT,
-    )
+    return report.is_complete or report.is_stuck
 
 
 class Puller:
@@ -192,7 +184,7 @@ class Puller:
         if image is not None:
             self.attempts.record_progress(image)
 
-    def report_changed(self, report: ReplicaReport | None) -> None:
+    def report_changed(self, report: Replica | None) -> None:
         """Retry an image download when another node may now supply the data.
 
         A failed download is retried if the other node has chunks of the image.
@@ -202,17 +194,14 @@ class Puller:
         :param report: a node's new or changed statement of how much of an
             image it stores; None (a removed report) is ignored
         """
-        image = report.get('image') if report else None
-        if (
-            report
-            and isinstance(image, str)
-            and report.get('node') != self._node
-            and (
-                report.get('here')
-                and self.attempts.has_failed(image)
-                or image in self._fetched_by_other_node
-                and _is_finished(report)
-            )
+        if report is None:
+            return
+        image = report.image
+        if report.node != self._node and (
+            report.present_chunks
+            and self.attempts.has_failed(image)
+            or image in self._fetched_by_other_node
+            and _is_finished(report)
         ):
             self.queue.retry_now(image)
 

@@ -14,10 +14,14 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.progress import PULL_STATES, ReplicaState
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import fields
-from glance_geo.core.transfer.stats import TransferStats
+from glance_geo.core.replicas.model import (
+    PULL_STATES,
+    Replica,
+    ReplicaState,
+    decode_reports,
+)
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.rpc.node_clients import NodeClients
@@ -40,7 +44,7 @@ _RECENT_SECONDS = 600
 # Each store of a node can have several reports.
 _MAX_REPORTS = 8 * NODES_MAXIMUM
 
-Reports = Sequence[Mapping[str, Any]]
+Reports = Sequence[Replica]
 
 
 class _CachedResponse(NamedTuple):
@@ -115,7 +119,7 @@ class ClusterProgress:
             if site in self._syncs and site not in unreachable
         }
         return {
-            'reports': [
+            'reports': _encode_reports(
                 *self._local_progress.current_reports(image),
                 *self._poll(
                     image,
@@ -125,7 +129,7 @@ class ClusterProgress:
                     },
                     _WAIT_SECONDS,
                 ),
-            ],
+            ),
             'away': sorted(unreachable),
             'missing': self.missing(image),
         }
@@ -148,7 +152,7 @@ class ClusterProgress:
             )
         assert isinstance(image, str)
         return {
-            'reports': [
+            'reports': _encode_reports(
                 *self._local_progress.current_reports(image),
                 # A handler never waits for other nodes. Their responses are
                 # cached for the next request.
@@ -157,7 +161,7 @@ class ClusterProgress:
                     if caller == self._site
                     else self._poll(image, self._same_site_nodes(), 0.0)
                 ),
-            ]
+            )
         }
 
     def _same_site_nodes(self) -> dict[str, PeerClient]:
@@ -244,38 +248,35 @@ class ClusterProgress:
                 self._in_flight.discard(key)
 
 
-def _is_idle(report: Mapping[str, Any]) -> bool:
+def _encode_reports(*reports: Replica) -> list[dict[str, Any]]:
+    return [report.to_document() for report in reports]
+
+
+def _is_idle(report: Replica) -> bool:
     """Return True if a report shows no active or imminent transfer.
 
     Only nodes that require the image or have part of it are polled.
     """
-    stats = TransferStats.from_wire(report.get('movement'))
-    state = (report.get('pull') or {}).get('state')
-    return not (stats and stats.sources) and (
-        state in (ReplicaState.FAILED, ReplicaState.DOES_NOT_FIT)
-        or (state is None and bool(report['here']))
+    return not (report.stats and report.stats.sources) and (
+        report.is_stuck or (report.pull is None and report.present_chunks > 0)
     )
 
 
 def _validate_reports(received: object, image: str, site: str) -> Reports:
-    """Validate and return the replica reports in a site's response.
+    """Validate and decode the replica reports in a site's response.
 
     :raises PeerMisbehaved: they are malformed, or describe another site or
         image
     """
-    if (
-        not isinstance(received, list)
-        or len(received) > _MAX_REPORTS
-        or not all(
-            report
-            and fields.is_value('holding', 'holding', report)
-            and (report['image'], report['site']) == (image, site)
-            and report['node'].startswith(f'{site}/')
-            for report in received
-        )
-    ):
-        raise errors.PeerMisbehaved(
-            'invalid progress response: the replica reports are missing or '
-            'malformed'
-        )
-    return received
+    if isinstance(received, list) and len(received) <= _MAX_REPORTS:
+        reports = decode_reports(received)
+        if len(reports) == len(received) and all(
+            (report.image, report.site) == (image, site)
+            and report.node.startswith(f'{site}/')
+            for report in reports
+        ):
+            return reports
+    raise errors.PeerMisbehaved(
+        'invalid progress response: the replica reports are missing or '
+        'malformed'
+    )

@@ -7,14 +7,13 @@ import dataclasses
 import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from glance_geo.core import replicas
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images import progress, replica_reports
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.progress import Progress, ReplicaState
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.core.replicas import lookup, progress
+from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.replicas.progress import Progress
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.sync import membership
 
@@ -39,7 +38,7 @@ class ReplicaStatus:
     reason: str
     node: NodeName | None = None
     is_one_of_several: bool = False
-    report: ReplicaReport | None = None
+    report: Replica | None = None
     reported_at: int | None = None
 
     @property
@@ -72,7 +71,7 @@ def list_replicas(
     records: RecordReader,
     image_info: ImageInfo,
     nodes: Mapping[str, Collection[NodeName]],
-    live: Iterable[ReplicaReport] = (),
+    live: Iterable[Replica] = (),
 ) -> Iterator[ReplicaStatus]:
     """Yield the replica status of an image for each node and store.
 
@@ -84,8 +83,10 @@ def list_replicas(
         _reports_by_node(records, image_info, nodes),
         Placement(records, image_info),
     )
-    for report in sorted(live, key=lambda live_report: live_report['here']):
-        key = report['node'], _store_of(image_info, report)
+    for report in sorted(
+        live, key=lambda live_report: live_report.present_chunks
+    ):
+        key = report.node, report.store_in(image_info)
         reports[key] = report, reports.get(key, (None, None))[1]
     local_store_sites = {location.site for location in image_info.site_local}
     for location in image_info.site_local:
@@ -132,15 +133,11 @@ def _build_status(
     decision: policy.Decision,
     site: str,
     store: str | None,
-    report: ReplicaReport | None = None,
+    report: Replica | None = None,
     reported_at: int | None = None,
 ) -> ReplicaStatus:
     # A reported fill is obsolete once placement requires the image there.
-    fill = (
-        replica_reports.fill_mode(report)
-        if report and not decision.required
-        else None
-    )
+    fill = report.fill_mode if report and not decision.required else None
     return ReplicaStatus(
         site,
         store,
@@ -162,40 +159,22 @@ def _reports_by_node(
     records: RecordReader,
     image_info: ImageInfo,
     nodes: Mapping[str, Collection[NodeName]],
-) -> dict[tuple[str, str | None], tuple[ReplicaReport, int | None]]:
+) -> dict[tuple[str, str | None], tuple[Replica, int | None]]:
     """Return (node, store) -> (replica report, time of the report)."""
     return {
-        (timed.report['node'], _store_of(image_info, timed.report)): (
+        (timed.report.node, timed.report.store_in(image_info)): (
             timed.report,
             timed.at,
         )
-        for timed in replicas.read_reports(
+        for timed in lookup.read_reports(
             records, image_info, itertools.chain.from_iterable(nodes.values())
         )
     }
 
 
-def _store_of(image_info: ImageInfo, report: ReplicaReport) -> str | None:
-    """Return the name of the store whose data a report describes, or None."""
-    for location in image_info.files:
-        if (
-            report.get('cid') == location.cid
-            and report['store'] == location.store
-        ):
-            return location.store
-    return next(
-        (
-            location.store
-            for location in image_info.locations
-            if report['manifest'] == location.manifest.hex()
-        ),
-        None,
-    )
-
-
 def complete_at(records: RecordReader) -> dict[str, frozenset[str]]:
     """Return image ID -> the sites that report a complete replica."""
-    return replicas.ReplicaMap(
+    return lookup.ReplicaMap(
         records,
         map(read_image_info, records.list('image')),
         records.list('holding'),

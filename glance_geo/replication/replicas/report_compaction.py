@@ -14,14 +14,14 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import replica_index, report_compaction
+from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.replica_index import FIELD, IPFS_SUFFIX, IndexPage
-from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.vectors import Vector
-from glance_geo.core.replicas import report_from_page
+from glance_geo.core.replicas import report_compaction
+from glance_geo.core.replicas.lookup import report_from_page
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.sync import membership
 
@@ -62,7 +62,7 @@ class ReportCompactor:
         self._round = time.monotonic() + _FIRST_SECONDS
 
     # -- change notifications ---------------------------------------------
-    def process_record(self, record: Record) -> Iterator[ReplicaReport | None]:
+    def process_record(self, record: Record) -> Iterator[Replica | None]:
         """Track a changed record for compaction, and yield its replica
         reports.
 
@@ -73,7 +73,7 @@ class ReportCompactor:
         :returns: the reports that the record contains; None for a removed one
         """
         if self._records.replicates:
-            yield resolved_values(record).get('holding')
+            yield Replica.from_record(record)
             return
         page = replica_index.read_page(record)
         if page is not None:
@@ -82,7 +82,7 @@ class ReportCompactor:
         elif not replica_index.is_page(record.id):
             yield from self._process_report(record)
 
-    def _process_page(self, page: IndexPage) -> Iterator[ReplicaReport]:
+    def _process_page(self, page: IndexPage) -> Iterator[Replica]:
         """Drop the individual reports that a page includes; yield its new
         entries.
         """
@@ -93,13 +93,9 @@ class ReportCompactor:
                 singles.pop(image, None)
             entry = page.find_any(image)
             if entry is not None:
-                yield report_from_page(
-                    page.owner, image, entry, {'manifest': ''}
-                )
+                yield report_from_page(page.owner, image, entry)
 
-    def _process_report(
-        self, single: Record
-    ) -> Iterator[ReplicaReport | None]:
+    def _process_report(self, single: Record) -> Iterator[Replica | None]:
         owner = replica_index.owner_of(single.id)
         if owner not in self._has_pages:
             # The root page still has a record after a split, with an empty
@@ -112,10 +108,10 @@ class ReportCompactor:
         if self._has_pages[owner] and self._records.is_dead(single):
             self._records.drop(single.key)
             return
-        report = resolved_values(single).get('holding')
+        report = Replica.from_record(single)
         if owner in self._singles:
             self._singles[owner][replica_index.image_of(single.id)] = (
-                report_compaction.is_finished(report or {})
+                report is None or report.is_finished
             )
         yield report
 
@@ -291,11 +287,9 @@ class ReportCompactor:
         """
         page_images = self._records.load_page_images(id)
         for single in singles:
-            report = resolved_values(single).get('holding') or {}
-            if report.get('manifest') and report['total']:
-                page_images[report['image']] = bytes.fromhex(
-                    report['manifest']
-                )
+            report = Replica.from_record(single)
+            if report and report.manifest and report.total_chunks:
+                page_images[report.image] = bytes.fromhex(report.manifest)
             else:
                 page_images.pop(replica_index.image_of(single.id), None)
         self._records.save_page_images(id, page_images)

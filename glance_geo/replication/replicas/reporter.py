@@ -4,18 +4,20 @@
 Every report is replicated to all sites, so minor changes are deferred.
 """
 
+import dataclasses
 import time
-from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from glance_geo.core import replicas
-from glance_geo.core.images import replica_reports
 from glance_geo.core.images.image_info import report_id
-from glance_geo.core.images.replica_reports import ReportUrgency
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import (
+    Replica,
+    ReportUrgency,
+    change_urgency,
+)
 from glance_geo.replication.replicas.chunk_counts import EventRateLimiter
 
 # Rate limit for transfer updates. If 500 sites all download at once, each
@@ -29,7 +31,6 @@ _RESERVED_TOKENS = {ReportUrgency.PROGRESS: 10, ReportUrgency.STATE_CHANGE: 0}
 # updates are written only at intervals and when a transfer pauses.
 _STEP_SECONDS = 30.0
 _REST_SECONDS = 3.0
-_DATA_ID_FIELDS = ('manifest', 'cid', 'store')
 
 
 class _DeferredReport(NamedTuple):
@@ -39,7 +40,7 @@ class _DeferredReport(NamedTuple):
     """
 
     urgency: ReportUrgency
-    report: dict[str, Any]
+    report: Replica
     since: float
 
 
@@ -62,7 +63,7 @@ class ReplicaReporter:
     def _id(self, image: str) -> str:
         return report_id(image, self._owner)
 
-    def publish(self, report: dict[str, Any]) -> None:
+    def publish(self, report: Replica) -> None:
         """Tell all sites how much of an image this node stores.
 
         The report is written to the replicated record store only if it changed
@@ -72,25 +73,24 @@ class ReplicaReporter:
         :param report: the image ID, chunk counts and download state of the
             replica
         """
-        image = report['image']
+        image = report.image
         before, since = self._deferred.pop(image, None), time.monotonic()
         if before is not None and before.report == report:
             since = before.since
-        data_id = {
-            name: report[name] for name in _DATA_ID_FIELDS if name in report
-        }
 
         def change(present: Record | None) -> dict[str, Any] | None:
-            published = self._published_report(image, present, data_id)
+            published = self._published_report(
+                image, present, report.manifest, report.cid, report.store
+            )
             if (
                 published
-                and published.get('settled')
-                and replica_reports.is_complete_replica(report)
-                and data_id.items() <= published.items()
+                and published.is_compacted
+                and report.is_complete
+                and published.data_id == report.data_id
             ):
                 return None
             new = _with_source(report, published)
-            urgency = replica_reports.change_urgency(published, new)
+            urgency = change_urgency(published, new)
             if urgency is ReportUrgency.NOTHING:
                 return None
             if urgency in _RESERVED_TOKENS and not self._acquire_token(
@@ -98,7 +98,7 @@ class ReplicaReporter:
             ):
                 self._deferred[image] = _DeferredReport(urgency, report, since)
                 return None
-            return {'holding': new}
+            return {'holding': new.to_document()}
 
         self._records.update('holding', self._id(image), change)
 
@@ -124,28 +124,34 @@ class ReplicaReporter:
         return True
 
     def _published_report(
-        self, image: str, present: Record | None, data_id: Mapping[str, str]
-    ) -> Mapping[str, Any] | None:
+        self,
+        image: str,
+        present: Record | None,
+        manifest: str = '',
+        cid: str | None = None,
+        store: str | None = None,
+    ) -> Replica | None:
         """Return an image's published report, from its own record or an index
         page.
 
+        A report from a page names the given manifest, or CID and store, only
+        if the page lists that data.
+
         :param present: the image's individual report record, if any
-        :param data_id: fields that identify the image data; empty matches any
         """
-        page = replicas.read_page(self._records, image, self._owner)
+        page = lookup.read_page(self._records, image, self._owner)
         if page is None or (present and not page.includes_report(present)):
-            return resolved_values(present).get('holding') if present else None
-        if data_id:
-            entry = page.find(image, replica_index.data_id_of(data_id))
-            if entry is not None:
-                return replicas.report_from_page(
-                    self._owner, image, entry, data_id
-                )
+            return Replica.from_record(present)
+        entry = page.find(image, replica_index.data_id(manifest, cid, store))
+        if entry is not None:
+            return lookup.report_from_page(
+                self._owner, image, entry, manifest, cid, store
+            )
         entry = page.find_any(image)
         return (
             None
             if entry is None
-            else replicas.report_from_page(self._owner, image, entry, {})
+            else lookup.report_from_page(self._owner, image, entry)
         )
 
     def flush(self) -> None:
@@ -166,18 +172,15 @@ class ReplicaReporter:
         :returns: True if there was a report to withdraw
         """
         self._deferred.pop(image, None)
-        data_id = {} if manifest is None else {'manifest': manifest.hex()}
+        manifest_hex = '' if manifest is None else manifest.hex()
 
         def change(present: Record | None) -> dict[str, Any] | None:
-            published = self._published_report(image, present, data_id)
-            if not published or replica_reports.is_empty(published):
+            published = self._published_report(image, present, manifest_hex)
+            if not published or published.is_empty:
                 return None
-            if (
-                manifest is not None
-                and published['manifest'] != manifest.hex()
-            ):
+            if manifest is not None and published.manifest != manifest.hex():
                 return None
-            return {'holding': replica_reports.as_removed(published)}
+            return {'holding': published.as_removed().to_document()}
 
         if change(self._records.get('holding', self._id(image))) is None:
             return False
@@ -185,18 +188,15 @@ class ReplicaReporter:
         return True
 
 
-def _with_source(
-    report: dict[str, Any], published: Mapping[str, Any] | None
-) -> dict[str, Any]:
+def _with_source(report: Replica, published: Replica | None) -> Replica:
     """Copy the source site from the published report, as a restart forgets
     it.
     """
     if (
         published
-        and 'source' in published
-        and 'source' not in report
-        and report['here']
-        and published['manifest'] == report['manifest']
+        and report.source is None
+        and report.present_chunks
+        and published.manifest == report.manifest
     ):
-        return {**report, 'source': published['source']}
+        return dataclasses.replace(report, source=published.source)
     return report

@@ -8,16 +8,10 @@ from typing import NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo
-from glance_geo.core.images.progress import ReplicaState
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    fill_mode,
-    is_complete_replica,
-    is_healthy,
-)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.replicas import read_reports
+from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.rpc.node_clients import NodeClients
@@ -29,8 +23,6 @@ _SECONDS = 2.0
 _COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
 # Maximum number of nodes tried that never responded and report no replica.
 _MAX_UNPROVEN = 3
-# States of a pull that will not finish without help.
-_STUCK = (str(ReplicaState.FAILED), str(ReplicaState.DOES_NOT_FIT))
 
 
 class _Node(NamedTuple):
@@ -101,12 +93,12 @@ class SourceFinder:
 
     def _read_reports(
         self, nodes: Iterable[NodeName], image_info: ImageInfo, manifest: bytes
-    ) -> dict[NodeName, ReplicaReport]:
+    ) -> dict[NodeName, Replica]:
         """Return node -> its replica report for one manifest of an image."""
         return {
-            timed.report['node']: timed.report
+            timed.report.node: timed.report
             for timed in read_reports(self._records, image_info, nodes)
-            if timed.report['manifest'] == manifest.hex()
+            if timed.report.manifest == manifest.hex()
         }
 
     def _rank(
@@ -119,10 +111,10 @@ class SourceFinder:
         for node, report in self._read_reports(
             rank, image_info, manifest
         ).items():
-            if node in rank and report['total']:
+            if node in rank and report.total_chunks:
                 # A complete shard ranks as complete: its node reports missing
                 # chunks at once.
-                rank[node] = _COMPLETE if is_healthy(report) else _PARTIAL
+                rank[node] = _COMPLETE if report.is_healthy else _PARTIAL
         return rank
 
     def _recent_rank(
@@ -271,12 +263,10 @@ class SourceFinder:
         replica.
         """
         return any(
-            map(
-                is_complete_replica,
-                self._read_reports(
-                    self._nodes.same_site(), image_info, manifest
-                ).values(),
-            )
+            report.is_complete
+            for report in self._read_reports(
+                self._nodes.same_site(), image_info, manifest
+            ).values()
         )
 
     def is_filled_by_other_node(
@@ -291,10 +281,10 @@ class SourceFinder:
         """
         same_site = self._nodes.same_site()
         return any(
-            is_complete_replica(report)
+            report.is_complete
             or (
-                fill_mode(report)
-                and report['pull'].get('state') not in _STUCK
+                report.fill_mode
+                and not report.is_stuck
                 and node < self._node
                 and same_site[node].last_error is None
             )
@@ -328,10 +318,8 @@ class SourceFinder:
         )
         if first == self._node or self.is_on_other_node(image_info, manifest):
             return
-        report = self._read_reports([first], image_info, manifest).get(
-            first, {}
-        )
-        if (report.get('pull') or {}).get('state') not in _STUCK:
+        report = self._read_reports([first], image_info, manifest).get(first)
+        if report is None or not report.is_stuck:
             raise errors.FetchedByOtherNode(
                 f'the pull of image {image_info.image} is deferred: node '
                 f'{first} fetches it first for all nodes of this site',

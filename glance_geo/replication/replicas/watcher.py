@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record
+from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.replicas.report_compaction import ReportCompactor
 from glance_geo.replication.runtime.worker import Worker
 
@@ -47,7 +47,7 @@ class ImageController(ABC):
     def begin(self) -> None:  # noqa: B027
         """Queue any initial work. Called once, before the workers start."""
 
-    def report_changed(self, report: ReplicaReport | None) -> None:  # noqa: B027
+    def report_changed(self, report: Replica | None) -> None:  # noqa: B027
         """Handle a node's new or changed replica report. Must be idempotent.
 
         :param report: how much of an image the node stores; None if removed

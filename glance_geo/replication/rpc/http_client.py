@@ -18,8 +18,8 @@ from typing import Any
 import httpx
 
 from glance_geo.core import errors
-from glance_geo.core.images.replica_reports import shorten
 from glance_geo.core.topology import Address, NodeName, node_name
+from glance_geo.core.user_messages import shorten
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import (

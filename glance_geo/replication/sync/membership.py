@@ -20,6 +20,7 @@ from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import (
     Address,
     NodeName,
@@ -68,26 +69,24 @@ def nodes_of(record: Record | None, site: str) -> Nodes:
     :param record: the site's record; if None, one node with the default name
         is assumed
     """
-    advertised = (
-        {} if record is None else resolved_values(record).get('site') or {}
-    )
+    advertised = SiteInfo.from_record(record)
     # Accept only the site's own nodes, and limit their number, because other
     # sites keep connections to them.
     names = [
         name
-        for name in sorted(advertised.get('nodes') or ())
+        for name in sorted(advertised.nodes)
         if name.startswith(f'{site}/')
     ][:NODES_MAXIMUM]
     if names:
         return {
-            NodeName(name): topology.parse_address(advertised['nodes'][name])
+            NodeName(name): topology.parse_address(advertised.nodes[name])
             for name in names
         }
     # The site has a single node.
     return {
-        NodeName(
-            advertised.get('node') or node_name(site)
-        ): topology.parse_address(advertised.get('address'))
+        NodeName(advertised.node or node_name(site)): topology.parse_address(
+            advertised.address
+        )
     }
 
 
@@ -128,7 +127,7 @@ def all_support_index_pages(records: RecordReader) -> bool:
     :raises RecordCorrupt, RecordTooNew: a site record is unreadable
     """
     return all(
-        (resolved_values(record).get('site') or {}).get('pages')
+        SiteInfo.from_record(record).reads_index_pages
         for record in records.sites()
         if not retired(record)
     )

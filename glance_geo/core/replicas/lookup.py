@@ -11,14 +11,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import Any
+from typing import NamedTuple
 
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo, report_id
-from glance_geo.core.images.replica_reports import (
-    ReplicaReport,
-    is_complete_replica,
-)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import shards
 from glance_geo.core.records import clock, replica_index
@@ -28,7 +24,8 @@ from glance_geo.core.records.replica_index import (
     CompleteReplica,
     IndexPage,
 )
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.model import Replica
+from glance_geo.core.topology import NodeName
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,7 +36,7 @@ class TimedReport:
     :ivar at: time in microseconds since the Unix epoch
     """
 
-    report: ReplicaReport
+    report: Replica
     at: int
 
 
@@ -62,8 +59,8 @@ def read_reports(
     for _, single, page in _read(records, image_info.image, owners):
         if single is not None:
             timed_report = _individual_report(single)
-            if timed_report is not None and image_info.matches_report(
-                timed_report.report
+            if timed_report is not None and timed_report.report.describes(
+                image_info
             ):
                 yield timed_report
         elif page is not None:
@@ -71,9 +68,7 @@ def read_reports(
 
 
 def has_enough_shards(
-    records: RecordReader,
-    image_info: ImageInfo,
-    reports: Iterable[ReplicaReport],
+    records: RecordReader, image_info: ImageInfo, reports: Iterable[Replica]
 ) -> bool:
     """Return True if an image's partial replicas add up to the whole image.
 
@@ -96,10 +91,10 @@ def has_enough_shards(
         len(
             {*selection.sites}
             - {
-                report['site']
+                report.site
                 for report in reports
-                if report['manifest'] == manifest.hex()
-                and (is_complete_replica(report) or report.get('kept') == name)
+                if report.manifest == manifest.hex()
+                and (report.is_complete or report.shard_layout == name)
             }
         )
         < selection.chunk_replicas
@@ -108,9 +103,7 @@ def has_enough_shards(
 
 
 def is_complete(
-    records: RecordReader,
-    image_info: ImageInfo,
-    reports: Iterable[ReplicaReport],
+    records: RecordReader, image_info: ImageInfo, reports: Iterable[Replica]
 ) -> bool:
     """Return True if all of an image's data exists in the cluster.
 
@@ -121,7 +114,7 @@ def is_complete(
     :param reports: the nodes' reports about their replicas of the image
     """
     reports = list(reports)
-    return any(map(is_complete_replica, reports)) or has_enough_shards(
+    return any(report.is_complete for report in reports) or has_enough_shards(
         records, image_info, reports
     )
 
@@ -165,19 +158,29 @@ def _read(
 
 
 def _individual_report(single: Record) -> TimedReport | None:
-    report = resolved_values(single).get('holding')
-    return (
-        TimedReport(
-            report,
-            1000
-            * max(
-                clock.milliseconds(value.hlc)
-                for value in single.fields['holding'].values()
-            ),
-        )
-        if report
-        else None
+    report = Replica.from_record(single)
+    if report is None:
+        return None
+    milliseconds = max(
+        clock.milliseconds(value.hlc)
+        for value in single.fields['holding'].values()
     )
+    return TimedReport(report, 1000 * milliseconds)
+
+
+def live_reports(records: Iterable[Record]) -> list[Replica]:
+    """Extract the replica reports that describe stored image data.
+
+    Reports whose total chunk count is 0, because the replica was removed or
+    its size is not yet known, are omitted.
+
+    :param records: metadata records that each contain one report
+    """
+    return [
+        report
+        for report in map(Replica.from_record, records)
+        if report and report.total_chunks
+    ]
 
 
 def _reports_in_page(
@@ -188,31 +191,31 @@ def _reports_in_page(
         if page.owner.endswith(IPFS_SUFFIX)
         else _chunks(image_info)
     ):
-        replica = page.find(
-            image_info.image, replica_index.data_id_of(content)
-        )
-        if replica is not None:
+        entry = page.find(image_info.image, replica_index.data_id(*content))
+        if entry is not None:
             yield TimedReport(
                 report_from_page(
-                    page.owner, image_info.image, replica, content
+                    page.owner, image_info.image, entry, *content
                 ),
-                replica.since * 1_000_000,
+                entry.since * 1_000_000,
             )
 
 
-def _chunks(image_info: ImageInfo) -> list[dict[str, str]]:
-    """Return the report fields that identify each of an image's manifests in
-    geo stores.
-    """
-    return [{'manifest': manifest.hex()} for manifest in image_info.manifests]
+class _Content(NamedTuple):
+    """Identifies a replica's data: a manifest, or an IPFS file in a store."""
+
+    manifest: str = ''
+    cid: str | None = None
+    store: str | None = None
 
 
-def _files(image_info: ImageInfo) -> list[dict[str, str]]:
-    """Return the report fields that identify each of an image's files in ipfs
-    stores.
-    """
+def _chunks(image_info: ImageInfo) -> list[_Content]:
+    return [_Content(manifest.hex()) for manifest in image_info.manifests]
+
+
+def _files(image_info: ImageInfo) -> list[_Content]:
     return [
-        {'manifest': '', 'cid': file.cid, 'store': file.store}
+        _Content(cid=file.cid, store=file.store)
         for file in sorted(image_info.files, key=lambda item: item.uri)
     ]
 
@@ -220,33 +223,33 @@ def _files(image_info: ImageInfo) -> list[dict[str, str]]:
 def report_from_page(
     owner: str,
     image: str,
-    replica: CompleteReplica,
-    content: Mapping[str, str],
-) -> dict[str, Any]:
+    entry: CompleteReplica,
+    manifest: str = '',
+    cid: str | None = None,
+    store: str | None = None,
+) -> Replica:
     """Build a full replica report from an entry of a replica index page.
 
-    A replica index page is a record that compactly lists many complete
-    replicas of one node. The result has the same form as the report that a
-    node publishes for a single replica, so callers can treat both alike.
+    A page contains only a hash of the data's identity, so the caller supplies
+    the manifest, or the CID and store, if it knows them.
 
     :param owner: name of the reporting node, followed by ``IPFS_SUFFIX`` for
         replicas in its ``ipfs`` store
-    :param replica: the page's entry for the image
-    :param content: the report fields that identify the data: its manifest, or
-        its CID and store
+    :param entry: the page's entry for the image
     """
-    return {
-        'image': image,
-        'site': replica_index.site_of(owner),
-        'node': owner.removesuffix(IPFS_SUFFIX),
-        'manifest': '',
-        'here': 1,
-        'total': 1,
-        'stored': replica.stored,
-        'settled': True,
-        **content,
-        **({} if replica.source is None else {'source': replica.source}),
-    }
+    return Replica(
+        image,
+        replica_index.site_of(owner),
+        NodeName(owner.removesuffix(IPFS_SUFFIX)),
+        manifest,
+        present_chunks=1,
+        total_chunks=1,
+        stored_bytes=entry.stored,
+        source=entry.source,
+        cid=cid,
+        store=store,
+        is_compacted=True,
+    )
 
 
 def read_page(
@@ -270,23 +273,17 @@ def read_page(
 
 def read_report_and_page(
     records: RecordReader, image: str, owner: str
-) -> tuple[ReplicaReport | None, IndexPage | None]:
+) -> tuple[Record | None, IndexPage | None]:
     """Read both records in which a node may report its replica of an image.
-
-    A node first reports a replica in a record of its own. Once the replica is
-    complete, the report is compacted into a replica index page, a record that
-    lists many replicas.
 
     :param owner: name of the node, followed by ``IPFS_SUFFIX`` for replicas in
         its ``ipfs`` store
-    :returns: (the individual report, the page to which the image is assigned).
-        Each is None if it does not exist; the report is also None if it has
-        been compacted into the page.
+    :returns: (the individual report's record, the page to which the image is
+        assigned). Each is None if it does not exist; the record is also None
+        if it has been compacted into the page.
     """
     ((_, single, page),) = _read(records, image, [owner])
-    if single is None:
-        return None, page
-    return resolved_values(single).get('holding') or {}, page
+    return single, page
 
 
 class ReplicaMap:
@@ -308,13 +305,13 @@ class ReplicaMap:
         records: RecordReader,
         images: Iterable[ImageInfo],
         report_records: Iterable[Record],
-        counts: Callable[[ReplicaReport], bool] | None = None,
+        counts: Callable[[Replica], bool] | None = None,
     ):
         images_by_id = {image_info.image: image_info for image_info in images}
         self._counts = counts or (
             lambda report: (
-                report['image'] in images_by_id
-                and images_by_id[report['image']].matches_report(report)
+                report.image in images_by_id
+                and report.describes(images_by_id[report.image])
             )
         )
         self._records = records
@@ -325,7 +322,7 @@ class ReplicaMap:
         self._sites_by_mask: dict[int, frozenset[str]] = {}
         marks = {
             replica_index.fingerprint(
-                image_info.image, replica_index.data_id_of(content)
+                image_info.image, replica_index.data_id(*content)
             ): image
             for image, image_info in images_by_id.items()
             for content in (*_chunks(image_info), *_files(image_info))
@@ -358,19 +355,17 @@ class ReplicaMap:
         owner = replica_index.owner_of(single.id)
         if owner in paged:
             image = replica_index.image_of(single.id)
-            individual_report, _ = read_report_and_page(
-                self._records, image, owner
-            )
-            if individual_report is None:
+            uncompacted, _ = read_report_and_page(self._records, image, owner)
+            if uncompacted is None:
                 return  # already compacted into a page
             # The individual report supersedes the page's entry.
             self._set(image, self._bit(owner), False, False)
-        report = resolved_values(single).get('holding')
-        if report and report['total'] and self._counts(report):
+        report = Replica.from_record(single)
+        if report and report.total_chunks and self._counts(report):
             self._set(
-                report['image'],
-                self._bit(owner, report['site']),
-                is_complete_replica(report),
+                report.image,
+                self._bit(owner, report.site),
+                report.is_complete,
                 True,
             )
 

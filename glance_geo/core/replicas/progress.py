@@ -6,51 +6,12 @@ describe an image in the same terms.
 """
 
 import dataclasses
-from collections.abc import Mapping
-from enum import StrEnum
 from typing import Any
 
 from glance_geo.core import units
-from glance_geo.core.images import replica_reports
-from glance_geo.core.images.replica_reports import ReplicaReport
 from glance_geo.core.placement.policy import Decision
+from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
 from glance_geo.core.transfer.stats import TransferStats
-
-
-class ReplicaState(StrEnum):
-    """The replication state of an image at a site."""
-
-    COMPLETE = 'complete'
-    SHARD = 'shard'
-    """The site has its entire shard of an image that is spread over several
-    sites.
-    """
-    PULLING = 'pulling'
-    """The image is required at the site and is being downloaded."""
-    WAITING = 'waiting'
-    """The image is required at the site and is queued for download."""
-    FAILED = 'failed'
-    """The image is required at the site, but its download failed and will be
-    retried.
-    """
-    DOES_NOT_FIT = 'does not fit'
-    """The image is required at the site, and will be downloaded when there is
-    enough free space.
-    """
-    PARTIAL = 'partial'
-    """Parts of the image were cached by reads at the site, and the rest is not
-    required.
-    """
-    NONE = 'none'
-
-
-PULL_STATES = (
-    ReplicaState.PULLING,
-    ReplicaState.WAITING,
-    ReplicaState.FAILED,
-    ReplicaState.DOES_NOT_FIT,
-)
-"""The states of an image that a site requires but does not have yet."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -151,7 +112,7 @@ def compute_progress(
     size: int | None,
     decision: Decision,
     ready: bool,
-    report: ReplicaReport | None,
+    report: Replica | None,
     reported_at: int | None = None,
 ) -> Progress:
     """Compute the replication progress of an image at a site.
@@ -170,68 +131,60 @@ def compute_progress(
         return Progress(
             ReplicaState.WAITING if required else ReplicaState.NONE, 0, size
         )
-    stats = TransferStats.from_wire(report.get('movement'))
-    if replica_reports.is_complete_replica(report):
+    stats = report.stats
+    if report.is_complete:
         return Progress(
             ReplicaState.COMPLETE,
             size or 0,
             size,
             reported_at,
-            report.get('source'),
+            report.source,
             # The replica is complete, so drop the recent rate and sources.
             stats=stats and TransferStats(stats.moved),
         )
     present = _present_bytes(size, report)
-    if required and decision.shard and report.get('kept'):
+    if required and decision.shard and report.shard_layout:
         return Progress(
             ReplicaState.SHARD,
             present,
             size,
             reported_at,
-            report.get('source'),
+            report.source,
             stats=stats,
         )
-    pull: Mapping[str, Any] = report.get('pull') or {}
-    if not required and not (ready and replica_reports.fill_mode(report)):
+    if not required and not (ready and report.fill_mode):
         return Progress(
             ReplicaState.PARTIAL
-            if present or report['here']
+            if present or report.present_chunks
             else ReplicaState.NONE,
             present,
             size,
             reported_at if present else None,
-            report.get('source'),
+            report.source,
             stats=stats,
         )
-    state = next(
-        (
-            candidate
-            for candidate in PULL_STATES
-            if candidate == pull.get('state')
-        ),
-        ReplicaState.WAITING,
-    )
+    pull = report.pull or PullStatus(ReplicaState.WAITING)
     return Progress(
-        state,
+        pull.state,
         present,
         size,
-        pull.get('since'),
-        report.get('source'),
-        pull.get('error'),
-        pull.get('next'),
-        pull.get('pause'),
+        pull.since,
+        report.source,
+        pull.error,
+        pull.next_attempt,
+        pull.retry_seconds,
         stats,
     )
 
 
-def _present_bytes(size: int | None, report: ReplicaReport) -> int:
+def _present_bytes(size: int | None, report: Replica) -> int:
     """Return the size of an incomplete replica in bytes, estimated from its
-    chunk counts if the optional ``data`` entry is absent."""
-    present = report.get('data')
+    chunk counts if the node did not report the size."""
+    present = report.present_bytes
     if present is None:
         present = (
             (size or 0)
-            * min(report['here'], report['total'])
-            // (report['total'] or 1)
+            * min(report.present_chunks, report.total_chunks)
+            // (report.total_chunks or 1)
         )
     return present if size is None else min(present, size)

@@ -2,7 +2,7 @@
 """Compacts replica reports into replica index pages, and splits and merges
 pages.
 
-The format of the pages is described in ``replica_index``.
+The format of the pages is described in ``core.records.replica_index``.
 """
 
 import re
@@ -16,13 +16,12 @@ from glance_geo.core.records.replica_index import (
     SOURCES_MAXIMUM,
     CompleteReplica,
     IndexPage,
-    data_id_of,
     fingerprint,
     image_hash,
     image_of,
     owner_writes,
 )
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.model import Replica
 
 SPLIT_THRESHOLD = 512
 """A page with more images than this is split."""
@@ -162,35 +161,22 @@ def compact_reports(
     for record in reports:
         image, own = image_of(record.id), owner_writes(record, owner)
         image_key = image_hash(image)
-        report = resolved_values(record).get('holding') or {}
+        report = Replica.from_record(record)
         if not own or not includes(upto, own):
             excluded.add(image_key)
             continue
         for key in [key for key in replicas if key.startswith(image_key)]:
             del replicas[key]
-        if not is_finished(report):
+        if report and not report.is_finished:
             excluded.add(image_key)
             continue
-        if report.get('total'):
-            replicas[fingerprint(image, data_id_of(report))] = CompleteReplica(
-                _write_time(record), report['stored'], report.get('source')
+        if report and report.total_chunks:
+            replicas[fingerprint(image, report.data_id)] = CompleteReplica(
+                _write_time(record), report.stored_bytes, report.source
             )
         seen = join(seen, _reached(own, upto))
         compacted.append(image)
     return encode_page(replicas, seen, excluded, compacted)
-
-
-def is_finished(report: Mapping[str, Any]) -> bool:
-    """Return True if a node's replica of an image is no longer changing.
-
-    That is the case if the replica is complete or absent, and no download is
-    in progress.
-
-    :param report: the status that the node published for the replica
-    """
-    return not report.get('pull') and bool(
-        report.get('here', 0) == report.get('total', 0)
-    )
 
 
 def _write_time(record: Record) -> int:

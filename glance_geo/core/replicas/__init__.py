@@ -1,0 +1,8 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replicas: the data of one image on one node, complete or partial.
+
+- ``model``: the report that a node publishes about a replica
+- ``lookup``: where an image is stored, according to the reports
+- ``progress``: the state and progress of an image at a node and at a site
+- ``report_compaction``: compaction of reports into replica index pages
+"""
