@@ -4,5 +4,7 @@
 - ``model``: the report that a node publishes about a replica
 - ``lookup``: where an image is stored, according to the reports
 - ``progress``: the state and progress of an image at a node and at a site
+- ``plan``: the actions that bring a local replica into its desired state
+- ``fetch_order``: the order and concurrency of background fetches
 - ``report_compaction``: compaction of reports into replica index pages
 """

@@ -45,6 +45,10 @@ class ReplicaState(StrEnum):
     """The image is required at the site and is being downloaded."""
     WAITING = 'waiting'
     """The image is required at the site and is queued for download."""
+    PAUSED = 'paused'
+    """The image is required at the site, but an operator has paused its
+    download.
+    """
     FAILED = 'failed'
     """The image is required at the site, but its download failed and will be
     retried.
@@ -63,6 +67,7 @@ class ReplicaState(StrEnum):
 PULL_STATES = (
     ReplicaState.PULLING,
     ReplicaState.WAITING,
+    ReplicaState.PAUSED,
     ReplicaState.FAILED,
     ReplicaState.DOES_NOT_FIT,
 )

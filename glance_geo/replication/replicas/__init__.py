@@ -2,6 +2,8 @@
 """Keeps the image data on one node consistent with metadata and placement.
 
 - ``watcher`` notifies the components of changed records
+- ``controller`` reconciles a store's replicas with the records, and
+  ``fetch_queue`` runs its background fetches
 - ``coordinator`` selects the site that coordinates an image
 - ``chunk_backend`` manages replicas in the chunk store; ``ipfs_backend``,
   ``pins`` and ``publisher`` manage those in IPFS

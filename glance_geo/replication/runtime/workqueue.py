@@ -101,6 +101,20 @@ class WorkQueue(Generic[Key]):
         with self._lock:
             self._add(key, delay)
 
+    def process_now(self, key: Key) -> None:
+        """Process a key in the calling thread, as if it had been queued.
+
+        A key that is in progress is queued instead. A caller with very many
+        keys can use this to keep the queue short.
+        """
+        with self._lock:
+            if key in self._running:
+                self._running[key] = True
+                return
+            self._ready.pop(key, None)
+            self._running[key] = False
+        self._attempt(key)
+
     def retry_failed(self) -> None:
         """Cut the backoff of all failed keys short, because they may succeed
         now. They are retried within the backoff's initial delay.
