@@ -169,7 +169,7 @@ class DataAPI:
     def reset(self) -> None:
         """Delete all data in the metadata backend. For tests only."""
         self.records.backend.reset()
-        self.records.renew_incarnation()
+        self.records.rollbacks.renew_incarnation()
 
     def close(self) -> None:
         """Close the connections to the metadata backend."""

@@ -282,7 +282,7 @@ def _add_metadata(
     """
     # Read the vector first: concurrent writes may or may not be in the file,
     # so the vector must not cover them.
-    vector = records.vector()
+    vector = records.replication.vector()
     if previous and backups.has_lost_metadata(previous, vector):
         raise _make_data_loss_error(directory, previous, 'metadata')
     path = directory / f'metadata-{uuid.uuid4().hex}.geo'

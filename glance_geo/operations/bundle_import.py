@@ -136,12 +136,13 @@ def open_bundle(
             f'the bundle in {directory} is for site {bundle.site}, but this '
             f'site is {node.site}'
         )
-    if node.records.stale_reason:
+    if node.records.replication.stale_reason:
         # Only a live site can report the deletions whose tombstones were
         # garbage-collected in the meantime.
         raise errors.SiteStale(
             f'the metadata of site {node.site} is stale '
-            f'({node.records.stale_reason}): import the bundle after the '
+            f'({node.records.replication.stale_reason}): '
+            'import the bundle after the '
             'site has synchronized, or run "glance-geo site resume" first '
             'if no other site is reachable'
         )
@@ -307,7 +308,7 @@ def _prepare(
     """Return the bundle's record source, and the selected and rejected
     images.
     """
-    source = _BundleRecordSource(verified, node.records.vector())
+    source = _BundleRecordSource(verified, node.records.replication.vector())
     images = verified.bundle.images
     frames = _collect_image_records(verified.bundle, source, node.site)
     selected: list[ImportCandidate] = []
@@ -393,7 +394,7 @@ def import_bundle(
         importer.stored_bytes,
         importer.damaged,
         store_full_error,
-        node.records.stale_reason,
+        node.records.replication.stale_reason,
     )
 
 

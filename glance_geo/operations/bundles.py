@@ -159,10 +159,11 @@ class BundleBuilder:
         """Return the member sites, after checking that ``site`` can receive a
         bundle.
         """
-        if self._records.stale_reason:
+        if self._records.replication.stale_reason:
             raise errors.SiteStale(
                 f'the metadata of site {self._site} is stale '
-                f'({self._records.stale_reason}): create the bundle at '
+                f'({self._records.replication.stale_reason}): '
+                'create the bundle at '
                 'another site'
             )
         since = membership.retired(self._records.get('site', site))
@@ -300,15 +301,15 @@ class BundleBuilder:
             return {}, {}, b'', 0
         base: Context = (
             # There is no stable vector yet if a member has just joined.
-            records.stable_vector(self._members(site)) or {}
+            records.rounds.stable_vector(self._members(site)) or {}
             if inventory is None
             else inventory.vector
         )
         # An incarnation that is sealed here may be unknown to the destination,
         # so its records are sent in full.
         base = vectors.without_seals(base)
-        local_vector = records.vector()
-        page = records.newer_page(
+        local_vector = records.replication.vector()
+        page = records.replication.newer_page(
             base,
             _ALL,
             # A new site also needs the old deletion markers.

@@ -40,7 +40,7 @@ def list_entries(records: RecordStore) -> Iterator[QuarantineEntry]:
 
     This scans every record in the metadata backend.
     """
-    yield from records.list_quarantine()
+    yield from records.quarantine.pending()
     for record in records.all_states():
         if isinstance(record, Unreadable):
             entry = records.backend.get(record.key)
@@ -173,7 +173,7 @@ def restore(records: RecordStore, id: str) -> Record:
 
     kind, _, name = target.partition('/')
     restored = records.create(kind, name, change, extra)
-    records.discard_quarantined(entry)
+    records.quarantine.discard(entry)
     return restored
 
 
@@ -189,7 +189,7 @@ def _choose_target(
     deleted = (
         present is not None and index_terms.deletion_time(present) is not None
     )
-    if not deleted and not records.is_marked(record.key, record.creation):
+    if not deleted and not records.gc.is_marked(record.key, record.creation):
         return record.key, {}
     target = f'{record.kind}/{uuid.uuid4()}'
     if record.kind != 'image':
@@ -213,11 +213,11 @@ def discard(records: RecordStore, id: str) -> QuarantineEntry:
     """
     entry = find(records, id)
     if entry.kind != UNREADABLE:
-        records.discard_quarantined(entry)
+        records.quarantine.discard(entry)
         return entry
     stored = records.backend.get(entry.key)
     if stored is not None and stored.values[0] == entry.value:
-        records.purge(entry.key, stored.token)
+        records.gc.purge(entry.key, stored.token)
         records.unreadable.pop(entry.key, None)
     return entry
 
@@ -231,9 +231,9 @@ def reset_metadata(records: RecordStore) -> None:
     """
     entries = list(list_entries(records))
     records.backend.reset()
-    records.renew_incarnation()
+    records.rollbacks.renew_incarnation()
     for entry in entries:
-        records.add_to_quarantine(
+        records.quarantine.add(
             DAMAGED if entry.kind == UNREADABLE else entry.kind,
             entry.key,
             entry.reason,

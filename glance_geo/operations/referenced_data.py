@@ -66,7 +66,7 @@ def list_locations(
                 if report.node == node and report.manifest
             ]
             if replica_index.owner_of(record.id) == node:
-                reported += records.load_page_images(record.id).items()
+                reported += records.gc.load_page_images(record.id).items()
         if record.kind != 'image':
             continue
         readable.add(record.id)

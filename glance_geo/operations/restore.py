@@ -187,7 +187,7 @@ def restore(
         )
         return _make_result(backup, copied, images)
     records = node.records()
-    with records.restoring(
+    with records.rollbacks.restoring(
         backup.vector,
         f'a backup of {backup.made} was restored; if "glance-geo backup '
         'restore" was interrupted, run it again',
@@ -243,6 +243,6 @@ def _make_result(
         len(backup.packs or ()),
         copied,
         images,
-        None if records is None else records.incarnation,
-        records is not None and bool(records.stale_reason),
+        None if records is None else records.replication.incarnation,
+        records is not None and bool(records.replication.stale_reason),
     )

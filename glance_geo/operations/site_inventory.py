@@ -90,14 +90,18 @@ def write(
         restore
     :raises DiskFull: there is not enough free space for the file
     """
-    if records.stale_reason:
+    if records.replication.stale_reason:
         raise errors.SiteStale(
             f'cannot write an inventory: the metadata of site {site} is '
-            f'stale ({records.stale_reason})'
+            f'stale ({records.replication.stale_reason})'
         )
     # Read the vector before the chunks, so that concurrent changes are sent
     # again.
-    head = {'format': _FORMAT, 'site': site, 'vector': records.vector()}
+    head = {
+        'format': _FORMAT,
+        'site': site,
+        'vector': records.replication.vector(),
+    }
     domains = {
         (ref.manifest, ref.domain): ref.image for ref in store.refs.all()
     }

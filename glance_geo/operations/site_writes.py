@@ -92,7 +92,7 @@ def check_site(records: RecordStore, site: str, must_be_retired: bool) -> None:
     present = {record.id: record for record in records.sites()}
     known_sites = {
         *present,
-        *(incarnation_site(name) for name in records.vector()),
+        *(incarnation_site(name) for name in records.replication.vector()),
     } - {''}
     if site not in known_sites:
         raise errors.ConfigurationInvalid(

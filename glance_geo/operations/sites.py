@@ -241,9 +241,9 @@ def resume(records: RecordStore) -> str | None:
 
     :returns: why the metadata was considered stale; None if it was not
     """
-    stale_reason = records.stale_reason
+    stale_reason = records.replication.stale_reason
     if stale_reason:
-        records.force_writes()
+        records.rollbacks.force_writes()
     return stale_reason or None
 
 
@@ -328,5 +328,5 @@ def bootstrap_from(
         result.merged + result.dropped,
         tuple(result.lacking),
         len(unseen),
-        records.incarnation,
+        records.replication.incarnation,
     )

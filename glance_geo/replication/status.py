@@ -26,10 +26,10 @@ def metadata_status(records: SiteRecords) -> dict[str, Any]:
     """
     sites = list(records.list('site'))
     return {
-        'incarnation': records.incarnation,
-        'stale_reason': records.stale_reason or None,
+        'incarnation': records.replication.incarnation,
+        'stale_reason': records.replication.stale_reason or None,
         'metadata_free_bytes': records.free_bytes,
-        'vector': vectors.without_seals(records.vector()),
+        'vector': vectors.without_seals(records.replication.vector()),
         'retired': sorted(membership.retired_sites(sites)),
         'leaving': sorted(
             record.id for record in sites if membership.leaving(record)
@@ -50,7 +50,7 @@ def metadata_status(records: SiteRecords) -> dict[str, Any]:
                 'key': entry.key,
                 'reason': entry.reason,
             }
-            for entry in records.list_quarantine(_MAX_LISTED)
+            for entry in records.quarantine.pending(_MAX_LISTED)
         ],
     }
 

@@ -223,7 +223,9 @@ class MetadataSyncService:
         :returns: ``{'peers': [...]}``, with one dictionary per peer, sorted by
             site name
         """
-        local_vector = self._records.vector() if request['backlog'] else None
+        local_vector = (
+            self._records.replication.vector() if request['backlog'] else None
+        )
         return {
             'peers': [
                 {

@@ -29,7 +29,9 @@ def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
             paris, Peer(paris), 60, 3600, digests=digest_cache
         )
         assert not maintenance.audit() and maintenance.last.compared == 30
-        assert len({record.key for record in paris.newer({})}) == 30
+        assert (
+            len({record.key for record in paris.replication.newer({})}) == 30
+        )
         return
     rennes = RecordStore(MemoryBackend(), 'rennes')
     pull(rennes, paris)

@@ -49,7 +49,7 @@ def write(rng, stores):
 
 
 def index_problems(store):
-    result = store.check_index()
+    result = store.audit.check_index()
     return result.missing_entries, result.orphans, result.lost
 
 

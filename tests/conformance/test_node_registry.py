@@ -245,5 +245,5 @@ def test_a_former_leader_collects_no_tombstones(site):
     token = site.engine.get(record.key).token
     led = leader_tasks.leader_only(records, lambda: first.node.is_leader)
     take_over(site, second.node)
-    assert not led.compact_tombstone(record, token)
+    assert not led.gc.compact_tombstone(record, token)
     assert records.get('task', 'x')

@@ -108,20 +108,20 @@ def test_a_record_changed_since_it_was_read_is_not_purged(log):
     stale = log.backend.get('site/paris').token
     write(log, node='b')
     if log.backend.get('site/paris').token != stale:
-        purged = log.purge('site/paris', stale)
+        purged = log.gc.purge('site/paris', stale)
         # With siblings, only the version that was read is purged.
         assert not purged or Trait.SIBLINGS in log.backend.traits
         assert resolved_values(log.get('site', 'paris')) == {'node': 'b'}
-    assert log.purge('site/paris', log.backend.get('site/paris').token)
+    assert log.gc.purge('site/paris', log.backend.get('site/paris').token)
     assert log.get('site', 'paris') is None
-    assert not log.drop('site/paris')
+    assert not log.gc.drop('site/paris')
 
 
 def test_p4_a_quarantined_record_is_listed(log):
-    assert log.add_to_quarantine(
+    assert log.quarantine.add(
         REFUSED, 'site/x', 'no reason', b'value', 'rennes'
     )
-    (entry,) = log.list_quarantine()
+    (entry,) = log.quarantine.pending()
     assert (entry.key, entry.reason, entry.peer, entry.value) == (
         'site/x',
         'no reason',
@@ -158,9 +158,9 @@ def test_p1_images_in_glance_tables_cannot_be_removed(log):
     if not isinstance(log, SQLRecords):
         pytest.skip("does not apply: the backend is not Glance's SQL database")
     for call in (
-        lambda: log.drop(f'image/{IMAGE}'),
-        lambda: log.purge(f'image/{IMAGE}', None),
-        lambda: log.compact_tombstone(Record('image', IMAGE), None),
+        lambda: log.gc.drop(f'image/{IMAGE}'),
+        lambda: log.gc.purge(f'image/{IMAGE}', None),
+        lambda: log.gc.compact_tombstone(Record('image', IMAGE), None),
         lambda: list(log.walk('image.deleted')),
     ):
         with pytest.raises(errors.ConfigurationInvalid, match='Glance'):

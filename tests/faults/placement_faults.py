@@ -127,7 +127,11 @@ def restored(stage):
         node.start()
         node.wait()
     yield stage.some_seconds(_LONGEST)
-    until(lambda: not node.records.stale_reason, 120, f'{node.site} synced in')
+    until(
+        lambda: not node.records.replication.stale_reason,
+        120,
+        f'{node.site} synced in',
+    )
 
 
 def never_returns(stage):

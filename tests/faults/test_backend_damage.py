@@ -86,16 +86,16 @@ def check_lists(store, hidden=True):
 
     :param hidden: whether the damaged index is expected to miss a record
     """
-    result = store.check_index()
+    result = store.audit.check_index()
     assert bool(result.missing_entries) == hidden
-    again = store.check_index()
+    again = store.audit.check_index()
     assert again.entries == result.entries
     assert not (again.missing_entries or again.orphans or again.lost)
     expected = {
         (*posting, key)
         for key, entry in store.backend.entries()
         for posting in store.backend.postings_of(
-            store.terms_at(key, entry), entry.stamp
+            store.audit.terms_at(key, entry), entry.stamp
         )
     }
     assert set(store.backend.postings()) == expected
@@ -107,11 +107,11 @@ def check_lists(store, hidden=True):
         assert sorted(key for _, key in store.backend.scan(index)) == [
             f'image/{id}' for id in IDS
         ]
-    sent = {record.key for record in store.newer({})}
+    sent = {record.key for record in store.replication.newer({})}
     assert sent >= {f'image/{id}' for id in IDS}
     # A later write also leaves the index consistent.
     store.update('image', DAMAGED_ID, lambda present: {'name': 'new'})
-    assert not store.check_index().orphans
+    assert not store.audit.check_index().orphans
 
 
 def random_posting(store, rng):
@@ -322,7 +322,7 @@ def test_p4_index_rebuild_survives_damaged_term_lists(store, path):
 
 def test_p4_index_entry_without_record_is_reported(store, path):
     sql(path, 'DELETE FROM entries WHERE key = ?', (KEY,))
-    assert store.check_index().lost == [KEY]
+    assert store.audit.check_index().lost == [KEY]
 
 
 def test_p4_unindexed_record_is_kept_and_replicated(store, path):
@@ -339,7 +339,7 @@ def test_p4_unindexed_record_is_kept_and_replicated(store, path):
             resolved_values(store.get('image', DAMAGED_ID))['name']
             == f'name of {DAMAGED_ID}'
         )
-    assert store.check_index().missing_entries == [KEY]
+    assert store.audit.check_index().missing_entries == [KEY]
     anti_entropy.audit(other, Peer(store))
     assert (
         resolved_values(other.get('image', DAMAGED_ID))['name']
@@ -350,16 +350,16 @@ def test_p4_unindexed_record_is_kept_and_replicated(store, path):
 
 
 def test_p4_index_check_restores_quarantine_listing(store, path):
-    store.add_to_quarantine('refused', KEY, 'why', b'1', 'rennes')
-    store.add_to_quarantine('damaged', KEY, 'why', b'2')
-    before = sorted(store.list_quarantine(), key=str)
+    store.quarantine.add('refused', KEY, 'why', b'1', 'rennes')
+    store.quarantine.add('damaged', KEY, 'why', b'2')
+    before = sorted(store.quarantine.pending(), key=str)
     sql(path, "DELETE FROM terms WHERE idx LIKE 'aside%'")
-    assert list(store.list_quarantine()) == []
+    assert list(store.quarantine.pending()) == []
     check_lists(store)
-    assert sorted(store.list_quarantine(), key=str) == before
+    assert sorted(store.quarantine.pending(), key=str) == before
     for entry in before:
-        store.discard_quarantined(entry)
-    assert not store.check_index().missing_entries
+        store.quarantine.discard(entry)
+    assert not store.audit.check_index().missing_entries
 
 
 def test_p4_lost_entry_is_restored_by_merge(store, path):
@@ -589,7 +589,7 @@ def test_p4_damaged_counters_never_reuse_a_sequence_number(redis, what):
     store.backend.close()
     again = RecordStore(open_backend(url), 'paris')
     for id in ('j1', 'j2'):
-        again.force_writes()
+        again.rollbacks.force_writes()
         again.update('image', id, lambda present: {'name': 'new'})
     pull(again, other)
     again.update('image', 'j3', lambda present: {'name': 'new'})

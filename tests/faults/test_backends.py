@@ -151,24 +151,27 @@ def test_p4_restarted_redis_gets_a_new_incarnation(server):
     """The latest sequence numbers may be lost and must not be reused."""
     store = RecordStore(open_backend(server.url), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
-    first = store.incarnation
+    first = store.replication.incarnation
     store.update('image', 'i', lambda present: {'name': 'y'})
-    assert store.incarnation == first
+    assert store.replication.incarnation == first
     server.kill()
     server.start()
     store.update('image', 'i', lambda present: {'name': 'z'})
-    assert store.incarnation != first
-    assert set(store.get('image', 'i').context) == {first, store.incarnation}
+    assert store.replication.incarnation != first
+    assert set(store.get('image', 'i').context) == {
+        first,
+        store.replication.incarnation,
+    }
 
 
 def test_p4_wiped_redis_gets_a_new_incarnation(server):
     store = RecordStore(open_backend(server.url), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
-    first = store.incarnation
+    first = store.replication.incarnation
     server.wipe()
     assert store.get('image', 'i') is None
     store.update('image', 'i', lambda present: {'name': 'new'})
-    assert store.incarnation != first
+    assert store.replication.incarnation != first
 
 
 def test_p1_with_wait_every_acknowledged_write_survives_a_failover():
@@ -177,7 +180,7 @@ def test_p1_with_wait_every_acknowledged_write_survives_a_failover():
         data_api = api.load(f'{group.url}?timeout=1')
         for number in range(50):
             data_api.image_create(ADMIN, image(number))
-        incarnation = data_api.records.incarnation
+        incarnation = data_api.records.replication.incarnation
         group.master.kill()
 
         def opened():
@@ -189,7 +192,7 @@ def test_p1_with_wait_every_acknowledged_write_survives_a_failover():
         reader = until(opened, 60, 'failover')
         assert len(reader.image_get_all(ADMIN, {'deleted': False})) == 50
         reader.image_create(ADMIN, image(60))
-        assert reader.records.incarnation != incarnation
+        assert reader.records.replication.incarnation != incarnation
         with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:
             data_api.image_create(ADMIN, image(61))
         assert '0 of 1 replicas' in str(caught.value.__cause__)
@@ -331,13 +334,13 @@ def test_p4_restored_sqlite_file_gets_a_new_incarnation(tmp_path):
     path = tmp_path / 'm.db'
     store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     store.update('image', 'i', lambda present: {'name': 'x'})
-    first = store.incarnation
+    first = store.replication.incarnation
     store.backend._query(f"VACUUM INTO '{tmp_path}/backup'")
     for number in range(40):
         store.update('image', f'i{number}', lambda present: {'name': 'x'})
     store.backend.close()
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    assert again.incarnation == first  # a plain restart
+    assert again.replication.incarnation == first  # a plain restart
     again.backend.close()
     # Restore in place: only the sequence numbers reveal the rollback.
     for end in ('-wal', '-shm'):
@@ -345,13 +348,13 @@ def test_p4_restored_sqlite_file_gets_a_new_incarnation(tmp_path):
             os.unlink(f'{path}{end}')
     path.write_bytes((tmp_path / 'backup').read_bytes())
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    assert again.incarnation != first
-    second = again.incarnation
+    assert again.replication.incarnation != first
+    second = again.replication.incarnation
     again.backend.close()
     # Another file in its place.
     os.replace(tmp_path / 'backup', path)
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    assert again.incarnation not in (first, second)
+    assert again.replication.incarnation not in (first, second)
     again.backend.close()
 
 

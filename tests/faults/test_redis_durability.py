@@ -238,10 +238,15 @@ def test_p4_flushed_redis_gets_a_new_incarnation():
     with running('alone') as server:
         store = RecordStore(open_backend(server.url), 'paris')
         store.update('image', 'i', lambda present: {'name': 'x'})
-        first, token = store.incarnation, store.backend.get('image/i').token
+        first, token = (
+            store.replication.incarnation,
+            store.backend.get('image/i').token,
+        )
         server.client().flushall()
         store.update('image', 'i', lambda present: {'name': 'new'})
-        assert store.incarnation != first
-        assert set(store.get('image', 'i').context) == {store.incarnation}
+        assert store.replication.incarnation != first
+        assert set(store.get('image', 'i').context) == {
+            store.replication.incarnation
+        }
         assert store.backend.get('image/i').token != token
         store.backend.close()

@@ -65,8 +65,8 @@ class Node:
         )
 
     def gather(self):
-        vector = vectors.without_seals(self.log.vector())
-        for record in self.log.newer(self.cursor):
+        vector = vectors.without_seals(self.log.replication.vector())
+        for record in self.log.replication.newer(self.cursor):
             if record.kind == 'holding':
                 list(self.gatherer.process_record(record))
         self.cursor = vector

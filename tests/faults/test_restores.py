@@ -92,19 +92,23 @@ def test_p4_no_sequence_number_is_reused_after_a_restore(
     store.backend.close()
     saved = contents(directory)
     store = opened(directory)
-    first = store.incarnation
+    first = store.replication.incarnation
     for number in range(writes):
         write(store, f'i{number}')
     store.backend.close()
     way(directory, saved)
     again = opened(directory)
-    assert again.incarnation != first
-    assert write(again, 'new').context == {again.incarnation: writes + 2}
+    assert again.replication.incarnation != first
+    assert write(again, 'new').context == {
+        again.replication.incarnation: writes + 2
+    }
     # No peer is known, so the site has nothing to wait for.
-    assert not again.stale_reason
-    second = again.incarnation
+    assert not again.replication.stale_reason
+    second = again.replication.incarnation
     again.backend.close()
-    assert opened(directory).incarnation == second  # a plain restart
+    assert (
+        opened(directory).replication.incarnation == second
+    )  # a plain restart
 
 
 @pytest.mark.parametrize('writes', (0, 1, 3))
@@ -125,8 +129,8 @@ def test_p4_repeated_restores_of_one_backup_are_detected(
     names, used_dots = set(), set()
     for _ in range(4):
         store = opened(directory)
-        assert store.incarnation not in names
-        names.add(store.incarnation)
+        assert store.replication.incarnation not in names
+        names.add(store.replication.incarnation)
         for number in range(writes or 2 * (not used_dots)):
             (dot,) = write(store, f'i{number}').context.items()
             assert dot not in used_dots
@@ -167,7 +171,7 @@ def test_p4_disk_rollback_across_a_reboot_renews_the_incarnation(
     directory = tmp_path / 'data'
     store = opened(directory)
     write(store)
-    first = store.incarnation
+    first = store.replication.incarnation
     store.backend.close()
     saved = contents(directory)
     store = opened(directory)
@@ -179,40 +183,51 @@ def test_p4_disk_rollback_across_a_reboot_renews_the_incarnation(
         os.unlink(path)
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
     again = opened(directory)
-    assert again.incarnation != first
-    assert again.vector() == {first: 1, again.incarnation: 1}
-    second = again.incarnation
+    assert again.replication.incarnation != first
+    assert again.replication.vector() == {
+        first: 1,
+        again.replication.incarnation: 1,
+    }
+    second = again.replication.incarnation
     again.backend.close()
-    assert opened(directory).incarnation == second
+    assert opened(directory).replication.incarnation == second
 
 
 def test_p4_rebooted_host_accepts_writes_immediately(tmp_path, monkeypatch):
     """Without evidence of missing writes, the site does not wait (P3)."""
     store = opened(tmp_path)
-    store.advance({'rennes.1': 4})
+    store.replication.advance({'rennes.1': 4})
     write(store)
     store.backend.close()
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
     again = opened(tmp_path)
-    assert again.incarnation != store.incarnation
-    assert not again.stale_reason
+    assert again.replication.incarnation != store.replication.incarnation
+    assert not again.replication.stale_reason
     write(again)
 
 
 def test_p4_processes_agree_on_a_detected_rollback(tmp_path):
     store = opened(tmp_path)
-    store.advance({'rennes.1': 4})
+    store.replication.advance({'rennes.1': 4})
     write(store)
     other = opened(tmp_path)
     with sqlite3.connect(tmp_path / 'm.db') as raw:
         raw.execute('UPDATE numbers SET put = 0')
     third = opened(tmp_path)
-    assert third.stale_reason
+    assert third.replication.stale_reason
     for handle in (store, other, third):
         with pytest.raises(errors.SiteStale, match='site resume'):
             write(handle)
-    assert len({handle.incarnation for handle in (store, other, third)}) == 1
-    other.mark_caught_up()
+    assert (
+        len(
+            {
+                handle.replication.incarnation
+                for handle in (store, other, third)
+            }
+        )
+        == 1
+    )
+    other.rollbacks.mark_caught_up()
     for handle in (store, other, third):
         write(handle)
 
@@ -222,13 +237,13 @@ def test_p4_rollback_under_a_running_process_is_detected(tmp_path):
     store = opened(tmp_path)
     for number in range(9):
         write(store, f'i{number}')
-    first = store.incarnation
+    first = store.replication.incarnation
     with sqlite3.connect(tmp_path / 'm.db') as raw:
         raw.execute('UPDATE numbers SET put = 4')
     write(store, 'new')
-    assert store.incarnation != first
+    assert store.replication.incarnation != first
     (dot,) = store.get('image', 'new').fields['name']
-    assert dot[0] == store.incarnation
+    assert dot[0] == store.replication.incarnation
 
 
 @pytest.mark.parametrize('while_open', (True, False))
@@ -236,10 +251,10 @@ def test_p4_redis_rollback_is_detected(tmp_path, while_open):
     """A machine snapshot keeps the server's run ID."""
     url = metadata_backends.url('redis', tmp_path)
     store = RecordStore(open_backend(url), 'paris')
-    store.advance({'rennes.1': 4})
+    store.replication.advance({'rennes.1': 4})
     for number in range(9):
         write(store, f'i{number}')
-    first = store.incarnation
+    first = store.replication.incarnation
     store.backend._runner.client.server().hset(
         f'{store.backend._base}:n', 'put', 4
     )
@@ -248,11 +263,11 @@ def test_p4_redis_rollback_is_detected(tmp_path, while_open):
         store = RecordStore(open_backend(url), 'paris')
         with pytest.raises(errors.SiteStale):
             write(store, 'new')
-        store.force_writes()
+        store.rollbacks.force_writes()
     write(store, 'new')
     (dot,) = store.get('image', 'new').fields['name']
-    assert dot[0] == store.incarnation != first
-    assert store.stale_reason
+    assert dot[0] == store.replication.incarnation != first
+    assert store.replication.stale_reason
     store.backend.close()
 
 
@@ -264,7 +279,10 @@ def test_p4_without_a_fence_dir_each_start_renews_the_incarnation(
     store = opened(tmp_path)
     write(store)
     assert 'fence_dir' in caplog.text
-    assert opened(tmp_path).incarnation != store.incarnation
+    assert (
+        opened(tmp_path).replication.incarnation
+        != store.replication.incarnation
+    )
 
 
 def test_p4_concurrent_writers_are_no_restore(tmp_path):
@@ -272,7 +290,7 @@ def test_p4_concurrent_writers_are_no_restore(tmp_path):
     import threading
 
     stores = [opened(tmp_path) for _ in range(3)]
-    names = {store.incarnation for store in stores}
+    names = {store.replication.incarnation for store in stores}
 
     def run(store, place):
         for number in range(60):
@@ -287,7 +305,7 @@ def test_p4_concurrent_writers_are_no_restore(tmp_path):
         thread.start()
     for thread in threads:
         thread.join()
-    assert names == {opened(tmp_path).incarnation}
+    assert names == {opened(tmp_path).replication.incarnation}
     assert fence.Fence('x', f'{tmp_path}/m.db-number').number() == 360
 
 
@@ -397,7 +415,7 @@ def test_p1_writes_with_reused_sequence_numbers_are_reissued(rng, gossiped):
             {r.key: r for r in stores[site].everything()} for site in SITES
         ]
         assert states[0] == states[1] == states[2]
-        assert not paris.stale_reason
+        assert not paris.replication.stale_reason
 
 
 def test_p4_incoming_gossip_reveals_a_rollback():
@@ -412,17 +430,18 @@ def test_p4_incoming_gossip_reveals_a_rollback():
     sync_all(stores)
     gossip(stores)
     roll_back(stores['paris'], saved)
-    first = stores['paris'].incarnation
+    first = stores['paris'].replication.incarnation
     stability_rounds.exchange(
         stores['rennes'], Wire(stores['rennes'], stores['paris'])
     )
     assert (
-        stores['paris'].stale_reason and stores['paris'].incarnation != first
+        stores['paris'].replication.stale_reason
+        and stores['paris'].replication.incarnation != first
     )
     with pytest.raises(errors.SiteStale):
         write(stores['paris'])
     pull(stores['paris'], Wire(stores['paris'], stores['rennes']))
-    assert not stores['paris'].stale_reason
+    assert not stores['paris'].replication.stale_reason
     assert resolved_values(stores['paris'].get('image', 'i'))['name'] == 'x'
 
 
@@ -501,13 +520,13 @@ def test_p4_write_after_a_rollback_resurrects_no_image(tmp_path):
     sync_all(stores)
     collect_tombstones(stores)
     roll_back(stores['paris'], saved)
-    stores['paris'].renew_incarnation()
+    stores['paris'].rollbacks.renew_incarnation()
     write(stores['paris'], 'i', name='patched')
     sync_all(stores)
     assert stores['rennes'].get('image', 'i') is None
     peer_sync(stores, 'paris', 'rennes').maintenance.audit()
     assert stores['paris'].get('image', 'i') is None
-    assert [saved.key for saved in stores['paris'].list_quarantine()] == [
+    assert [saved.key for saved in stores['paris'].quarantine.pending()] == [
         'image/i'
     ]
     assert stores['paris'].digests() == stores['rennes'].digests()
@@ -515,19 +534,19 @@ def test_p4_write_after_a_rollback_resurrects_no_image(tmp_path):
 
 def test_p3_operator_can_force_writes_at_an_isolated_site(tmp_path):
     store = opened(tmp_path)
-    store.advance({'rennes.1': 4})
+    store.replication.advance({'rennes.1': 4})
     write(store)
     with sqlite3.connect(tmp_path / 'm.db') as raw:
         raw.execute('UPDATE numbers SET put = 0')
     again = opened(tmp_path)
     with pytest.raises(errors.SiteStale):
         write(again)
-    store.force_writes()  # another process: the command
+    store.rollbacks.force_writes()  # another process: the command
     write(again)
-    assert again.stale_reason
+    assert again.replication.stale_reason
     # The site stays stale until it reaches a peer.
-    again.mark_caught_up()
-    assert not store.stale_reason
+    again.rollbacks.mark_caught_up()
+    assert not store.replication.stale_reason
     write(store)
 
 

@@ -115,19 +115,23 @@ def test_p4_an_overwritten_value_does_not_come_back_with_its_node(riak):
 def test_p4_change_feed_delivers_late_writes(riak, monkeypatch):
     store = RecordStore(open_riak(riak, 0), 'paris')
     store.update('image', 'early', lambda present: {'name': 'x'})
-    cursor = store.vector()
-    assert [record.id for record in store.newer({})] == ['early']
-    assert not list(store.newer(cursor))
+    cursor = store.replication.vector()
+    assert [record.id for record in store.replication.newer({})] == ['early']
+    assert not list(store.replication.newer(cursor))
     with monkeypatch.context() as patched:  # a clock that is behind, or
         late = time.time() - 3600  # an hour of hand-off
         patched.setattr(time, 'time', lambda: late)
         patched.setattr(time, 'time_ns', lambda: int(late * 1e9))
         other = RecordStore(open_riak(riak, 1), 'rennes')
         other.update('image', 'late', lambda present: {'name': 'y'})
-    assert not list(store.newer(cursor)), 'the clock was not behind'
-    store._change_feed._next_pass = 0  # minutes later
-    assert [record.id for record in store.newer(cursor)] == ['late']
-    assert not list(store.newer(cursor))
+    assert not list(store.replication.newer(cursor)), (
+        'the clock was not behind'
+    )
+    store.replication._change_feed._next_pass = 0  # minutes later
+    assert [record.id for record in store.replication.newer(cursor)] == [
+        'late'
+    ]
+    assert not list(store.replication.newer(cursor))
 
 
 def test_p4_listings_include_partition_writes_before_handoff(
@@ -137,12 +141,12 @@ def test_p4_listings_include_partition_writes_before_handoff(
     store = RecordStore(open_riak(riak, 0), 'paris')
     riak.ring.apart = {3}
     follower = RecordStore(open_riak(riak, 1), 'paris')
-    list(follower.newer({}))
+    list(follower.replication.newer({}))
     for number in range(COUNT):
         with contextlib.suppress(errors.BackendUnavailable):
             store.update('image', str(number), lambda present: {'name': 'x'})
     cursor = {'changed': 0}
-    written = {record.id for record in follower.newer(cursor)}
+    written = {record.id for record in follower.replication.newer(cursor)}
     assert len(written) > COUNT / 2
     riak.ring.apart = set()  # and nothing is handed off
 
@@ -152,7 +156,7 @@ def test_p4_listings_include_partition_writes_before_handoff(
         ]
 
     assert listed() != [written] * 3, 'the model does not do what Riak does'
-    assert not list(follower.newer(cursor))
+    assert not list(follower.replication.newer(cursor))
     assert listed() == [written] * 3
 
 

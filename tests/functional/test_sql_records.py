@@ -84,8 +84,8 @@ def test_deletion_frees_image_data_unless_it_is_delayed(api, log):
 def test_a_watcher_receives_each_change_once(api, log):
     def changed():
         nonlocal cursor
-        vector = log.vector()
-        ids = {record.id for record in log.newer(cursor)}
+        vector = log.replication.vector()
+        ids = {record.id for record in log.replication.newer(cursor)}
         cursor = vector
         return ids
 
@@ -101,24 +101,24 @@ def test_a_watcher_receives_each_change_once(api, log):
 
 
 def test_a_watcher_that_fails_receives_the_change_again(api, log):
-    cursor = log.vector()
+    cursor = log.replication.vector()
     image = stored(api)
-    for record in log.newer(cursor):
+    for record in log.replication.newer(cursor):
         if record.id == image:
             break
-    assert image in {record.id for record in log.newer(cursor)}
+    assert image in {record.id for record in log.replication.newer(cursor)}
 
 
 def test_a_watcher_receives_changes_with_old_timestamps(api, log):
-    list(log.newer({}))
-    cursor, early = log.vector(), datetime.datetime(2020, 1, 1)
+    list(log.replication.newer({}))
+    cursor, early = log.replication.vector(), datetime.datetime(2020, 1, 1)
     image = stored(api, created_at=early, updated_at=early)
-    list(log.newer(cursor))
+    list(log.replication.newer(cursor))
     log._next_pass = 0  # minutes later
     late = stored(api, created_at=early, updated_at=early)
-    ids = {record.id for record in log.newer(cursor)}
+    ids = {record.id for record in log.replication.newer(cursor)}
     assert late in ids and image not in ids
-    assert not list(log.newer(log.vector()))
+    assert not list(log.replication.newer(log.replication.vector()))
 
 
 def test_agent_records_are_stored_beside_glances_tables(log):

@@ -17,7 +17,10 @@ import pytest
 from glance.tests import functional
 
 from glance_geo.core import errors, user_messages
+from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.db.records.replication_log import ReplicationLog
+from glance_geo.db.records.stability_rounds import StabilityTracker
 from glance_geo.plugins import geo_store
 from glance_geo.store.chunks.references import References
 from tests.support.agents import wait
@@ -74,9 +77,15 @@ def failing(error, targets):
 
 
 METADATA = [
-    (RecordStore, name)
-    for name, its in inspect.getmembers(RecordStore)
-    if inspect.isfunction(its) and name[0] != '_'
+    (owner, name)
+    for owner in (
+        RecordStore,
+        ReplicationLog,
+        StabilityTracker,
+        RecordCollector,
+    )
+    for name, member in inspect.getmembers(owner)
+    if inspect.isfunction(member) and name[0] != '_'
 ]
 IMAGE_DATA = [
     (geo_store, 'upload'),

@@ -90,7 +90,7 @@ def begin_anew(world: World, step: Step, source: str) -> None:
     if (
         not world.sites[source].retires(step.at)
         or (step.at, source) in world.cuts
-        or (world.sites[source].records.stale_reason)
+        or (world.sites[source].records.replication.stale_reason)
     ):
         return
     model, recorded = world.model, world.recorded(step.at)
@@ -119,7 +119,7 @@ def rename_while_renewed(world: World, step: Step, image: int) -> None:
     def racing(record):
         if not renewed and record.kind == 'image':
             renewed.append(True)
-            records.renew_incarnation()
+            records.rollbacks.renew_incarnation()
         return encode(record)
 
     with mock.patch.object(codec, 'encode', racing):

@@ -111,10 +111,10 @@ def _resends_a_forgotten_record(world: World) -> bool:
         if not any(other.retires(name) for other in world.sites.values())
     ]
     return any(
-        receiver.is_marked(record.key, record.creation)
+        receiver.gc.is_marked(record.key, record.creation)
         and world.retired.intersection(map(incarnation_site, record.seen))
         for receiver, sender in itertools.permutations(members, 2)
-        for record in sender.newer(receiver.vector())
+        for record in sender.replication.newer(receiver.replication.vector())
     )
 
 

@@ -20,7 +20,7 @@ from glance_geo.core.records import (
 from glance_geo.core.records.stability_rounds import RoundEntry
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import sibling_writer
-from glance_geo.db.records.record_store import RecordStore
+from glance_geo.db.records.stability_rounds import StabilityTracker
 from tests.histories import history, world
 from tests.histories.steps import step
 
@@ -125,7 +125,7 @@ def advance_past_a_torn_pull(monkeypatch):
     def pull(log, peer, **options):
         with contextlib.suppress(errors.Unreachable):
             return true_pull(log, peer, **options)
-        log.advance(peer.digest({})['vector'])
+        log.replication.advance(peer.digest({})['vector'])
         return 0
 
     true_pull = world.pull
@@ -139,16 +139,16 @@ def restore_unnoticed(monkeypatch):
 
 def close_early(monkeypatch):
     """A site seals an incarnation before all sites reported their vectors."""
-    meet = RecordStore.join_round
+    meet = StabilityTracker.join_round
 
     def hasty(self, *arguments, **options):
         names = self._ended_with_gaps(
-            RoundEntry(self.site, self.vector(), self._gap_digests())
+            RoundEntry(self._site, self._log.vector(), self._gap_digests())
         )
-        self.advance(dict.fromkeys(names, vectors.SEALED))
+        self._log.advance(dict.fromkeys(names, vectors.SEALED))
         return meet(self, *arguments, **options)
 
-    monkeypatch.setattr(RecordStore, 'join_round', hasty)
+    monkeypatch.setattr(StabilityTracker, 'join_round', hasty)
 
 
 A, B, C = 'paris', 'rennes', 'nantes'

@@ -92,7 +92,7 @@ class Site:
                 lambda path, frame, other=other: world.took(
                     other, name, path, frame
                 ),
-                lambda: self.records.replicated_position(),
+                lambda: self.records.rollbacks.replicated_position(),
                 world.certificate,
             )
             for other in world.names
@@ -287,7 +287,7 @@ class World:
         )
         # A site that must catch up first deletes the data later.
         with contextlib.suppress(errors.BackendUnavailable):
-            for record, _ in list(site.records.tombstones(_ANY_TIME_US)):
+            for record, _ in list(site.records.gc.tombstones(_ANY_TIME_US)):
                 cleaner.free(record)
 
     def forget(self, at: str) -> int:
@@ -338,7 +338,7 @@ class World:
         """Return the entities for which a site has a record or a tombstone."""
         return {
             peers.born(_encoded(record))
-            for record in self.sites[name].records.newer({})
+            for record in self.sites[name].records.replication.newer({})
         }
 
     def begin_anew(self, name: str, source: str) -> set[int]:

@@ -113,7 +113,10 @@ def assert_healthy(victim, honest, number):
     ordinary.read_all(victim.data_api)
     reopened = api.load(f'sqlite:///{victim.folder}/metadata.db', site='paris')
     ordinary.read_all(reopened)
-    assert reopened.records.incarnation == victim.records.incarnation
+    assert (
+        reopened.records.replication.incarnation
+        == victim.records.replication.incarnation
+    )
     assert reopened.image_get(ordinary.USER, OWN)['name'] == 'own'
     reopened.close()
 

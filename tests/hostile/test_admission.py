@@ -247,16 +247,16 @@ def test_p7_no_record_makes_a_revoked_certificate_count_again(
     forged = forge(paris.records.get('site', 'nantes'))
     with_it = [codec.encode(forged)]
     create(rennes, IMAGE, name='x')
-    honest = rennes.records.newer_page
+    honest = rennes.records.replication.newer_page
 
     def lies(*arguments):
         page = honest(*arguments)
         page.records = [*page.records, codec.decode(with_it[0])]
         return page
 
-    rennes.records.newer_page = lies
+    rennes.records.replication.newer_page = lies
     sync(sites, 'paris', 'rennes')
-    rennes.records.newer_page = honest
+    rennes.records.replication.newer_page = honest
     assert paris.records.get('image', IMAGE)  # the sync was not blocked
     sync_sites(sites, 'paris', 'rennes')
     for at in (paris, rennes):
@@ -302,7 +302,7 @@ def test_p7_revocation_in_the_future_is_quarantined(sites):
     )
     create(rennes, IMAGE, name='x')
     sync(sites, 'paris', 'rennes')
-    (entry,) = paris.records.list_quarantine()
+    (entry,) = paris.records.quarantine.pending()
     assert entry.key == 'site/nantes' and 'clock' in entry.reason
     assert paris.records.get('image', IMAGE)
     assert len(accepted_paths(paris, sites['nantes'])) > 5

@@ -184,7 +184,7 @@ def test_p4_forged_bundle_vector_hides_no_future_write(met, tmp_path):
     paris, rennes, nantes = met
     make(nantes, paris, tmp_path / 'usb')
     bundle, _ = bundle_files.read(tmp_path / 'usb', nantes.credentials.signer)
-    name = rennes.records.incarnation
+    name = rennes.records.replication.incarnation
     signed(
         nantes,
         tmp_path / 'usb',
@@ -193,7 +193,7 @@ def test_p4_forged_bundle_vector_hides_no_future_write(met, tmp_path):
     import_at(paris, tmp_path / 'usb', 'nantes')
     members.assert_healthy(paris, rennes, 1)
     # The other site did not need a new incarnation.
-    assert rennes.records.incarnation == name
+    assert rennes.records.replication.incarnation == name
 
 
 def test_p7_names_in_a_bundle_are_no_paths(sites, tmp_path):

@@ -10,7 +10,7 @@ from glance_geo.core.records import codec, replica_index
 from glance_geo.core.records.record import REVOKED, Sibling, write
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import report_compaction
-from glance_geo.db.records import restores
+from glance_geo.db.records import rollbacks
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.pull import pull
@@ -39,7 +39,7 @@ AHEAD = [1, 1000, (1 << 39), 1 << 62, (1 << 62) + 5]
 def test_p4_forged_vector_hides_no_future_write(met, ahead):
     """The forged vector claims future writes of another site."""
     paris, rennes, nantes = met
-    name = rennes.records.incarnation
+    name = rennes.records.replication.incarnation
     inject_records(
         nantes,
         vector=lambda honest: {**honest, name: honest.get(name, 0) + ahead},
@@ -48,14 +48,14 @@ def test_p4_forged_vector_hides_no_future_write(met, ahead):
         exchange(paris.agent.syncs['nantes'])
         assert_healthy(paris, rennes, number)
     # The other site did not need a new incarnation.
-    assert rennes.records.incarnation == name
+    assert rennes.records.replication.incarnation == name
     (reason,) = quarantine_reasons(paris, f'vector/{name}')
     assert 'reports that' in reason and 'is its last' in reason
 
 
 def test_p4_forged_record_hides_no_future_write(met):
     paris, rennes, nantes = met
-    name = rennes.records.incarnation
+    name = rennes.records.replication.incarnation
     bad = f'6{ordinary.IMAGE[1:]}'
     inject_records(
         nantes, written(nantes, 'image', bad, {'name': 'x'}, {name: 1 << 20})
@@ -107,8 +107,11 @@ def test_p6_attested_writes_need_no_verification(met):
     rennes.records.create('image', id, lambda present: {})
     assert pull_from(rennes, nantes) == pull_from(nantes, paris) == []
     assert paris.records.get('image', id)
-    name = rennes.records.incarnation
-    assert paris.records.vector()[name] == rennes.records.vector()[name]
+    name = rennes.records.replication.incarnation
+    assert (
+        paris.records.replication.vector()[name]
+        == rennes.records.replication.vector()[name]
+    )
 
 
 def signed_by(liar, forge):
@@ -156,14 +159,18 @@ def test_p7_nobody_signs_for_another_site(met, case):
             # As a site that sends no attestations.
             'nothing': lambda *signed: None,
             'another': lambda name, number, *signed: own(
-                nantes, nantes.records.incarnation, 1 << 40
+                nantes, nantes.records.replication.incarnation, 1 << 40
             ),
         }[case],
     )
     assert pull_from(nantes, paris) == ['rennes']
     assert (
         paris.agent.sync_service.attested.of('rennes').number
-        == (rennes.records.vector()[rennes.records.incarnation])
+        == (
+            rennes.records.replication.vector()[
+                rennes.records.replication.incarnation
+            ]
+        )
     ), 'it has signed that when it was asked'
     assert_healthy(paris, rennes, 1)
 
@@ -179,7 +186,9 @@ def test_p7_a_revoked_key_signs_nothing(met):
     )
     pull_from(nantes, paris)
     known = paris.agent.sync_service.attested.of('rennes')
-    assert known.number < rennes.records.vector()[known.incarnation]
+    assert (
+        known.number < rennes.records.replication.vector()[known.incarnation]
+    )
 
 
 def test_p4_writes_of_a_partitioned_site_are_relayed(met):
@@ -225,29 +234,29 @@ def test_p4_forged_round_entry_is_detected(met):
     nantes.lies['/v1/round'] = lie
     pull(nantes.records, nantes.agent.syncs['paris'].peer)
     exchange(paris.agent.syncs['nantes'])
-    assert paris.records.is_stable(record), 'it was told so'
+    assert paris.records.rounds.is_stable(record), 'it was told so'
     exchange(paris.agent.syncs['rennes'])
-    assert not paris.records.is_stable(record)
+    assert not paris.records.rounds.is_stable(record)
     nantes.lies.clear()
     talk()
-    assert paris.records.is_stable(record)
+    assert paris.records.rounds.is_stable(record)
     assert_healthy(paris, rennes, 1)
 
 
 def test_p4_forced_incarnation_renewals_are_bounded(met, monkeypatch):
     """Each renewal costs an incarnation and a period without writes."""
-    monkeypatch.setattr(restores, '_CLAIMS_MAXIMUM', 3)
+    monkeypatch.setattr(rollbacks, '_CLAIMS_MAXIMUM', 3)
     paris, rennes, nantes = met
     names = set()
 
     def more(honest):
-        own = paris.records.incarnation
-        return {**honest, own: paris.records.vector()[own] + 1}
+        own = paris.records.replication.incarnation
+        return {**honest, own: paris.records.replication.vector()[own] + 1}
 
     inject_records(nantes, vector=more)
     for _ in range(6):
         good = exchange(paris.agent.syncs['nantes'])
-        names.add(paris.records.incarnation)
+        names.add(paris.records.replication.incarnation)
         exchange(paris.agent.syncs['rennes'])
     assert len(names) == 3 and not good
     (peer_status,) = (
@@ -257,11 +266,14 @@ def test_p4_forced_incarnation_renewals_are_bounded(met, monkeypatch):
     )
     assert 'repeatedly claims' in peer_status['error']
     # The same claim in a request is rejected too.
-    own = paris.records.incarnation
+    own = paris.records.replication.incarnation
     answer = nantes.agent.syncs['paris'].peer._http.post(
         '/v1/records', content=framing.pack({'vector': more({})})
     )
-    assert answer.status_code == 400 and paris.records.incarnation == own
+    assert (
+        answer.status_code == 400
+        and paris.records.replication.incarnation == own
+    )
     assert_healthy(paris, rennes, 1)
 
 
@@ -271,14 +283,14 @@ def test_p4_one_false_claim_renews_the_incarnation_once(met):
     for number in range(1, 6):
         paris.records.create('image', f'{number}{OWN[1:]}', lambda present: {})
     assert exchange(rennes.agent.syncs['paris'])
-    own = paris.records.incarnation
+    own = paris.records.replication.incarnation
     inject_records(nantes, vector=lambda honest: {**honest, own: 1 << 62})
     for _ in range(2):
         assert exchange(paris.agent.syncs['nantes'])
-    again = paris.records.incarnation
-    assert again != own and not paris.records.stale_reason
+    again = paris.records.replication.incarnation
+    assert again != own and not paris.records.replication.stale_reason
     assert exchange(paris.agent.syncs['rennes'])
-    assert paris.records.incarnation == again
+    assert paris.records.replication.incarnation == again
     assert_healthy(paris, rennes, 1)
 
 
@@ -290,8 +302,8 @@ def by_vector(liar, victim, ahead):
 
 def by_round(liar, victim, ahead):
     """Claim writes of the victim in a round, which peers relay unchanged."""
-    own = victim.records.incarnation
-    number = victim.records.vector()[own] + ahead
+    own = victim.records.replication.incarnation
+    number = victim.records.replication.vector()[own] + ahead
 
     def lie(body):
         *head, wrote, beyond = framing.unpack(body)['round']
@@ -307,7 +319,7 @@ def test_p4_peer_that_relays_false_claims_is_not_rejected(
     """Otherwise a liar could partition honest sites, by making one of them
     relay claims that force new incarnations of the other.
     """
-    monkeypatch.setattr(restores, '_CLAIMS_MAXIMUM', 3)
+    monkeypatch.setattr(rollbacks, '_CLAIMS_MAXIMUM', 3)
     paris, rennes, nantes = met
     names = set()
     for ahead in range(1, 8):
@@ -317,8 +329,8 @@ def test_p4_peer_that_relays_false_claims_is_not_rejected(
         for _ in range(2):
             sync = paris.agent.syncs['rennes']
             assert exchange(sync), sync.error
-        assert not paris.records.stale_reason
-        names.add(paris.records.incarnation)
+        assert not paris.records.replication.stale_reason
+        names.add(paris.records.replication.incarnation)
     assert len(names) <= 4
     assert_healthy(paris, rennes, 1)
 
@@ -335,10 +347,13 @@ def test_p1_forged_value_does_not_replace_a_write(met):
     assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'
     future = write(
         record,
-        paris.records.incarnation,
+        paris.records.replication.incarnation,
         1 << 60,
         {'name': 'forged'},
-        paris.records.vector()[paris.records.incarnation] + 50,
+        paris.records.replication.vector()[
+            paris.records.replication.incarnation
+        ]
+        + 50,
     )
     inject_records(nantes, codec.encode(future))
     exchange(paris.agent.syncs['nantes'])

@@ -283,14 +283,14 @@ def test_a_call_that_takes_long_leaves_threads_to_other_sites(sites, opened):
     """One site sends as many slow requests as it may."""
     victim, honest, hostile = sites
     gate, running = threading.Event(), threading.Semaphore(0)
-    honest_indexes = victim.records.kind_indexes
+    honest_indexes = victim.records.audit.kind_indexes
 
     def slow():
         running.release()
         gate.wait(60)
         return honest_indexes()
 
-    victim.records.kind_indexes = slow
+    victim.records.audit.kind_indexes = slow
     for _ in range(12):
         opened(malicious_clients.digests(hostile, victim.port))
     for _ in range(victim.limits.metadata_threads // 2):

@@ -99,7 +99,7 @@ def test_p7_peer_cannot_make_a_site_its_own_duplicate(begin):
     """The peer reports another address of the same site, such as a proxy."""
     paris, _ = others(begin)
     lyon = begin('lyon', 'c', paris)
-    lyon.records.renew_incarnation()
+    lyon.records.rollbacks.renew_incarnation()
     forged = RecordStore(MemoryBackend(), 'lyon').create(
         'site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}}
     )

@@ -93,7 +93,9 @@ def test_p4_forged_rounds_do_not_block_sync(met, lie):
     record = write(paris, 7)
     for _ in range(4):
         sync_all(met)
-    assert paris.records.is_stable(record) and rennes.records.is_stable(record)
+    assert paris.records.rounds.is_stable(
+        record
+    ) and rennes.records.rounds.is_stable(record)
     assert not [
         sync.error for sync in paris.agent.syncs.values() if sync.error
     ]

@@ -183,10 +183,10 @@ def test_p4_field_tombstone_gc_waits_for_concurrent_writes():
         world.pull('rennes', 'paris')
         world.pull('nantes', 'paris')
         for site in (rennes, nantes):
-            round_state = site.records.join_round(
-                paris.records.join_round(None, begin=True)
+            round_state = site.records.rounds.join_round(
+                paris.records.rounds.join_round(None, begin=True)
             )
-            paris.records.join_round(round_state)
+            paris.records.rounds.join_round(round_state)
         record_compaction.collect_field_tombstones(
             paris.records, 'paris', SITES
         )

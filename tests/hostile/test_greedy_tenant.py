@@ -257,13 +257,13 @@ def test_p4_oversized_merge_is_pruned_into_quarantine(scaled):
             assert site.records.get('image', modest)
         assert equal(world)
         # The home site pruned the siblings and keeps them in quarantine.
-        pruned = list(world.sites['paris'].records.list_quarantine())
+        pruned = list(world.sites['paris'].records.quarantine.pending())
         assert [entry.kind for entry in pruned] == [TAKEN_OUT]
         assert 'were pruned' in pruned[0].reason
         settled = quarantine.record_of(pruned[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
         assert settled.fields
-        assert not list(world.sites['lille'].records.list_quarantine())
+        assert not list(world.sites['lille'].records.quarantine.pending())
 
 
 def test_quarantine_of_pruned_siblings_is_bounded(monkeypatch):
@@ -274,10 +274,10 @@ def test_quarantine_of_pruned_siblings_is_bounded(monkeypatch):
         records = world.sites['paris'].records
         for n in range(10):
             world.tick()
-            records.quarantine_pruned(f'image/{n}', 'why', b'x')
-        assert len(list(records.list_quarantine())) == 3
+            records.quarantine.add_pruned(f'image/{n}', 'why', b'x')
+        assert len(list(records.quarantine.pending())) == 3
         assert any(
-            entry.key == 'image/9' for entry in records.list_quarantine()
+            entry.key == 'image/9' for entry in records.quarantine.pending()
         )
 
 
@@ -314,7 +314,9 @@ def test_p4_oversized_record_does_not_block_sync(given, deleted, scaled):
             world.sites['paris'].api.image_destroy(user(GREEDY), id)
         settle(world)
         assert equal(world)
-        vectors = [site.records.vector() for site in world.sites.values()]
+        vectors = [
+            site.records.replication.vector() for site in world.sites.values()
+        ]
         for record in world.sites['paris'].records.everything():
             # Values without conflicts stay if the record can be sent.
             assert len(codec.encode(record)) <= framing.RECORD_MAXIMUM
@@ -327,7 +329,7 @@ def test_p4_oversized_record_does_not_block_sync(given, deleted, scaled):
             pruned = [
                 entry
                 for site in world.sites.values()
-                for entry in site.records.list_quarantine()
+                for entry in site.records.quarantine.pending()
                 if entry.kind == TAKEN_OUT
             ]
             assert pruned and all(
@@ -520,9 +522,9 @@ def _run_greedy_workload(seed, steps):
             assert max(sizes) <= codec.MAX_RECORD_BYTES
             # Each site may reach the limit before it sees the others' writes.
             assert sum(sizes) <= len(SITES) * given.project + MIB
-            assert not list(site.records.list_quarantine(1)) or all(
+            assert not list(site.records.quarantine.pending(1)) or all(
                 entry.kind == TAKEN_OUT
-                for entry in site.records.list_quarantine()
+                for entry in site.records.quarantine.pending()
             )
 
 

@@ -52,7 +52,7 @@ def publish_reports(site):
                 )
                 for image in image_ids[100:]
             },
-            {site.records.incarnation: 1},
+            {site.records.replication.incarnation: 1},
         )
         site.records.update(
             'holding',

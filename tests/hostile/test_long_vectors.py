@@ -60,12 +60,15 @@ def test_p4_invented_incarnations_hide_no_real_one(met, site, monkeypatch):
         exchange(paris.agent.syncs['nantes'])
     assert honest.digest.call_count < 10, 'it is asked for each'
     monkeypatch.undo()
-    assert len(paris.records.vector()) < validation.INCARNATIONS_MAXIMUM
+    assert (
+        len(paris.records.replication.vector())
+        < validation.INCARNATIONS_MAXIMUM
+    )
     assert_healthy(paris, rennes, 1)
     # A real new incarnation is still accepted.
-    name = rennes.records.renew_incarnation()
+    name = rennes.records.rollbacks.renew_incarnation()
     assert_healthy(paris, rennes, 2)
-    assert paris.records.vector().get(name)
+    assert paris.records.replication.vector().get(name)
     assert ('nantes', 'vector') in {
         (entry['peer'], entry['key'])
         for entry in paris.agent.status()['quarantined']

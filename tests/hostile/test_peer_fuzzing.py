@@ -278,7 +278,7 @@ def test_p4_malformed_records_do_no_harm(met, share, rng):
             failure,
             [description for description, *_ in culprit(some, hurts)],
         )
-    quarantined = list(paris.records.list_quarantine())
+    quarantined = list(paris.records.quarantine.pending())
     assert quarantined and {entry.peer for entry in quarantined} == {'nantes'}
     assert all(entry.key and entry.reason for entry in quarantined)
     assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'

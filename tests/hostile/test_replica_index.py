@@ -28,7 +28,7 @@ def page(liar, part, images, compacted, owner='nantes/nantes'):
             )
             for image in images
         },
-        {liar.records.incarnation: 1 << 50},
+        {liar.records.replication.incarnation: 1 << 50},
         compacted=compacted,
     )
     assert replica_index.is_valid_page(value)
@@ -92,7 +92,7 @@ def test_p6_endless_pages_do_not_block_images(met, monkeypatch):
     reports.
     """
     paris, rennes, nantes = met
-    drop, looked_for = paris.records.drop_compacted_reports, []
+    drop, looked_for = paris.records.gc.drop_compacted_reports, []
     monkeypatch.setattr(
         paris.records,
         'drop_compacted_reports',

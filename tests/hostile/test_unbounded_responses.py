@@ -73,7 +73,7 @@ def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
     """
     paris, rennes, nantes = met
     monkeypatch.setattr(ingest, '_WAITING_BYTES', 1 << 20)
-    own = paris.records.incarnation
+    own = paris.records.replication.incarnation
     stream = members.frames(
         [
             written(
@@ -85,7 +85,7 @@ def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
             )
             for number in range(1, 300)
         ],
-        framing.pack(nantes.records.vector()),
+        framing.pack(nantes.records.replication.vector()),
     )
     assert len(stream) < 1 << 18
     nantes.lies['/v1/records'] = lambda body: stream
@@ -110,7 +110,7 @@ def test_p7_quarantined_records_use_bounded_disk_space(met):
         ),
     )
     assert exchange(paris.agent.syncs['nantes'])
-    quarantined = list(paris.records.list_quarantine())
+    quarantined = list(paris.records.quarantine.pending())
     assert len(quarantined) == 8 and {
         entry.value for entry in quarantined
     } == {None}

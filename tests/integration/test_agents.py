@@ -326,10 +326,10 @@ def test_restored_data_takes_a_new_incarnation(sites):
     paris.records.create('image', IMAGE, lambda present: {'name': 'x'})
     paris.agent.sync_service.written()
     wait(lambda: rennes.records.get('image', IMAGE))
-    before = paris.records.incarnation
+    before = paris.records.replication.incarnation
     paris.records.backend.reset()
     paris.records.backend.put('local/identity', before.encode(), None, ())
-    wait(lambda: paris.records.incarnation != before)
+    wait(lambda: paris.records.replication.incarnation != before)
     wait(lambda: paris.records.get('image', IMAGE))
 
 

@@ -43,7 +43,7 @@ def left(paris):
 def test_p1_a_restored_node_has_all_acknowledged_data(paris):
     paris.create(IMAGE, data_of(900_000))
     paris.create(OTHER, data_of(400_000, seed=2))
-    first = paris.records.incarnation
+    first = paris.records.replication.incarnation
     assert paris.save().packs
     before = left(paris)
     assert before[1] == paris.told
@@ -56,7 +56,7 @@ def test_p1_a_restored_node_has_all_acknowledged_data(paris):
         and not result.needs_catch_up
     )
     # Counters issued after the backup must not be reused.
-    assert paris.records.incarnation == result.incarnation != first
+    assert paris.records.replication.incarnation == result.incarnation != first
     (dot,) = paris.records.create(
         'image', THIRD, lambda present: {'name': 'new'}
     ).context.items()

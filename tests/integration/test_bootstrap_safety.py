@@ -50,8 +50,8 @@ def modify_responses(paris, change):
 
 def is_behind(paris):
     """Make the site stale, so that it rejects requests."""
-    paris.records._writer.renew('a test')
-    return paris.records.mark_caught_up
+    paris.records.replication.writer.renew('a test')
+    return paris.records.rollbacks.mark_caught_up
 
 
 def is_cut(paris):
@@ -99,7 +99,7 @@ def test_p1_metadata_is_reset_only_after_the_download_succeeds(
     create(sites['nantes'], 'alone', name='mine')
     retirement.retire(paris.records, 'nantes', 'paris', True)
     readmit(sites)
-    before = list(nantes.everything()), nantes.vector()
+    before = list(nantes.everything()), nantes.replication.vector()
     begun = []
 
     def begin(seen):
@@ -110,7 +110,7 @@ def test_p1_metadata_is_reset_only_after_the_download_succeeds(
     with pytest.raises(errors.GeoError):
         bootstrap.run(nantes, client(sites, 'nantes', 'paris'), begin)
     assert not begun
-    assert (list(nantes.everything()), nantes.vector()) == before
+    assert (list(nantes.everything()), nantes.replication.vector()) == before
     # The site still has its old metadata, so it is not a member yet.
     assert membership.retired(paris.records.get('site', 'nantes'))
     undo()

@@ -286,7 +286,10 @@ def test_p4_an_import_does_not_mark_omitted_records_as_seen(sites, tmp_path):
     assert import_at(rennes, tmp_path / 'usb', 'paris').records == 1
     assert is_listed(rennes, OTHER)
     assert {
-        record.id for record in paris.records.newer(rennes.records.vector())
+        record.id
+        for record in paris.records.replication.newer(
+            rennes.records.replication.vector()
+        )
     } == {IMAGE, OTHER}
 
 
@@ -328,7 +331,7 @@ def test_p4_a_rolled_back_site_rejects_bundles(sites, tmp_path, monkeypatch):
     paris, rennes = sites
     make(paris, rennes, tmp_path / 'usb')
     monkeypatch.setattr(
-        type(rennes.records), 'stale_reason', 'it was put back'
+        type(rennes.records.replication), 'stale_reason', 'it was put back'
     )
     with pytest.raises(errors.SiteStale, match='site resume'):
         opened(rennes, tmp_path / 'usb', 'paris')

@@ -208,9 +208,15 @@ def frequent_operations(node, manifest):
         ),
     )
     records = node.records
-    yield 'round', lambda: records.join_round(None, begin=True)
-    yield 'newer', lambda: list(records.newer(records.vector()))
-    yield 'page', lambda: list(records.newer_page({}, 2, b'').records)
+    yield 'round', lambda: records.rounds.join_round(None, begin=True)
+    yield (
+        'newer',
+        lambda: list(records.replication.newer(records.replication.vector())),
+    )
+    yield (
+        'page',
+        lambda: list(records.replication.newer_page({}, 2, b'').records),
+    )
     for request in ({}, {'each': True}, {'counts': True}):
         yield (
             f'stretch {request}',
@@ -227,7 +233,7 @@ def frequent_operations(node, manifest):
     yield 'states', lambda: list(records.states([f'image/{id}']))
     yield 'images', lambda: list(records.walk('image.name', b'a', b'z'))
     yield 'by location', lambda: records.images_of(id)
-    yield 'aside', lambda: list(records.list_quarantine(10))
+    yield 'aside', lambda: list(records.quarantine.pending(10))
 
 
 def test_frequent_operations_scan_no_large_table(tmp_path, statements):

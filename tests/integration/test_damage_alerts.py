@@ -80,8 +80,8 @@ def test_p9_a_damage_alert_ends_with_its_cause(sites, end):
     else:
         update(paris, deletion=deletion)
     if end == 'purged':
-        for record, token in paris.records.tombstones(1 << 60):
-            paris.records.compact_tombstone(record, token)
+        for record, token in paris.records.gc.tombstones(1 << 60):
+            paris.records.gc.compact_tombstone(record, token)
     wait(lambda: not damaged(paris), 10)
 
 

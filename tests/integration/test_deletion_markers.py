@@ -137,7 +137,7 @@ def test_p7_an_image_that_reuses_a_deleted_id_is_displaced(sites, tmp_path):
         assert moved.extra['moved_from'] == ID
     marker = next(
         candidate
-        for candidate in sites['paris'].records.markers()
+        for candidate in sites['paris'].records.gc.markers()
         if candidate.id == ID
     )
     new.records.merge(marker)
@@ -157,9 +157,9 @@ def test_p4_a_marker_removes_a_stale_live_record(sites):
     delete(sites['paris'], ID)
     sync_sites(sites)
     collect_tombstones(sites)
-    assert rennes.is_marked(f'image/{ID}', stale.creation)
-    assert not rennes.is_marked(f'image/{ID}', Creation(1, 'x', 'other'))
-    assert not rennes.is_marked('image/unknown', stale.creation)
+    assert rennes.gc.is_marked(f'image/{ID}', stale.creation)
+    assert not rennes.gc.is_marked(f'image/{ID}', Creation(1, 'x', 'other'))
+    assert not rennes.gc.is_marked('image/unknown', stale.creation)
     # Roll rennes back to the old record, and change it before any audit.
     rennes.backend.put(
         f'image/{ID}',
@@ -173,7 +173,7 @@ def test_p4_a_marker_removes_a_stale_live_record(sites):
         assert sites[name].records.get('image', ID) is None
     assert compare(sites, 'rennes', 'paris')[0] == 1
     assert rennes.get('image', ID) is None
-    (quarantined,) = rennes.list_quarantine()
+    (quarantined,) = rennes.quarantine.pending()
     assert (quarantined.kind, quarantined.key) == ('dropped', f'image/{ID}')
     assert len({site.records.digests() for site in sites.values()}) == 1
     # An audit never drops a marker.
@@ -217,10 +217,12 @@ def test_a_namespace_name_is_reusable_without_its_old_contents(sites):
     sync_sites(sites)
     collect_tombstones(sites)
     rennes = sites['rennes'].records
-    assert rennes.is_marked('namespace/OS::X', stale.creation)
+    assert rennes.gc.is_marked('namespace/OS::X', stale.creation)
     assert list(rennes.list('namespace')) == []
     paris.metadef_namespace_create(ADMIN, {**values, 'display_name': 'second'})
-    assert sites['paris'].records.is_marked('namespace/OS::X', stale.creation)
+    assert sites['paris'].records.gc.is_marked(
+        'namespace/OS::X', stale.creation
+    )
     sites['nantes'].records.merge(stale)
     sync_sites(sites)
     for site in sites.values():
@@ -244,7 +246,7 @@ def create_marker(store, id=ID, owner='p'):
         },
     )
     entry = store.backend.get(f'image/{id}')
-    assert store.compact_tombstone(
+    assert store.gc.compact_tombstone(
         store.state(f'image/{id}', entry), entry.token
     )
 
@@ -267,7 +269,7 @@ def test_exports_and_migrations_carry_markers(tmp_path):
     for store in (imported, migrated):
         with pytest.raises(errors.IdTaken):
             store.create('image', ID, lambda present: {'name': 'again'})
-        assert [m.key for m in store.markers()] == [f'image/{ID}']
+        assert [m.key for m in store.gc.markers()] == [f'image/{ID}']
 
 
 @pytest.mark.parametrize('name', metadata_backends.NAMES)
@@ -290,7 +292,7 @@ def test_every_backend_keeps_markers(name, tmp_path):
         )
     assert [r.id for r in store.list('image')] == ['live']
     assert len(list(store.everything())) == 451
-    assert not list(store.tombstones(1 << 60))
+    assert not list(store.gc.tombstones(1 << 60))
     for change in (store.create, store.update):
         with pytest.raises(errors.IdTaken):
             change('image', ids[1], lambda present: {'name': 'again'})
@@ -298,7 +300,7 @@ def test_every_backend_keeps_markers(name, tmp_path):
     assert store.get('image', ids[1]) is None
     assert list(store.get_keys([f'image/{id}' for id in ids])) == []
     (marker,) = store.states([f'image/{ids[1]}'])
-    assert store.is_marked(marker.key, marker.creation)
+    assert store.gc.is_marked(marker.key, marker.creation)
     store.backend.close()
 
 
@@ -323,8 +325,8 @@ def test_a_marker_is_small(tmp_path):
             calls.image_destroy(ADMIN, created['id'])
         if kind == 'markers':
             assert all(
-                store.compact_tombstone(*each)
-                for each in list(store.tombstones(1 << 60))
+                store.gc.compact_tombstone(*each)
+                for each in list(store.gc.tombstones(1 << 60))
             )
         with store.backend._transaction():
             pass
@@ -438,12 +440,12 @@ def test_tombstone_gc_turns_image_tombstones_into_markers():
             },
         },
     )
-    store.join_round(None, begin=True)
+    store.rounds.join_round(None, begin=True)
     stats = tombstone_gc.TombstoneStats()
-    store.join_round(None, begin=True)
+    store.rounds.join_round(None, begin=True)
     tombstone_gc.collect(store, ['paris'], 0, stats)
     assert stats.collected == 1
     tombstone_gc.collect(store, ['paris'], 0, stats)
     assert stats.collected == 1  # a marker is no tombstone
-    assert [m.id for m in store.markers()] == [ID]
+    assert [m.id for m in store.gc.markers()] == [ID]
     assert digests.summarize(store.everything()) == store.digests()

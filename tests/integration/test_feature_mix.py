@@ -278,7 +278,8 @@ class Cloud:
 
     def _has_all_records(self, node):
         return all(
-            node.records.vector() == member.records.vector()
+            node.records.replication.vector()
+            == member.records.replication.vector()
             for member in self.nodes
         )
 

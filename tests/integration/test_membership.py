@@ -141,11 +141,11 @@ def test_p4_a_restored_backup_does_not_resurrect_a_purged_record(sites):
     create(sites['rennes'], 'other', name='x')
     other = rennes.get('image', 'other')
     for name in ('paris', 'nantes'):
-        sites[name].records.advance(other.seen)
+        sites[name].records.replication.advance(other.seen)
     assert compare(sites, 'rennes', 'paris', 'nantes') == (1, 0)
     assert rennes.get('image', 'i') is None
     assert rennes.get('image', 'other') == other
-    (kept,) = rennes.list_quarantine()
+    (kept,) = rennes.quarantine.pending()
     assert (kept.kind, kept.key) == ('dropped', 'image/i')  # for review
     assert resolved_values(rennes.get('image', 'k'))['name'] == 'stays'
 
@@ -327,7 +327,7 @@ def test_p4_a_damaged_record_is_reported_and_repaired_from_a_peer(sites):
     good = paris.get('image', 'i')
     damage(paris, 'image/i', 'cut short')
     sync(sites, 'nantes', 'paris')
-    assert not includes(nantes.vector(), good.seen)
+    assert not includes(nantes.replication.vector(), good.seen)
     assert list(sites['paris'].agent.status()['unreadable']) == ['image/i']
     assert compare(sites, 'rennes', 'paris', 'nantes')[1] == 0
     assert sites['rennes'].records.get('image', 'i') == good

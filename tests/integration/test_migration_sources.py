@@ -211,7 +211,7 @@ def test_p1_an_unreadable_record_is_reported_and_the_rest_is_copied(
     assert copied == 29 and list(source.unreadable) == ['image/i4']
     assert not list(source.find_differences(target, lambda: None))
     # The vector must not cover the skipped record, or no peer would send it.
-    assert set(target.vector()) == {target.incarnation}
+    assert set(target.replication.vector()) == {target.replication.incarnation}
 
 
 @pytest.mark.parametrize(

@@ -37,7 +37,7 @@ def store(request, tmp_path):
 def dropped(store, kind='image'):
     """Let an audit quarantine a record that a peer permanently deleted."""
     store.create(kind, 'i', lambda present: {'name': 'x'})
-    store.is_marked = lambda key, creation: key == f'{kind}/i'
+    store.gc.is_marked = lambda key, creation: key == f'{kind}/i'
     assert (
         anti_entropy.audit(
             store, Peer(RecordStore(MemoryBackend(), 'rennes'))
@@ -52,13 +52,15 @@ def test_p4_a_dropped_record_is_restored_as_a_new_write(store):
     entry = dropped(store, 'namespace')
     assert (entry.kind, entry.key) == ('dropped', 'namespace/i')
     assert quarantine.values_of(entry) == {'name': 'x'}
-    store.is_marked = lambda key, creation: False
-    seen = store.vector()
+    store.gc.is_marked = lambda key, creation: False
+    seen = store.replication.vector()
     restored = quarantine.restore(store, entry.id)
     assert resolved_values(store.get('namespace', 'i')) == {'name': 'x'}
-    assert list(store.newer(seen)) == [restored]  # so that it replicates
+    assert list(store.replication.newer(seen)) == [
+        restored
+    ]  # so that it replicates
     remote = RecordStore(MemoryBackend(), 'rennes')
-    remote.advance(seen)
+    remote.replication.advance(seen)
     pull(remote, Peer(store))
     assert remote.get('namespace', 'i') == restored
     assert not list(quarantine.list_entries(store))
@@ -69,7 +71,7 @@ def test_p4_a_deleted_image_is_restored_under_another_id(store, how):
     """An id is never reused. The image data is found through the old id."""
     entry = dropped(store)
     if how == 'tombstone':
-        store.is_marked = lambda key, creation: False
+        store.gc.is_marked = lambda key, creation: False
         store.create('image', 'i', lambda present: {'deletion': DELETED})
     restored = quarantine.restore(store, entry.id)
     assert restored.id != 'i' and resolved_values(restored)['name'] == 'x'
@@ -129,7 +131,7 @@ def configured(tmp_path):
 def test_the_commands_list_show_restore_and_discard(tmp_path):
     data_api, config = configured(tmp_path)
     damage(data_api.records, 'namespace/i', 'cut short')
-    data_api.records.add_to_quarantine(
+    data_api.records.quarantine.add(
         'dropped',
         'namespace/k',
         'the record was permanently deleted at other sites',
@@ -169,7 +171,7 @@ def test_the_commands_list_show_restore_and_discard(tmp_path):
 def test_the_quarantine_survives_a_bootstrap(store):
     store.create('namespace', 'n', lambda present: {'name': 'n'})
     dropped(store)
-    store.add_to_quarantine('damaged', 'namespace/n', 'a test', b'\1x')
+    store.quarantine.add('damaged', 'namespace/n', 'a test', b'\1x')
     entries = list(quarantine.list_entries(store))
     quarantine.reset_metadata(store)
     assert store.get('namespace', 'n') is None

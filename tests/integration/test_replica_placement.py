@@ -174,8 +174,8 @@ def test_sites_report_free_space_in_steps(start):
             'free'
         ]
 
-    vector = paris.records.vector()
+    vector = paris.records.replication.vector()
     assert told((1 << 40) - (1 << 36)) == 1 << 40
-    assert paris.records.vector() == vector
+    assert paris.records.replication.vector() == vector
     assert told(1 << 39) == 1 << 39
     assert told(1 << 20) == 0

@@ -100,7 +100,7 @@ def test_p8_data_of_an_image_with_only_a_deletion_marker_is_freed(paris):
     paris.create(OTHER, data_of(400_000, 2))
     paris.delete(IMAGE)
     entry = paris.records.backend.get(f'image/{IMAGE}')
-    assert paris.records.compact_tombstone(
+    assert paris.records.gc.compact_tombstone(
         paris.records.get('image', IMAGE), entry.token
     )
     paris.save()

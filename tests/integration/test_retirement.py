@@ -185,7 +185,7 @@ def at_site(site, tmp_path):
     node_agent = LocalAgent(path)
     site_api = api.load('memory://', site=site.name, node_agent=node_agent)
     site_api.records.backend = site.records.backend
-    site_api.records._writer = site.records._writer
+    site_api.records.replication.writer = site.records.replication.writer
     return site_api
 
 
@@ -241,7 +241,7 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     readmit(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
-    nantes.renew_incarnation()
+    nantes.rollbacks.renew_incarnation()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
     sites['nantes'].agent.contacts.publisher.mark()
     for write in WRITES.values():
@@ -259,7 +259,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     readmit(sites)
     nantes = sites['nantes'].records
     nantes.backend.reset()
-    nantes.renew_incarnation()
+    nantes.rollbacks.renew_incarnation()
     bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
     with pytest.raises(errors.SiteRetired):  # rennes has not heard of it
         sites['nantes'].agent.syncs['rennes'].run_once()
@@ -277,7 +277,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
 def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
     """A peer that rejects a site cannot make it store any other record."""
     nantes = sites['nantes'].records
-    before = dict(nantes.vector())
+    before = dict(nantes.replication.vector())
     if isinstance(sent, str):
         kind, _, id = sent.partition('/')
         paris = sites['paris'].records
@@ -285,7 +285,7 @@ def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
         sent = codec.encode(paris.get(kind, id))
     with pytest.raises(errors.PeerMisbehaved):
         membership.learn(nantes, sent)
-    assert nantes.vector() == before
+    assert nantes.replication.vector() == before
     assert resolved_values(nantes.get('site', 'nantes')).keys() == {'site'}
 
 

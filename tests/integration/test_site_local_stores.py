@@ -181,7 +181,7 @@ def test_a_failed_deletion_is_retried(sites):
     watcher.stop()
     assert 'mount is away' in cleaner.failed[ID]
     for one, other in (sites, sites[::-1]):
-        one.records.advance(other.records.vector())
+        one.records.replication.advance(other.records.replication.vector())
     for data_api in sites:
         stats = tombstone_gc.TombstoneStats()
         tombstone_gc.collect(data_api.records, ['paris'], 0, stats)
@@ -191,7 +191,7 @@ def test_a_failed_deletion_is_retried(sites):
             data_api.records.get('image', ID), ['rennes']
         )
     assert freed_by(paris) == [(FILE, 'file')]
-    paris.records.join_round(None, begin=True)
+    paris.records.rounds.join_round(None, begin=True)
     stats = tombstone_gc.TombstoneStats()
     tombstone_gc.collect(paris.records, ['paris'], 0, stats)
     assert stats.collected == 1

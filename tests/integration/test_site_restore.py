@@ -71,11 +71,15 @@ def test_p4_unreplicated_records_reach_all_sites_after_a_restore(
     sites['paris'].create('image', 'alone', lambda present: {'name': 'mine'})
     save(sites, 'paris', tmp_path / 'backup')
     lose_and_restore(sites, 'paris', tmp_path / 'backup')
-    assert not list(sites['rennes'].newer(sites['paris'].vector()))
+    assert not list(
+        sites['rennes'].replication.newer(sites['paris'].replication.vector())
+    )
     sites.meet()
     for name in ('rennes', 'nantes'):
         assert sites[name].get('image', 'alone') is not None
-        assert not list(sites['paris'].newer(sites[name].vector()))
+        assert not list(
+            sites['paris'].replication.newer(sites[name].replication.vector())
+        )
     sites.check_equal()
 
 

@@ -21,6 +21,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration import copy
+from glance_geo.db.records.local_state import load_round
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api import peer_server
 from glance_geo.replication.rpc import framing
@@ -79,7 +80,7 @@ def test_p4_a_damaged_row_is_repaired_and_removed_nowhere(
     assert all(store.get('image', 'i') == good for store in stores)
     assert not stores[0].unreadable
     assert len({store.digests() for store in stores}) == 1
-    (entry,) = stores[0].list_quarantine()
+    (entry,) = stores[0].quarantine.pending()
     assert (entry.kind, entry.key) == ('damaged', 'image/i')
     for store in stores:
         store.backend.close()
@@ -90,22 +91,24 @@ def test_p4_the_vector_does_not_cover_an_unsent_record(how):
     paris, rennes = sites(2)
     paris.update('image', 'i', lambda present: {'name': 'stays'})
     paris.create('image', 'last', lambda present: {'name': 'x'})
-    last = paris.vector()[paris.incarnation]
+    last = paris.replication.vector()[paris.replication.incarnation]
     pull(rennes, Peer(paris))
     damage(paris, 'image/i', how)
     nantes = RecordStore(MemoryBackend(), 'nantes')
     notices = []
     pull(nantes, Peer(paris), unsent=notices.append)
     assert [(notice.key, notice.dot) for notice in notices] == [
-        ('image/i', (paris.incarnation, last - 1))
+        ('image/i', (paris.replication.incarnation, last - 1))
     ]
     # Later records arrived, but the vector stops before the unreadable one.
     assert resolved_values(nantes.get('image', 'last'))['name'] == 'x'
-    assert nantes.vector()[paris.incarnation] == last - 2
-    assert list(rennes.newer(nantes.vector()))
+    assert (
+        nantes.replication.vector()[paris.replication.incarnation] == last - 2
+    )
+    assert list(rennes.replication.newer(nantes.replication.vector()))
     pull(nantes, Peer(rennes))
     assert nantes.get('image', 'i') == rennes.get('image', 'i')
-    assert nantes.vector()[paris.incarnation] == last
+    assert nantes.replication.vector()[paris.replication.incarnation] == last
     pull(nantes, Peer(paris), unsent=notices.append)
     assert len(notices) == 1  # nantes now has the record
 
@@ -165,7 +168,7 @@ def test_p4_tombstones_wait_while_a_sites_record_can_not_be_read():
     with pytest.raises(errors.RecordCorrupt, match='nantes'):
         list(paris.sites())
     with pytest.raises(errors.RecordCorrupt, match='nantes'):
-        paris.is_stable(paris.get('site', 'paris'))
+        paris.rounds.is_stable(paris.get('site', 'paris'))
 
 
 def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
@@ -178,15 +181,15 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
     stability_rounds.exchange(paris, Peer(rennes))
     paris.update('image', 'i', lambda present: {'name': 'x'})
     image = paris.get('image', 'i')
-    assert not paris.is_stable(image)
+    assert not paris.rounds.is_stable(image)
     for positions in paris.backend._indexes.values():
         positions[:] = [
             position for position in positions if position[1] != 'site/rennes'
         ]
-    assert not paris.is_stable(image)
+    assert not paris.rounds.is_stable(image)
     pull(rennes, Peer(paris))
     stability_rounds.exchange(paris, Peer(rennes))
-    assert paris.is_stable(image)
+    assert paris.rounds.is_stable(image)
 
 
 def test_p8_locations_of_an_unreadable_image_are_not_released():
@@ -242,22 +245,28 @@ def test_p4_a_damaged_vector_claims_nothing(name, value):
     stability_rounds.exchange(rennes, Peer(paris))
     at = f'local/rennes/{name}'
     rennes.backend.put(at, value, rennes.backend.get(at).token, ())
-    before = rennes.vector()
-    assert includes(rennes.vector(), {rennes.incarnation: 0})
+    before = rennes.replication.vector()
+    assert includes(
+        rennes.replication.vector(), {rennes.replication.incarnation: 0}
+    )
     pull(rennes, Peer(paris))
     stability_rounds.exchange(rennes, Peer(paris))
-    assert includes(rennes.vector(), before)
+    assert includes(rennes.replication.vector(), before)
     assert (
-        rennes.vector()[paris.incarnation] == paris.vector()[paris.incarnation]
+        rennes.replication.vector()[paris.replication.incarnation]
+        == paris.replication.vector()[paris.replication.incarnation]
     )
-    assert rennes.round('going').entered == {'paris', 'rennes'}
+    assert load_round(rennes.local_state, 'going').entered == {
+        'paris',
+        'rennes',
+    }
 
 
 def test_a_record_unreadable_at_both_sites_is_reported_not_fetched():
     paris, rennes = sites(2)
     for store in (paris, rennes):
         damage(store, 'image/i', 'zeros')
-    (result, _), _ = rennes.list_digests('kind/image', b'', None, 10)
+    (result, _), _ = rennes.audit.list_digests('kind/image', b'', None, 10)
     assert (result.key, result.digest) == ('image/i', digests.UNREADABLE)
     result = anti_entropy.audit(rennes, Peer(paris))
     assert (result.merged, result.dropped, result.unreadable) == (0, 0, 1)
@@ -273,13 +282,14 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
     sent = [
         codec.decode_frame(frame)
         for frame in peer_server.encode_for_peer(
-            paris.newer(rennes.vector()), rennes.vector()
+            paris.replication.newer(rennes.replication.vector()),
+            rennes.replication.vector(),
         )
     ]
     assert [type(result) for result in sent] == [Unreadable, Record]
     assert sent[0].dot == (
-        paris.incarnation,
-        paris.vector()[paris.incarnation] - 1,
+        paris.replication.incarnation,
+        paris.replication.vector()[paris.replication.incarnation] - 1,
     )
 
 
@@ -292,7 +302,7 @@ def test_p4_a_copy_of_a_damaged_backend_claims_no_more_than_it_has():
     source.copy_to(target, lambda: None)
     assert not list(source.find_differences(target, lambda: None))
     assert list(source.unreadable) == ['image/i']
-    assert list(rennes.newer(target.vector()))
+    assert list(rennes.replication.newer(target.replication.vector()))
     pull(target, Peer(rennes))
     assert target.get('image', 'i') == rennes.get('image', 'i')
 
@@ -316,11 +326,11 @@ def test_p8_locations_of_an_unindexed_image_are_not_released(noted):
     )
     if not noted:  # written by an earlier version, or damaged
         paris.backend.delete('local/paris/moved')
-        paris.check_index()
+        paris.audit.check_index()
     for positions in paris.backend._indexes.values():
         positions[:] = [
             position for position in positions if position[1] != displaced.key
         ]
     assert displaced in paris.images_of('i')
-    assert paris.check_index().missing_entries == [displaced.key]
+    assert paris.audit.check_index().missing_entries == [displaced.key]
     assert len(paris.images_of('i')) == 2

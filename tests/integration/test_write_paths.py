@@ -119,11 +119,9 @@ def conflict_resolution(world, offer):
 
 def review_restore(world, offer):
     record, records = world.forge(offer), world.site.records
-    records.add_to_quarantine(
-        DROPPED, record.key, 'a test', codec.encode(record)
-    )
+    records.quarantine.add(DROPPED, record.key, 'a test', codec.encode(record))
     (entry,) = (
-        each for each in records.list_quarantine() if each.key == record.key
+        each for each in records.quarantine.pending() if each.key == record.key
     )
     operations_quarantine.restore(records, entry.id)
 
@@ -342,7 +340,7 @@ def test_a_restore_finishes_and_names_an_invalid_record(world):
     world.forge(bad)
     backup_restore(world, good)
     assert world.has(good)
-    assert [each.key for each in world.site.records.list_quarantine()] == [
+    assert [each.key for each in world.site.records.quarantine.pending()] == [
         f'image/{bad.id}'
     ]
 
@@ -351,7 +349,7 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
     world, monkeypatch
 ):
     frame = codec.encode(world.forge(Offer('task', {'input': float('nan')})))
-    peer_vector = world.other.records.vector()
+    peer_vector = world.other.records.replication.vector()
 
     def counted_as_seen():
         ingester = RecordIngester(world.site.records, world.other.name)
@@ -362,7 +360,7 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
     later = quarantine.wall_ms() + quarantine.HOLD_MS
     monkeypatch.setattr(quarantine, 'wall_ms', lambda: later)
     assert counted_as_seen() == peer_vector
-    assert len(list(world.site.records.list_quarantine())) == 1
+    assert len(list(world.site.records.quarantine.pending())) == 1
 
 
 def test_p7_a_bundle_brings_no_data_outside_its_zones(world):

@@ -26,7 +26,7 @@ class Peer:
 
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False, marked=None):
-        page = self.origin.newer_page(vector, framing.PAGE, marked)
+        page = self.origin.replication.newer_page(vector, framing.PAGE, marked)
         answer = _Frames(
             self.change([codec.encode(record) for record in page.records])
         )
@@ -48,7 +48,7 @@ class Peer:
         return audits.ranges_response(audits.digests_of(self.origin), sums)
 
     def round(self, mine):
-        return self.origin.join_round(mine, 'a peer')
+        return self.origin.rounds.join_round(mine, 'a peer')
 
 
 def pull(to, source):

@@ -250,7 +250,7 @@ class Convergence(RuleBasedStateMachine):
             membership.admit(self.sites[source], site, source)
         self.backups.pop(site, None)
         store.backend.reset()
-        store.renew_incarnation()
+        store.rollbacks.renew_incarnation()
         # A restored source admits no site until it has caught up: its agent
         # answers 503, and the operator retries.
         with contextlib.suppress(errors.SiteRetired, errors.SiteStale):
@@ -329,7 +329,7 @@ class Convergence(RuleBasedStateMachine):
     def check_indexes(self):
         """Assert that the index check finds nothing to repair."""
         for store in self.sites.values():
-            result = store.check_index()
+            result = store.audit.check_index()
             assert not (
                 result.missing_entries or result.orphans or result.lost
             ), result

@@ -38,9 +38,9 @@ def check_pruned(stores):
     """Assert that a site which has pruned an incarnation has all its writes
     that exist at any site.
     """
-    incarnations = {store.incarnation for store in stores.values()}
+    incarnations = {store.replication.incarnation for store in stores.values()}
     for store in stores.values():
-        vector = store.vector()
+        vector = store.replication.vector()
         # A record that lost a collision has another key at a site that has
         # seen the collision, so records are matched by their creation.
         seen = {
@@ -69,18 +69,18 @@ def has_abandoned_incarnation(store):
     vectors until later boots of the site have passed its order.
     """
     return any(
-        name != store.incarnation
+        name != store.replication.incarnation
         and incarnation_site(name) == store.site
         and (incarnation_order(name) or 0)
-        >= incarnation_order(store.incarnation)
-        for name in store.vector()
+        >= incarnation_order(store.replication.incarnation)
+        for name in store.replication.vector()
     )
 
 
 def boot_past_abandoned_incarnations(stores):
     for store in stores.values():
         while has_abandoned_incarnation(store):
-            store.renew_incarnation()
+            store.rollbacks.renew_incarnation()
             sync_stores(stores, rounds=8)
             check_pruned(stores)
 
@@ -99,12 +99,12 @@ def run_random_history(stores, rng, restores):
         action = rng.choice([*actions, *(['put back', 'leak'] * restores)])
         site, other = rng.sample(list(stores), 2)
         store = stores[site]
-        if action == 'write' and not store.stale_reason:
+        if action == 'write' and not store.replication.stale_reason:
             write(store, f'i{rng.randint(0, 4)}', f'{rng.random()}')
-            order = incarnation_order(store.incarnation)
+            order = incarnation_order(store.replication.incarnation)
             needs_audit |= order <= last_pruned[site]
         if action == 'boot':
-            store.renew_incarnation()
+            store.rollbacks.renew_incarnation()
         if action == 'bring':
             pull_unless_retired(stores, site, other)
         if action == 'gossip':
@@ -113,11 +113,12 @@ def run_random_history(stores, rng, restores):
             leak(stores, site, other, f'image/i{rng.randint(0, 4)}')
         if action == 'put back' and rng.random() < 0.3:
             last_pruned[site] = max(
-                last_pruned[site], store.vector().get(pruned_key(site), 0)
+                last_pruned[site],
+                store.replication.vector().get(pruned_key(site), 0),
             )
             restore_snapshot(stores, site, snapshots[site])
             store = stores[site]
-            store.renew_incarnation()
+            store.rollbacks.renew_incarnation()
         if rng.random() < 0.1:
             snapshots[site] = snapshot(store)
         if not restores:
@@ -141,20 +142,24 @@ def test_p4_vectors_do_not_grow_with_boots(rng, restores):
         assert not pending_transfers(stores)
         assert len({repr(store.digests()) for store in stores.values()}) == 1
         for store in stores.values():
-            per_site = [incarnation_site(name) for name in store.vector()]
-            assert max(map(per_site.count, per_site)) <= 2, store.vector()
+            per_site = [
+                incarnation_site(name) for name in store.replication.vector()
+            ]
+            assert max(map(per_site.count, per_site)) <= 2, (
+                store.replication.vector()
+            )
 
 
 def test_p4_an_incarnation_in_no_vector_is_not_pruned_too_early():
     """A restore loses an incarnation of which one peer has a single write."""
     stores = sites('paris', 'rennes')
     backup = snapshot(stores['paris'])
-    stores['paris'].renew_incarnation()
+    stores['paris'].rollbacks.renew_incarnation()
     write(stores['paris'], 'i0')
     leak(stores, 'rennes', 'paris', 'image/i0')
     restore_snapshot(stores, 'paris', backup)
     for _ in range(2):
-        stores['paris'].renew_incarnation()
+        stores['paris'].rollbacks.renew_incarnation()
     for _ in range(8):  # paris does not pull, so the write stays at rennes
         pull_unless_retired(stores, 'rennes', 'paris')
         gossip(stores, 'paris', 'rennes')
@@ -168,17 +173,17 @@ def test_p4_an_incarnation_in_no_vector_is_not_pruned_too_early():
 def test_p4_a_round_from_before_a_restore_prunes_no_later_incarnation():
     stores = sites('paris', 'rennes')
     sync_stores(stores, rounds=8)  # no round is in progress afterwards
-    stores['paris'].renew_incarnation()
+    stores['paris'].rollbacks.renew_incarnation()
     pull_unless_retired(stores, 'rennes', 'paris')
-    finished = stores['rennes'].join_round(
-        stores['paris'].join_round(None, begin=True)
+    finished = stores['rennes'].rounds.join_round(
+        stores['paris'].rounds.join_round(None, begin=True)
     )
     backup = snapshot(stores['paris'])
     write(stores['paris'], 'i0')
     pull_unless_retired(stores, 'rennes', 'paris')
     restore_snapshot(stores, 'paris', backup)
-    stores['paris'].renew_incarnation()
-    stores['paris'].join_round(finished, 'rennes')
+    stores['paris'].rollbacks.renew_incarnation()
+    stores['paris'].rounds.join_round(finished, 'rennes')
     sync_stores(stores, rounds=8)
     assert stores['paris'].get('image', 'i0')
     check_pruned(stores)
@@ -191,14 +196,14 @@ def test_p4_the_current_incarnation_is_never_pruned():
     stores = sites(*SITES[:2])
     site = stores[SITES[0]]
     write(site, 'i0', 'x')
-    former = site.incarnation
-    site.renew_incarnation()
+    former = site.replication.incarnation
+    site.rollbacks.renew_incarnation()
     write(site, 'i1', 'x')
     later = f'{SITES[0]}.9-{0:012x}'
     for store in stores.values():
-        store.advance({later: 1})
+        store.replication.advance({later: 1})
     sync_stores(stores, rounds=8)
-    assert site.vector().get(former) == vectors.PRUNED
+    assert site.replication.vector().get(former) == vectors.PRUNED
     check_pruned(stores)
 
 

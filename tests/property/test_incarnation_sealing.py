@@ -37,10 +37,10 @@ def test_p4_a_sealed_incarnation_is_fully_replicated(rng, ends):
             for key in {record.key for record in paris.list('image')}:
                 if rng.random() < 0.4:
                     leak(stores, rng.choice(others), 'paris', key)
-        old = paris.incarnation
+        old = paris.replication.incarnation
         if ends == 'restored':
             restore_snapshot(stores, 'paris', backup)
-            stores['paris'].renew_incarnation()
+            stores['paris'].rollbacks.renew_incarnation()
         else:
             retirement.retire(stores['rennes'], 'paris', 'rennes', force=True)
         for _ in range(rng.randint(0, 40)):

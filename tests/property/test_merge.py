@@ -219,12 +219,17 @@ def test_p4_writes_propagate_through_an_intermediate_site():
     a, b, c = (RecordStore(MemoryBackend(), site) for site in SITES)
     a.create('image', 'i', lambda present: {'name': 'x'})
     for target, origin in ((b, a), (c, b)):
-        vector = origin.vector()
-        for record in list(origin.newer(target.vector())):
+        vector = origin.replication.vector()
+        for record in list(
+            origin.replication.newer(target.replication.vector())
+        ):
             target.merge(record)
-        target.advance(vector)
+        target.replication.advance(vector)
     assert resolution.resolved_values(c.get('image', 'i'))['name'] == 'x'
-    assert c.vector()[a.incarnation] == a.vector()[a.incarnation]
+    assert (
+        c.replication.vector()[a.replication.incarnation]
+        == a.replication.vector()[a.replication.incarnation]
+    )
 
 
 def test_p4_concurrent_values_are_kept_until_a_write_that_saw_them():
@@ -270,10 +275,10 @@ def test_p4_writing_a_key_after_a_displacement_keeps_both_records():
     paris, rennes, nantes = stores.values()
 
     def pull(to, source):
-        vector = source.vector()
-        for record in list(source.newer(to.vector())):
+        vector = source.replication.vector()
+        for record in list(source.replication.newer(to.replication.vector())):
             to.merge(record)
-        to.advance(vector)
+        to.replication.advance(vector)
 
     nantes.create('image', 'j', lambda present: {'name': 'nantes'})
     pull(paris, nantes)

@@ -164,8 +164,8 @@ class Site:
         self.cursor = {}
 
     def follow(self):
-        vector = vectors.without_seals(self.records.vector())
-        for record in self.records.newer(self.cursor):
+        vector = vectors.without_seals(self.records.replication.vector())
+        for record in self.records.replication.newer(self.cursor):
             if record.kind == 'holding':
                 list(self.compactor.process_record(record))
         self.cursor = vector
@@ -175,17 +175,19 @@ class Site:
         self.compactor.compact(self.cursor)
 
     def pull(self, other):
-        vector = other.records.vector()
-        for record in list(other.records.newer(self.records.vector())):
+        vector = other.records.replication.vector()
+        for record in list(
+            other.records.replication.newer(self.records.replication.vector())
+        ):
             self.records.merge(record)
-        self.records.advance(vector)
+        self.records.replication.advance(vector)
 
     def audit(self, other):
         """Merge all records of another site, as an audit does."""
         for record in list(other.records.everything()):
             if self.records.get(
                 record.kind, record.id
-            ) or not self.records.may_have_been_purged(record):
+            ) or not self.records.gc.may_have_been_purged(record):
                 self.records.merge(record)
 
     def reported_replicas(self):

@@ -80,7 +80,7 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
         for site in SITES
     ]
     for store in writers:
-        store._writer.remember = rng.choice((1, 2, 50))
+        store.replication.writer.remember = rng.choice((1, 2, 50))
     writers[0].update('image', 'i', lambda present: {'name': 'first'})
     acknowledged, superseded = {}, set()
     for number in range(40):
@@ -94,8 +94,8 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
 
         store.update('image', 'i', change)
         superseded.update(seen)
-        counter = store._writer._states.get()._counter
-        acknowledged[store.incarnation, counter] = (field, number)
+        counter = store.replication.writer._states.get()._counter
+        acknowledged[store.replication.incarnation, counter] = (field, number)
     values = {}
     for _ in range(3):  # reads merge siblings and displaced records
         records_now = list(plain.everything())

@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records import batches as pieces
+from glance_geo.db.records import replication_log
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import anti_entropy, bootstrap
@@ -101,7 +101,7 @@ def small(monkeypatch):
     monkeypatch.setattr(anti_entropy, 'BATCH_SIZE', BATCH)
     monkeypatch.setattr(anti_entropy, '_COUNTED', BATCH)
     monkeypatch.setattr(framing, 'PAGE', BATCH)
-    monkeypatch.setattr(pieces, '_BATCH', BATCH)
+    monkeypatch.setattr(replication_log, '_BATCH', BATCH)
     monkeypatch.setattr(bootstrap, '_RETRY_DELAYS', (0.0, 0.0))
 
 

@@ -36,8 +36,10 @@ class Wire:
         if bootstrap:
             membership.reinstate(self.origin, self.here.site)
         self._check()
-        origin_vector = self.origin.vector()
-        encoded = [codec.encode(r) for r in self.origin.newer(vector)]
+        origin_vector = self.origin.replication.vector()
+        encoded = [
+            codec.encode(r) for r in self.origin.replication.newer(vector)
+        ]
         if self.twice:
             encoded = encoded[::-1] + encoded
         answer = Frames(encoded, self.cut)
@@ -55,7 +57,7 @@ class Wire:
         return audits.ranges_response(audits.cached_digests(self.origin), sums)
 
     def round(self, mine):
-        return self.origin.join_round(mine, 'a peer')
+        return self.origin.rounds.join_round(mine, 'a peer')
 
 
 class Frames(list):

@@ -80,7 +80,7 @@ class Sites:
             record.id
             for store in self.stores.values()
             for record in store.list(kind)
-            if not store.is_deleted_or_expired(record)
+            if not store.gc.is_deleted_or_expired(record)
         }
 
 

@@ -31,8 +31,8 @@ def inject_records(liar, *frames, vector=lambda honest: honest):
 
 def written(liar, kind, id, fields, seen=None, name=None):
     """Return a record as if some site had written it."""
-    name = name or liar.records.incarnation
-    number = liar.records.vector().get(name, 0) + 1
+    name = name or liar.records.replication.incarnation
+    number = liar.records.replication.vector().get(name, 0) + 1
     creation = (
         Creation(7, 'nantes', 'n') if kind in ('image', 'namespace') else None
     )

@@ -11,7 +11,7 @@ class Marked(Link):
 
     @contextlib.contextmanager
     def records(self, vector, bootstrap=False, **going_on):
-        if not vector.keys() & self.origin.vector().keys():
+        if not vector.keys() & self.origin.replication.vector().keys():
             going_on.setdefault('marked', b'')
         with super().records(vector, bootstrap, **going_on) as frames:
             yield frames

@@ -49,7 +49,7 @@ class Nantes:
         records.update('site', 'nantes', lambda present: {'site': {}})
         bootstrap.run(records, client(sites, 'nantes', 'paris'))
         records.create('image', 'alone', lambda present: {'name': 'mine'})
-        records.add_to_quarantine('damaged', 'image/z', 'a test', b'\1z')
+        records.quarantine.add('damaged', 'image/z', 'a test', b'\1z')
         records.backend.close()
         sync_sites(sites)
         retirement.retire(sites['paris'].records, 'nantes', 'paris', True)

@@ -19,8 +19,8 @@ def compact_reports(records, node):
     compactor = ReportCompactor(records, node)
     compactor._round = 0
     for _ in range(2):
-        upto = vectors.without_seals(records.vector())
-        for record in list(records.newer({})):
+        upto = vectors.without_seals(records.replication.vector())
+        for record in list(records.replication.newer({})):
             if record.kind == 'holding':
                 list(compactor.process_record(record))
         compactor.compact(upto)

@@ -87,12 +87,14 @@ def pending_transfers(stores):
         if to != source
         and not retires(stores[to], source)
         and not retires(stores[source], to)
-        for record in stores[source].newer(stores[to].vector())
+        for record in stores[source].replication.newer(
+            stores[to].replication.vector()
+        )
     ]
 
 
 def is_sealed(store, incarnation):
-    return vectors.is_sealed(store.vector().get(incarnation, 0))
+    return vectors.is_sealed(store.replication.vector().get(incarnation, 0))
 
 
 def check_sealed(stores):
@@ -104,10 +106,10 @@ def check_sealed(stores):
     }
     for site, store in members.items():
         for name in filter(
-            lambda name: is_sealed(store, name), store.vector()
+            lambda name: is_sealed(store, name), store.replication.vector()
         ):
             assert name not in {
-                member.incarnation for member in members.values()
+                member.replication.incarnation for member in members.values()
             }, (site, name)
             for other in members.values():
                 for record in other.everything():

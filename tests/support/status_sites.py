@@ -103,7 +103,7 @@ class WatchedSite(agents.Site):
         )
         if writer is not self.records:
             self.records.merge(report)
-            self.records.advance(writer.vector())
+            self.records.replication.advance(writer.replication.vector())
             self.records.changed()
 
     def conflict(self, image, field='prop:os'):

@@ -78,9 +78,9 @@ def test_p9_distance_of_an_unreached_site_is_estimated(log, syncs, due):
     assert far.status()['estimated_rtt_ms'] == pytest.approx(92, rel=0.1)
     assert syncs['s1'].distance == 0.012  # as measured
     # An accurate position is not written again.
-    vector = log.vector()
+    vector = log.replication.vector()
     estimator.estimate()
-    assert log.vector() == vector
+    assert log.replication.vector() == vector
 
 
 def test_p9_nearest_source_is_tried_first(log, syncs):

@@ -107,10 +107,10 @@ def test_p1_the_metadata_file_is_read_and_written(site, metadata):
     assert image_as_json(metadata) == (site / 'image.json').read_text()
     assert [image['id'] for image in metadata.image_get_all(ADMIN)] == [IMAGE]
     # A copied database accepts writes only after this confirmation.
-    metadata.records.force_writes()
+    metadata.records.rollbacks.force_writes()
     metadata.image_update(ADMIN, IMAGE, {'name': 'renamed'})
     assert metadata.image_get(ADMIN, IMAGE)['name'] == 'renamed'
-    assert not metadata.records.check_index().missing_entries
+    assert not metadata.records.audit.check_index().missing_entries
 
 
 def test_p7_a_location_keeps_its_signature(site, signed):

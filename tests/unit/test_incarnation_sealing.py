@@ -40,10 +40,10 @@ def gap(stores, id='i'):
     backup = snapshot(stores['paris'])
     write(stores['paris'], 'lost')
     write(stores['paris'], id)
-    old = stores['paris'].incarnation
+    old = stores['paris'].replication.incarnation
     leak(stores, 'rennes', 'paris', f'image/{id}')
     restore_snapshot(stores, 'paris', backup)
-    stores['paris'].renew_incarnation()
+    stores['paris'].rollbacks.renew_incarnation()
     return old
 
 
@@ -80,11 +80,11 @@ def test_p4_unreadable_record_prevents_sealing():
     backup = snapshot(stores['paris'])
     for id in ('lost', 'i', 'j'):
         write(stores['paris'], id)
-    old = stores['paris'].incarnation
+    old = stores['paris'].replication.incarnation
     for id in ('i', 'j'):
         leak(stores, 'rennes', 'paris', f'image/{id}')
     restore_snapshot(stores, 'paris', backup)
-    stores['paris'].renew_incarnation()
+    stores['paris'].rollbacks.renew_incarnation()
     dot = (old, stores['rennes'].seen_at('image/i')[old])
 
     def damage(frames):
@@ -119,12 +119,12 @@ def test_p4_site_renews_its_incarnation_if_it_was_sealed():
     sync_stores(stores, rounds=4)
     assert is_sealed(stores['rennes'], old)
     restore_snapshot(stores, 'paris', backup)
-    assert stores['paris'].incarnation == old
+    assert stores['paris'].replication.incarnation == old
     for number in range(9):
         write(stores['paris'], f'after{number}')
     sync_stores(stores, rounds=4)
-    assert stores['paris'].incarnation != old
-    assert not stores['paris'].stale_reason
+    assert stores['paris'].replication.incarnation != old
+    assert not stores['paris'].replication.stale_reason
     for number in range(9):
         assert stores['rennes'].get('image', f'after{number}') is not None
     check_sealed(stores)
@@ -138,14 +138,16 @@ def test_p4_current_incarnation_is_never_sealed():
         write(stores['paris'], id)
     leak(stores, 'rennes', 'paris', 'image/i')
     restore_snapshot(stores, 'paris', backup)
-    present = stores['paris'].incarnation
+    present = stores['paris'].replication.incarnation
     leak(stores, 'paris', 'rennes', 'image/i')
     for _ in range(3):
         pull_unless_retired(stores, 'paris', 'rennes')
-        assert not is_sealed(stores['paris'], stores['paris'].incarnation)
+        assert not is_sealed(
+            stores['paris'], stores['paris'].replication.incarnation
+        )
     # A record that depends on a missing local write reveals the rollback,
     # although the sender's vector does not include that write.
-    assert stores['paris'].incarnation != present
+    assert stores['paris'].replication.incarnation != present
     check_sealed(stores)
 
 
@@ -180,9 +182,9 @@ def test_p4_peer_cannot_seal_our_own_incarnation():
     old = gap(stores)
     paris, rennes = stores['paris'], stores['rennes']
     sync_stores({'paris': paris, 'rennes': rennes})
-    rennes.advance({old: vectors.SEALED})
+    rennes.replication.advance({old: vectors.SEALED})
     pull_unless_retired(stores, 'paris', 'rennes')
-    assert paris.vector()[old] == 1
+    assert paris.replication.vector()[old] == 1
 
 
 def test_p7_record_context_must_not_contain_a_seal():
@@ -204,9 +206,9 @@ def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
     write(stores['paris'], 'b')
     leak(stores, 'rennes', 'paris', 'image/b')
     leak(stores, 'nantes', 'paris', 'image/a')
-    old = stores['paris'].incarnation
+    old = stores['paris'].replication.incarnation
     restore_snapshot(stores, 'paris', backup)
-    stores['paris'].renew_incarnation()
+    stores['paris'].rollbacks.renew_incarnation()
     retirement.retire(stores['paris'], 'nantes', 'paris', force=True)
     pull_unless_retired(stores, 'rennes', 'paris')
     sync_stores(stores, rounds=3)
@@ -214,7 +216,7 @@ def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
     assert [
         record.key
         for record in bootstrap.unseen(
-            stores['nantes'], stores['rennes'].expanded_vector()
+            stores['nantes'], stores['rennes'].replication.expanded_vector()
         )
     ] == ['image/a']
 
@@ -229,10 +231,10 @@ def test_p4_round_includes_writes_made_while_reading_the_vector(monkeypatch):
         return beyond()
 
     monkeypatch.setattr(paris, '_gap_digests', late)
-    entered = paris.join_round(None, begin=True)
+    entered = paris.rounds.join_round(None, begin=True)
     last = paris.backend.last_number()
-    assert entered.wrote[paris.incarnation] == last
-    assert entered.least[paris.incarnation] == last - 1
+    assert entered.wrote[paris.replication.incarnation] == last
+    assert entered.least[paris.replication.incarnation] == last - 1
 
 
 def test_sealed_vectors_join_and_compare_normally():

@@ -198,9 +198,11 @@ def test_p9_status_lists_sites_with_different_keys():
     accepted = prints('k2', 'k1')
     own = site_keys.SiteKeys('paris', records, lambda: (accepted, None))
     own.announce()
-    before = records.vector()
+    before = records.replication.vector()
     own.announce()
-    assert records.vector() == before  # unchanged keys cause no write
+    assert (
+        records.replication.vector() == before
+    )  # unchanged keys cause no write
     for site, remote in (
         ('same', prints('k1', 'k2')),
         ('rennes', prints('k1')),

@@ -314,8 +314,8 @@ def test_digests_follow_every_change(rng):
                 },
             )
         sync_all([paris, rennes])
-        for record, token in [*rennes.tombstones(1 << 50)][:2]:
-            rennes.compact_tombstone(record, token)
+        for record, token in [*rennes.gc.tombstones(1 << 50)][:2]:
+            rennes.gc.compact_tombstone(record, token)
         own.follow()
         assert own._tree.records('') == as_read(rennes)
 

@@ -32,7 +32,7 @@ def test_p4_independent_loads_produce_the_same_records(documents):
     assert len(spaces) == len(documents)  # none was renamed
     assert not any(conflicts(record) for record in spaces)
     # Replication carries them to a third site.
-    for record in list(paris.records.newer({})):
+    for record in list(paris.records.replication.newer({})):
         third.records.merge(record)
     assert len(third.metadef_namespace_get_all(ADMIN)) == len(documents)
     name = documents[0]['namespace']

@@ -116,8 +116,8 @@ def test_files_of_a_purged_image_are_removed(sites, tmp_path):
     files.sweep()
     assert (directory / ID).exists()
     delete(*sites)
-    record, token = next(rennes.records.tombstones(1 << 60))
-    assert rennes.records.compact_tombstone(record, token)
+    record, token = next(rennes.records.gc.tombstones(1 << 60))
+    assert rennes.records.gc.compact_tombstone(record, token)
     assert rennes.records.get('image', ID) is None
     # The watcher polls this every two seconds.
     for _, work in files.due():

@@ -26,7 +26,7 @@ def clear_orphans(sites):
     cleared = 0
     for name, records in sites.stores.items():
         cleaner = OrphanedPlacementCleaner(coordinator(name, records))
-        for record in list(records.newer({})):
+        for record in list(records.replication.newer({})):
             if record.kind == 'placement':
                 cleaner.record_changed(record)
         for record in records.list('image'):

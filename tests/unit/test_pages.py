@@ -45,8 +45,8 @@ def create_markers(store, count):
                 }
             },
         )
-    for record, token in list(store.tombstones(10)):
-        assert store.compact_tombstone(record, token)
+    for record, token in list(store.gc.tombstones(10)):
+        assert store.gc.compact_tombstone(record, token)
 
 
 @pytest.mark.parametrize('engine', ['memory', 'sqlite'])
@@ -74,7 +74,10 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
         steps = [step[1:] for step in progress_steps if step[0] == phase]
         assert steps == sorted(steps), 'neither goes back'
         assert len(all_keys) <= steps[-1][0] == steps[-1][1]
-    assert new.vector().items() >= stores[0].vector().items()
+    assert (
+        new.replication.vector().items()
+        >= stores[0].replication.vector().items()
+    )
     assert link.most < len(all_keys), 'of one request'
 
 
@@ -83,7 +86,7 @@ def test_p1_failed_fetch_changes_nothing(rng):
     stores = sites(rng, 2)
     new = RecordStore(MemoryBackend(), 'lyon')
     new.create('image', 'mine', lambda present: {'name': 'x'})
-    before, begun = (new.digests(), new.vector()), []
+    before, begun = (new.digests(), new.replication.vector()), []
     probe = Marked(stores[0])
     with tempfile.TemporaryFile() as file:
         bootstrap.fetch(probe, file)
@@ -91,7 +94,9 @@ def test_p1_failed_fetch_changes_nothing(rng):
         link = Marked(stores[0], left)
         with pytest.raises(errors.Unreachable):
             bootstrap.run(new, link, begun.append)
-        assert not begun and (new.digests(), new.vector()) == before
+        assert (
+            not begun and (new.digests(), new.replication.vector()) == before
+        )
         assert link.calls <= left + 1 + len(bootstrap._RETRY_DELAYS)
 
 
@@ -141,13 +146,13 @@ def test_p4_both_kinds_of_marker_are_paged(ends, rng):
                     'deleted_at': 1,
                 },
             )
-        for record, token in list(paris.tombstones(10)):
-            assert paris.compact_tombstone(record, token)
+        for record, token in list(paris.gc.tombstones(10)):
+            assert paris.gc.compact_tombstone(record, token)
         assert paris.backend.scan(index_terms.MARKERS_UNTIL)
-    expected = sorted(item.key for item in paris.markers())
+    expected = sorted(item.key for item in paris.gc.markers())
     cursor, received = b'', []
     while cursor is not None:
-        page = paris.newer_page({}, BATCH, cursor)
+        page = paris.replication.newer_page({}, BATCH, cursor)
         item = [record.key for record in page.records]
         assert len(item) <= BATCH + 1
         received += (
@@ -169,7 +174,7 @@ def test_p4_gap_filled_between_pages_is_not_skipped(rng):
     for number in range(BATCH):
         nantes.create('image', f'n{number}', lambda present: {'name': 'x'})
     middle = f'image/n{rng.randrange(BATCH - 1)}'
-    written = list(nantes.newer({}))
+    written = list(nantes.replication.newer({}))
     for record in written:
         if record.key != middle:
             paris.merge(record)  # as anti-entropy does
@@ -199,7 +204,7 @@ def test_p4_vector_covers_exactly_the_received_pages(rng):
         stores = sites(rng, 3)
         here = RecordStore(MemoryBackend(), 'lyon')
         while True:
-            vector = here.vector()
+            vector = here.replication.vector()
             have = {record.key: record for record in here.everything()}
             for record in stores[0].everything():
                 if all(
@@ -211,8 +216,8 @@ def test_p4_vector_covers_exactly_the_received_pages(rng):
                 pull_records(here, Link(stores[0], rng.randrange(1, 3)))
                 break
             except errors.Unreachable:
-                assert includes(here.vector(), vector)
-                assert here.vector() != vector
+                assert includes(here.replication.vector(), vector)
+                assert here.replication.vector() != vector
         assert here.digests() == stores[0].digests()
 
 
@@ -253,8 +258,8 @@ def test_p7_paging_terminates_for_a_dot_in_many_records():
     first = harmful.create('image', 'x', lambda present: {'name': 'x'})
     for number in range(500):
         paris.merge(dataclasses.replace(first, id=f'x{number}'))
-    assert len(list(paris.newer({}))) == 500
-    assert len(list(paris.newer_page({}, 10).records)) == 500
+    assert len(list(paris.replication.newer({}))) == 500
+    assert len(list(paris.replication.newer_page({}, 10).records)) == 500
 
 
 def connect(site, new):
@@ -274,7 +279,7 @@ def connect(site, new):
         lambda: server,
         lambda: True,
         lambda path, frame: paths.append(path),
-        new.replicated_position,
+        new.rollbacks.replicated_position,
     )
 
 
@@ -293,6 +298,6 @@ def test_p4_site_without_writes_pulls_all_pages(rng):
     """Its vector has an entry of 0 for itself."""
     paris, rennes = sites(rng, 2)
     new = RecordStore(MemoryBackend(), 'lyon')
-    assert 0 in new.vector().values()
+    assert 0 in new.replication.vector().values()
     pull_records(new, connect(paris, new)[1])
     assert new.digests() == paris.digests()

@@ -128,8 +128,8 @@ def origin():
 def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
     local = RecordStore(MemoryBackend(), 'rennes')
     frame = FRAMES[name]
-    peer_vector = {**origin.vector(), 'lyon.1': 9}
-    origin.advance(peer_vector)
+    peer_vector = {**origin.replication.vector(), 'lyon.1': 9}
+    origin.replication.advance(peer_vector)
     bad = Peer(origin, lambda frames: [*frames[:1], frame, *frames[1:]])
     for _ in range(3):  # repeated, but quarantined only once
         pull(local, bad)
@@ -141,7 +141,7 @@ def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
             'image/first',
             'image/last',
         ]
-        (quarantined,) = local.list_quarantine()
+        (quarantined,) = local.quarantine.pending()
         assert (quarantined.kind, quarantined.peer, quarantined.value) == (
             'refused',
             'paris',
@@ -151,13 +151,13 @@ def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
         if name in BAD:
             assert quarantined.key == BAD[name].key[:1024]
         # The vector must not cover the rejected write.
-        assert local.vector().get('lyon.1', 0) < 3
+        assert local.replication.vector().get('lyon.1', 0) < 3
     anti_entropy.audit(local, bad)
     # After an operator discards the record, it is skipped.
     quarantine.discard(local, quarantined.id)
     pull(local, bad)
-    assert not list(local.list_quarantine())
-    assert local.vector()['lyon.1'] == 9
+    assert not list(local.quarantine.pending())
+    assert local.replication.vector()['lyon.1'] == 9
 
 
 def test_p4_valid_record_from_another_peer_clears_the_quarantine(origin):
@@ -166,16 +166,16 @@ def test_p4_valid_record_from_another_peer_clears_the_quarantine(origin):
     )
     good = image(name='x', visibility='public')
     third.merge(good)
-    third.advance({'lyon.1': 3})
-    origin.advance({'lyon.1': 3})
+    third.replication.advance({'lyon.1': 3})
+    origin.replication.advance({'lyon.1': 3})
     bad = Peer(origin, lambda frames: [*frames, FRAMES['a visibility']])
     pull(local, bad)
-    assert local.vector().get('lyon.1', 0) < 3
+    assert local.replication.vector().get('lyon.1', 0) < 3
     pull(local, Peer(third))
     pull(local, bad)
-    assert local.vector()['lyon.1'] == 3
+    assert local.replication.vector()['lyon.1'] == 3
     assert local.get('image', 'bad') == good
-    assert not list(local.list_quarantine())  # released automatically
+    assert not list(local.quarantine.pending())  # released automatically
 
 
 def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
@@ -194,9 +194,10 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
         ),
     )
     assert (
-        local.get('image', 'last') and len(list(local.list_quarantine())) == 5
+        local.get('image', 'last')
+        and len(list(local.quarantine.pending())) == 5
     )
-    assert origin.incarnation not in local.vector()
+    assert origin.replication.incarnation not in local.replication.vector()
 
 
 @given(histories())
@@ -258,18 +259,18 @@ def test_p4_peer_cannot_advance_the_counters_of_this_site(origin):
         RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
     )
     local.create('image', 'mine', lambda present: {'name': 'x'})
-    first = local.incarnation
+    first = local.replication.incarnation
     # Check both the current incarnation and an earlier one.
-    local.renew_incarnation()
+    local.rollbacks.renew_incarnation()
     local.create('image', 'later', lambda present: {'name': 'x'})
-    before = local.vector()
-    origin.advance({first: 1 << 30, 'lyon.1': 4})
+    before = local.replication.vector()
+    origin.replication.advance({first: 1 << 30, 'lyon.1': 4})
     pull(local, Peer(origin))
-    assert local.vector()[first] == before[first]
-    assert local.vector()['lyon.1'] == 4
-    origin.advance({local.incarnation: 1000})
+    assert local.replication.vector()[first] == before[first]
+    assert local.replication.vector()['lyon.1'] == 4
+    origin.replication.advance({local.replication.incarnation: 1000})
     pull(local, Peer(origin))
-    assert local.vector()[local.incarnation] <= 2
+    assert local.replication.vector()[local.replication.incarnation] <= 2
     pull(local, Peer(origin))  # after a possible rollback, it syncs first
     local.create('image', 'last', lambda present: {'name': 'x'})
     pull(third, Peer(local))
@@ -281,23 +282,26 @@ def test_p4_lost_write_causes_no_repeated_renewal(origin):
     more, and the site started a new incarnation at every pull.
     """
     local = RecordStore(MemoryBackend(), 'rennes')
-    origin.advance({local.incarnation: 5})
-    local.renew_incarnation()
+    origin.replication.advance({local.replication.incarnation: 5})
+    local.rollbacks.renew_incarnation()
     pull(local, Peer(origin))
-    name = local.incarnation
+    name = local.replication.incarnation
     for _ in range(3):
         pull(local, Peer(origin))
-        assert local.incarnation == name and not local.stale_reason
+        assert (
+            local.replication.incarnation == name
+            and not local.replication.stale_reason
+        )
 
 
 def test_p4_an_absurd_claim_is_refused_and_renews_nothing(origin):
     local = RecordStore(MemoryBackend(), 'rennes')
-    name = local.incarnation
-    origin.advance({name: (1 << 61)})
+    name = local.replication.incarnation
+    origin.replication.advance({name: (1 << 61)})
     with pytest.raises(errors.PeerMisbehaved, match='claims'):
         pull(local, Peer(origin))
-    assert local.incarnation == name
-    assert local.vector()[name] == 0
+    assert local.replication.incarnation == name
+    assert local.replication.vector()[name] == 0
 
 
 def test_p4_write_during_a_pull_is_not_a_rollback(origin):
@@ -305,17 +309,17 @@ def test_p4_write_during_a_pull_is_not_a_rollback(origin):
     made the site start a new incarnation.
     """
     local = RecordStore(MemoryBackend(), 'rennes')
-    name = local.incarnation
+    name = local.replication.incarnation
 
     def meanwhile(frames):
         local.create('image', 'new', lambda present: {'name': 'x'})
         return frames
 
     peer = Peer(origin, meanwhile)
-    vector = origin.vector()
-    origin.vector = lambda: {**vector, name: 1}
+    vector = origin.replication.vector()
+    origin.replication.vector = lambda: {**vector, name: 1}
     pull(local, peer)
-    assert local.incarnation == name
+    assert local.replication.incarnation == name
 
 
 def test_p4_round_cannot_claim_unwritten_local_writes(origin):
@@ -326,12 +330,12 @@ def test_p4_round_cannot_claim_unwritten_local_writes(origin):
         9,
         'nantes',
         entered=frozenset((origin.site, 'nantes')),
-        least={origin.incarnation: 1000},
+        least={origin.replication.incarnation: 1000},
     )
-    joined = origin.join_round(lie, 'nantes')
+    joined = origin.rounds.join_round(lie, 'nantes')
     assert joined.id == (10, origin.site), 'it did not enter that one'
     assert joined.floor == 10, 'what was found before counts no more'
-    assert joined.least == origin.vector()
+    assert joined.least == origin.replication.vector()
 
 
 VECTORS = (
@@ -353,7 +357,7 @@ def test_p7_vectors_are_validated(found, origin):
     with pytest.raises(errors.PeerMisbehaved):
         validation.parse_vector(found)
     local = RecordStore(MemoryBackend(), 'rennes')
-    before = local.vector()
+    before = local.replication.vector()
 
     class Wrong(Peer):
         @contextlib.contextmanager
@@ -364,7 +368,7 @@ def test_p7_vectors_are_validated(found, origin):
 
     with pytest.raises(errors.PeerMisbehaved):
         pull(local, Wrong(origin))
-    assert local.vector() == before
+    assert local.replication.vector() == before
 
 
 def test_p7_digests_buckets_and_keys_are_validated(origin):
@@ -451,6 +455,6 @@ def test_p4_audit_accepts_only_requested_records(origin):
     anti_entropy.audit(local, peer)
     assert local.get('image', 'bad') is None
     assert resolved_values(local.get('image', 'last')) == {'name': 'x'}
-    assert {quarantined.reason for quarantined in local.list_quarantine()} == {
-        'the peer sent a record that was not requested'
-    }
+    assert {
+        quarantined.reason for quarantined in local.quarantine.pending()
+    } == {'the peer sent a record that was not requested'}

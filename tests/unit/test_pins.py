@@ -165,7 +165,7 @@ def test_p8_file_of_a_purged_image_is_unpinned(site):
             'deletion': {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
         },
     )
-    assert records.compact_tombstone(
+    assert records.gc.compact_tombstone(
         records.get('image', IMAGE),
         records.backend.get(f'image/{IMAGE}').token,
     )

@@ -68,7 +68,7 @@ class World:
 
     def follow(self, *placers):
         """Pass all records to the controllers and count the new decisions."""
-        records = list(self.log.newer({}))
+        records = list(self.log.replication.newer({}))
         for placer in placers:
             for record in records:
                 if record.kind in ('site', 'placement'):

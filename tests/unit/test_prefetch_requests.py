@@ -124,12 +124,12 @@ def test_repeated_request_writes_nothing():
     records = store()
     create(records)
     request_prefetch(records, 'rennes', 'nantes')
-    before = records.vector()
+    before = records.replication.vector()
     request_prefetch(records, 'rennes')
     request_prefetch(
         records, 'rennes', request=PrefetchRequest(LATER.until + HOUR // 60)
     )
-    assert records.vector() == before
+    assert records.replication.vector() == before
     request_prefetch(
         records, 'rennes', request=PrefetchRequest(LATER.until, NOW + HOUR)
     )
@@ -198,7 +198,7 @@ def test_decisions_and_requests_do_not_touch_each_other():
     )
     records.update('placement', ID, lambda _: {replica_set.FIELD: None})
     assert stored_requests(records) == {'rennes': LATER}
-    assert not records.is_deleted_or_expired(records.get('placement', ID))
+    assert not records.gc.is_deleted_or_expired(records.get('placement', ID))
 
 
 # -- requests from peers ----------------------------------------------------
@@ -262,7 +262,7 @@ def make_scheduler(records, site='paris', silent=()):
 
 def follow(records, scheduler):
     """Pass all records to the scheduler, as the watcher does."""
-    for entry in list(records.newer({})):
+    for entry in list(records.replication.newer({})):
         if entry.kind in ('site', 'placement'):
             scheduler.record_changed(entry)
     for entry in records.list('image'):
@@ -298,8 +298,10 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
     records.update('image', ID, lambda present: deletion)
     assert follow(records, scheduler) == 1 and not stored_requests(records)
     for key in (f'image/{ID}', f'placement/{ID}'):
-        gone = {entry.key: token for entry, token in records.tombstones(NOW)}
-        assert records.compact_tombstone(
+        gone = {
+            entry.key: token for entry, token in records.gc.tombstones(NOW)
+        }
+        assert records.gc.compact_tombstone(
             records.get(*key.split('/')), gone[key]
         )
     assert records.backend.get(f'placement/{ID}') is None
@@ -336,7 +338,7 @@ def test_thousands_of_requests_are_processed_quickly():
             'placement', image, lambda _, value=value: {field: value}
         )
     began = time.process_time()
-    for entry in records.newer({}):
+    for entry in records.replication.newer({}):
         if entry.kind == 'placement':
             scheduler.record_changed(entry)
     assert [*scheduler.deadlines()] == images

@@ -67,23 +67,23 @@ def test_decision_is_deleted_with_its_image():
     records = RecordStore(MemoryBackend(), 'paris')
     records.create('image', ID, lambda present: {'owner': 'one'})
     record = decide(records, 'paris')
-    assert not records.is_deleted_or_expired(record) and not records.is_dead(
+    assert not records.gc.is_deleted_or_expired(
         record
-    )
+    ) and not records.gc.is_dead(record)
     record = records.update(
         'placement', ID, lambda _: {replica_set.FIELD: None}
     )
-    assert records.is_deleted_or_expired(record)
+    assert records.gc.is_deleted_or_expired(record)
     entry = records.backend.get(f'placement/{ID}')
-    assert not records.compact_tombstone(
+    assert not records.gc.compact_tombstone(
         record, entry.token
     )  # the image may still be restored
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
     image = records.update('image', ID, lambda present: deletion)
-    assert records.compact_tombstone(
+    assert records.gc.compact_tombstone(
         image, records.backend.get(f'image/{ID}').token
     )
-    assert records.compact_tombstone(record, entry.token)
+    assert records.gc.compact_tombstone(record, entry.token)
     assert records.backend.get(f'placement/{ID}') is None
 
 

@@ -55,10 +55,10 @@ class Node:
         self.log.update('site', site, lambda present: {'site': fields})
 
     def follow(self):
-        vector = vectors.without_seals(self.log.vector())
+        vector = vectors.without_seals(self.log.replication.vector())
         reports = [
             holding
-            for record in self.log.newer(self.cursor)
+            for record in self.log.replication.newer(self.cursor)
             if record.kind == 'holding'
             for holding in self.gatherer.process_record(record)
         ]
@@ -236,13 +236,15 @@ def replicate_to(node, site):
     store = RecordStore(MemoryBackend(), site)
     for record in list(node.log.everything()):
         store.merge(record)
-    store.advance(node.log.vector())
+    store.replication.advance(node.log.replication.vector())
     return store
 
 
 def forget(store, monkeypatch):
     """Collect tombstones as if every site had applied the deletions."""
-    monkeypatch.setattr(store, 'stable_vector', lambda sites: store.vector())
+    monkeypatch.setattr(
+        store.rounds, 'stable_vector', lambda sites: store.replication.vector()
+    )
     tombstone_gc.collect(store, ['paris'], -1, tombstone_gc.TombstoneStats())
 
 
@@ -269,7 +271,7 @@ def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
         (record,) = store.list('holding')
         # A site that was offline for a long time cannot resurrect the pages.
         assert all(
-            store.may_have_been_purged(old)
+            store.gc.may_have_been_purged(old)
             for old in before.list('holding')
             if old.id != record.id
         )
@@ -332,7 +334,7 @@ def test_reports_of_pruned_incarnations_are_compacted(node):
     for number in range(20):
         node.telling.publish(make_report(number))
     node.follow()
-    order = topology.incarnation_order(node.log.incarnation)
+    order = topology.incarnation_order(node.log.replication.incarnation)
     node.gatherer.compact(Vector({topology.pruned_key('paris'): order}))
     node.follow()
     (page,) = node.pages
@@ -348,14 +350,14 @@ def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
     rennes = RecordStore(MemoryBackend(), 'rennes')
     for record in list(paris.everything()):
         rennes.merge(record)
-    rennes.advance(paris.vector())
+    rennes.replication.advance(paris.replication.vector())
     retirement.retire(rennes, 'paris', 'rennes', True)
     assert not any(map(replica_index.read_page, rennes.list('holding')))
     # Once every site knows of the retirement, the pages are gone, and a backup
     # of another site cannot resurrect them.
     forget(rennes, monkeypatch)
     assert not [*rennes.list('holding')]
-    assert all(map(rennes.may_have_been_purged, node.log.list('holding')))
+    assert all(map(rennes.gc.may_have_been_purged, node.log.list('holding')))
 
 
 def test_a_hundred_thousand_images_are_few_records():
@@ -392,7 +394,7 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
     second._round = 0
     for record in list(node.log.list('holding')):
         list(second.process_record(record))
-    second.compact(node.log.vector())
+    second.compact(node.log.replication.vector())
     node.telling.withdraw(image(1))
     image_info = ImageInfo(
         image(1),

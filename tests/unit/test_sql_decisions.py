@@ -21,9 +21,12 @@ def test_decisions_are_shown_once_each(monkeypatch):
         )
 
     decide('paris')
-    assert [record.key for record in store.newer({})] == ['placement/i']
-    assert not list(store.newer(store.vector()))
-    decide('paris', 'rennes')
-    assert [record.key for record in store.newer(store.vector())] == [
+    assert [record.key for record in store.replication.newer({})] == [
         'placement/i'
     ]
+    assert not list(store.replication.newer(store.replication.vector()))
+    decide('paris', 'rennes')
+    assert [
+        record.key
+        for record in store.replication.newer(store.replication.vector())
+    ] == ['placement/i']

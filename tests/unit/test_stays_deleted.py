@@ -69,7 +69,8 @@ def test_p4_purged_record_stays_deleted_after_a_restore(sites, what, name):
     assert sites.forget() == 0
     # Node reports and records that can be recreated are not quarantined.
     assert {
-        entry.key.partition('/')[0] for entry in sites[name].list_quarantine()
+        entry.key.partition('/')[0]
+        for entry in sites[name].quarantine.pending()
     } <= {'image', 'namespace', 'task'}
 
 
@@ -203,11 +204,9 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     backup = snapshot(sites['rennes'].backend, URL)
     sites.api('paris').task_delete(ADMIN, ID)
     assert sites.forget() == 3
-    assert [len(list(store.markers())) for store in sites.stores.values()] == [
-        1,
-        1,
-        1,
-    ]
+    assert [
+        len(list(store.gc.markers())) for store in sites.stores.values()
+    ] == [1, 1, 1]
     assert sites.forget() == 0
     later = wall_ms() + 2 * DAY_US // 1000
     monkeypatch.setattr('time.time_ns', lambda: later * 1_000_000)
@@ -216,7 +215,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
         sites['paris'], SITES, 0, tombstone_gc.TombstoneStats()
     )
     sites.compare()
-    assert list(sites['paris'].markers()) == []
+    assert list(sites['paris'].gc.markers()) == []
     assert sites.forget() == 2
     sites.check_equal()
     sites.put_back('rennes', backup)
@@ -272,11 +271,11 @@ def test_task_removed_by_a_marker_is_quarantined(sites):
     sites.api('paris').task_delete(ADMIN, ID)
     sites.forget()
     rennes = sites['rennes']
-    rennes.purge(f'task/{ID}', rennes.backend.get(f'task/{ID}').token)
+    rennes.gc.purge(f'task/{ID}', rennes.backend.get(f'task/{ID}').token)
     rennes.merge(live)
     sites.compare()
     assert not sites.live('task')
-    (quarantined,) = rennes.list_quarantine()
+    (quarantined,) = rennes.quarantine.pending()
     restored = quarantine.restore(rennes, quarantined.id)
     assert restored.kind == 'task' and restored.id != ID
     sites.meet()

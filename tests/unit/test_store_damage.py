@@ -290,7 +290,7 @@ def test_p8_rebuild_releases_deleted_images(store, records):
         assert again.refs.all() == [], end
         again.close()
         store.directory.index.unlink()
-        records.compact_tombstone(
+        records.gc.compact_tombstone(
             records.get('image', IMAGE) or Record('image', IMAGE),
             records.backend.get(f'image/{IMAGE}').token,
         )

@@ -30,9 +30,10 @@ class Sender:
     @contextmanager
     def records(self, vector, bootstrap=False):
         response = Frames(
-            self.extra + [codec.encode(r) for r in self.origin.newer(vector)]
+            self.extra
+            + [codec.encode(r) for r in self.origin.replication.newer(vector)]
         )
-        response.last = framing.pack(self.origin.vector())
+        response.last = framing.pack(self.origin.replication.vector())
         yield response
 
 
@@ -47,7 +48,7 @@ def test_p4_a_pull_advances_the_vector(origin):
     local = RecordStore(MemoryBackend(), 'rennes')
     assert pull(local, Sender(origin)) == 1
     assert pull(local, Sender(origin)) == 0
-    assert not list(origin.newer(local.vector()))
+    assert not list(origin.replication.newer(local.replication.vector()))
 
 
 def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
@@ -55,11 +56,11 @@ def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
     incarnation, so every pull resent its last writes.
     """
     local = RecordStore(MemoryBackend(), 'rennes')
-    old = origin.incarnation
-    origin.renew_incarnation()
-    assert origin.vector()[old] == 1
+    old = origin.replication.incarnation
+    origin.rollbacks.renew_incarnation()
+    assert origin.replication.vector()[old] == 1
     assert pull(local, Sender(origin)) == 1
-    assert not list(origin.newer(local.vector()))
+    assert not list(origin.replication.newer(local.replication.vector()))
 
 
 def test_p4_a_process_that_missed_a_restore_does_not_claim_lost_writes():
@@ -68,13 +69,17 @@ def test_p4_a_process_that_missed_a_restore_does_not_claim_lost_writes():
     """
     backend = MemoryBackend()
     writing, agent = (RecordStore(backend, 'paris') for _ in range(2))
-    old = writing.incarnation
+    old = writing.replication.incarnation
     writing.create('image', 'i', lambda present: {'name': 'x'})
     backend.renew_generation()
     for number in range(5):
         writing.update('image', f'{number}', lambda present: {'name': 'y'})
-    agent.advance({'rennes.1': 3, old: 1})
-    assert agent.vector() == {old: 1, writing.incarnation: 6, 'rennes.1': 3}
+    agent.replication.advance({'rennes.1': 3, old: 1})
+    assert agent.replication.vector() == {
+        old: 1,
+        writing.replication.incarnation: 6,
+        'rennes.1': 3,
+    }
 
 
 def newer_release(record, seen):
@@ -98,8 +103,10 @@ def test_corrupt_record_blocks_no_other_and_is_resent(origin):
     local = RecordStore(MemoryBackend(), 'rennes')
     assert pull(local, Sender(origin, [b'\x01garbage'])) == 1
     assert resolved_values(local.get('image', 'i'))['name'] == 'x'
-    assert list(origin.newer(local.vector()))  # the vector did not advance
-    (quarantined,) = local.list_quarantine()
+    assert list(
+        origin.replication.newer(local.replication.vector())
+    )  # the vector did not advance
+    (quarantined,) = local.quarantine.pending()
     assert (quarantined.peer, quarantined.value) == ('paris', b'\x01garbage')
     assert 'cannot decode record' in quarantined.reason
 
@@ -119,7 +126,7 @@ def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
     origin.update('image', 'i', lambda present: {'name': 'y'})
     pull(local, Sender(origin))
     pull(third, Sender(local))
-    (passed,) = third.newer({})
+    (passed,) = third.replication.newer({})
     assert [part.value for part in passed.sealed] == [newer]
     assert resolved_values(passed)['name'] == 'y'
     # A state that dominates it replaces it.
@@ -139,7 +146,7 @@ def test_malformed_field_is_quarantined_and_blocks_nothing(origin):
     assert pull(local, Sender(origin, [codec.encode(bad)])) == 1
     assert list(local.walk('image.created_at'))[0].id == 'i'
     assert local.get('image', 'j') is None
-    (quarantined,) = local.list_quarantine()
+    (quarantined,) = local.quarantine.pending()
     assert (quarantined.key, quarantined.peer) == ('image/j', 'paris')
     assert 'member:x' in quarantined.reason
 

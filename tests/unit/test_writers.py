@@ -31,15 +31,15 @@ def dots(store):
 
 def renew_behind(store, times):
     """Renew the incarnation between building and storing the next writes."""
-    put = store._writer.put
+    put = store.replication.writer.put
 
     def late(*arguments):
         if times:
             times.pop()
-            store.renew_incarnation()
+            store.rollbacks.renew_incarnation()
         return put(*arguments)
 
-    store._writer.put = late
+    store.replication.writer.put = late
 
 
 @pytest.mark.parametrize('name', ('memory', 'sqlite', 'redis'))
@@ -59,13 +59,13 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         renew_behind(store, [1, 2])
         getattr(store, write)('image', 'j', lambda present: {'name': 'y'})
         store.update('image', 'j', lambda present: {'deletion': DELETED})
-        vector = store.vector()
+        vector = store.replication.vector()
         assert all(covers(vector, dot) for dot in dots(store)), (
             vector,
             dots(store),
         )
-        assert not list(store.newer(vector))
-        store.join_round(None, begin=True)
+        assert not list(store.replication.newer(vector))
+        store.rounds.join_round(None, begin=True)
         stats = tombstone_gc.TombstoneStats()
         tombstone_gc.collect(store, ['paris'], 0, stats)
         assert (stats.waiting, stats.collected) == (0, 1)
@@ -91,7 +91,7 @@ def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):
 
     def renew():
         while not stop.is_set():
-            store.renew_incarnation()
+            store.rollbacks.renew_incarnation()
             stop.wait(rng.random() / 500)
 
     threads = [threading.Thread(target=work, args=(own,)) for own in range(4)]
@@ -102,7 +102,7 @@ def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):
         thread.join()
     stop.set()
     renewing.join()
-    vector = store.vector()
+    vector = store.replication.vector()
     assert not failed
     assert all(covers(vector, dot) for dot in dots(store))
 
@@ -184,7 +184,7 @@ def test_p4_damaged_incarnation_is_replaced(value):
     key = 'local/paris/identity'
     backend.put(key, value, backend.get(key).token, ())
     again = RecordStore(backend, 'paris')
-    assert again.incarnation.startswith('paris.')
-    assert again.incarnation != store.incarnation
+    assert again.replication.incarnation.startswith('paris.')
+    assert again.replication.incarnation != store.replication.incarnation
     again.create('image', 'j', lambda present: {'name': 'x'})
-    assert set(again.vector()) == {again.incarnation}
+    assert set(again.replication.vector()) == {again.replication.incarnation}

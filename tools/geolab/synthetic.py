@@ -247,7 +247,7 @@ def write_replica_index(
         )
         write(records, page, {replica_index.FIELD: value})
         if site == records.site:
-            records.save_page_images(page, page_images)
+            records.gc.save_page_images(page, page_images)
 
 
 def cloud(
@@ -283,12 +283,12 @@ def cloud(
         all_images |= site_images
         if position:
             write_replica_index(records, name, site_images)
-            vector[records.incarnation] = backend.last_number()
+            vector[records.replication.incarnation] = backend.last_number()
             backend.delete(records.local_state.key('identity'))
         else:
             at_home = frozenset(site_images)
     write_replica_index(local_records, names[0], all_images)
-    local_records.advance(vector)
+    local_records.replication.advance(vector)
     backend.close()
     add_references(store, all_images, all_images.keys() - at_home)
     mark_complete(store)

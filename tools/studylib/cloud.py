@@ -13,8 +13,8 @@ from glance_geo.core.records.record import Context, Record
 from glance_geo.core.records.stability_rounds import RoundEntry, RoundHistory
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import stability_rounds as round_notes
+from glance_geo.db.records.local_state import ROUND
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.db.records.vectors import ROUND
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.sync.gossip import Intervals
 from studylib.clock import Clock
@@ -131,11 +131,13 @@ class Cloud:
             _announce(origin, name, self._nodes, self._named(name))
             for number in range(place * images, (place + 1) * images):
                 origin.create('image', str(uuid.uuid4()), creation(number))
-            for record in origin.newer({}):
+            for record in origin.replication.newer({}):
                 assert isinstance(record, Record)
                 collected.merge(record)
             origins[name] = engine
-            vector[origin.incarnation] = origin.backend.last_number()
+            vector[origin.replication.incarnation] = (
+                origin.backend.last_number()
+            )
         return origins, vector
 
     def _engine(
@@ -195,7 +197,7 @@ class Cloud:
         )
         for place, site in enumerate(self.sites.values()):
             self._progress(f'site {place} of {len(self.sites)}')
-            site.records.advance(vector)
+            site.records.replication.advance(vector)
             site.records.local_state.change(ROUND, lambda _: note)
             for node in site.nodes:
                 node.know(vector, completed)

@@ -12,6 +12,8 @@ from glance_geo.core.records.record import Context, Record
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.records.vectors import Vector
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.db.records.replication_log import ReplicationLog
+from glance_geo.db.records.stability_rounds import StabilityTracker
 from studylib.layers import LayeredBackend
 
 _T = TypeVar('_T')
@@ -26,39 +28,54 @@ class SimulatedRecords(RecordStore):
     backend: LayeredBackend
 
     def __init__(self, engine: LayeredBackend, site: str):
-        self._found: dict[str, tuple[int, Any, Any]] = {}
+        self._results: dict[str, tuple[int, Any, Any]] = {}
         self.came = 0
         super().__init__(engine, site)
 
-    def _once(self, name: str, arguments: Any, find: Callable[[], _T]) -> _T:
-        changes, before, result = self._found.get(name, (-1, None, None))
+    def cached(self, name: str, arguments: Any, query: Callable[[], _T]) -> _T:
+        """Return the result of a query, which runs only after a change."""
+        changes, before, result = self._results.get(name, (-1, None, None))
         if changes != self.backend.changes or before != arguments:
-            result = find()
+            result = query()
             # The query itself may have changed the backend.
-            self._found[name] = self.backend.changes, arguments, result
+            self._results[name] = self.backend.changes, arguments, result
         return result  # type: ignore[no-any-return]
 
     def merge(self, incoming: Record) -> bool:
         self.came += 1
         return super().merge(incoming)
 
+    def _create_log(self, fence_dir: str | None) -> ReplicationLog:
+        return _CachedLog(self, fence_dir)
+
+    def _create_rounds(self) -> StabilityTracker:
+        return _CachedRounds(self, self.replication, self.rollbacks)
+
+
+class _CachedLog(ReplicationLog):
+    _records: SimulatedRecords
+
     def vector(self) -> Context:
-        return Vector(self._once('vector', None, super().vector))
+        return Vector(self._records.cached('vector', None, super().vector))
 
     def _incarnations_newer_than(self, than: Mapping[str, int]) -> list[str]:
-        find = super()._incarnations_newer_than
-        return self._once('newer', than, lambda: find(than))
+        query = super()._incarnations_newer_than
+        return self._records.cached('newer', than, lambda: query(than))
+
+
+class _CachedRounds(StabilityTracker):
+    _records: SimulatedRecords
 
     def _gap_digests(self) -> dict[str, bytes]:
-        return self._once('beyond', None, super()._gap_digests)
+        return self._records.cached('beyond', None, super()._gap_digests)
 
     def join_round(
         self, peer_round: Round | None, peer: str = '', begin: bool = False
     ) -> Round | None:
-        meet = super().join_round
-        return self._once(
-            'round', (peer_round, begin), lambda: meet(peer_round, peer, begin)
+        join = super().join_round
+        return self._records.cached(
+            'round', (peer_round, begin), lambda: join(peer_round, peer, begin)
         )
 
     def _members(self) -> list[str]:
-        return self._once('members', None, super()._members)
+        return self._records.cached('members', None, super()._members)

@@ -2,7 +2,7 @@
 """Interfaces of a site's replicated metadata records.
 
 A record is one metadata document, such as an image with its properties. Each
-interface covers one kind of use, and ``SiteRecords`` combines them.
+interface covers one kind of use, and ``SiteRecords`` gives access to all.
 
 Unless stated otherwise, a method is safe to retry, and raises
 ``BackendUnavailable`` if the metadata backend does not respond.
@@ -140,9 +140,9 @@ class RecordReplication(Protocol):
         """The writer ID under which this site currently numbers its writes."""
 
     @property
-    def replicates(self) -> bool:
-        """Whether the metadata backend replicates records to other sites
-        itself.
+    def stale_reason(self) -> str:
+        """The reason why this site must catch up with other sites before it
+        accepts writes, or '' if it accepts writes.
         """
 
     def vector(self) -> Context:
@@ -175,6 +175,10 @@ class RecordReplication(Protocol):
             garbage-collected tombstones), which are returned before the
             records; None omits the markers
         """
+
+
+class StabilityRounds(Protocol):
+    """Determines which writes all sites have applied."""
 
     def join_round(
         self, peer_round: Round | None, peer: str = ..., begin: bool = ...
@@ -233,12 +237,6 @@ class RollbackDetection(Protocol):
     """Detects that this site's metadata was rolled back, for example by a
     restore from backup.
     """
-
-    @property
-    def stale_reason(self) -> str:
-        """The reason why this site must catch up with other sites before it
-        accepts writes, or '' if it accepts writes.
-        """
 
     def replicated_position(self) -> tuple[str, int]:
         """Return how far this site's own writes are known to have replicated.
@@ -319,16 +317,6 @@ class RecordAudit(Protocol):
     def check_index(self) -> IndexCheckResult:
         """Compare the indexes with the stored records, repair the indexes, and
         return the differences.
-        """
-
-    def watch(self, touched: Callable[[str], None]) -> None:
-        """Register a callback for records that this process merges or purges.
-
-        Polling for writes that are newer than a version vector can miss such
-        changes. Only one callback can be registered.
-
-        :param touched: called with the key of each record that was merged from
-            another site or removed from the database
         """
 
 
@@ -461,22 +449,9 @@ class RecordGC(Protocol):
 
 
 class RecordQuarantine(Protocol):
-    """Keeps unreadable or invalid records for an operator to inspect.
+    """Keeps unreadable or invalid records for an operator to inspect."""
 
-    :ivar unreadable: maps the key of each record that was found unreadable,
-        since the process started or by the last anti-entropy run, to the
-        reason
-    :ivar large: keys of the records that were found to exceed the size limit
-        for writes; code that shrinks such a record removes its key
-    """
-
-    @property
-    def unreadable(self) -> Mapping[str, str]: ...
-
-    @property
-    def large(self) -> set[str]: ...
-
-    def add_to_quarantine(
+    def add(
         self,
         kind: str,
         key: str,
@@ -493,14 +468,12 @@ class RecordQuarantine(Protocol):
         :returns: False if an operator has already discarded this entry
         """
 
-    def list_quarantine(
-        self, limit: int | None = None
-    ) -> Iterator[QuarantineEntry]:
+    def pending(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield up to ``limit`` quarantine entries that await an operator's
         decision.
         """
 
-    def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
+    def add_pruned(self, key: str, reason: str, value: bytes) -> None:
         """Quarantine the values that were removed to shrink an oversized
         record.
 
@@ -538,18 +511,63 @@ class LocalState(Protocol):
         """
 
 
-class SiteRecords(
-    RecordWriter,
-    RecordReplication,
-    RollbackDetection,
-    RecordAudit,
-    RecordGC,
-    RecordQuarantine,
-    Protocol,
-):
+class SiteRecords(RecordWriter, Protocol):
     """All operations that the agent performs on the metadata records of its
     site.
     """
+
+    @property
+    def replication(self) -> RecordReplication:
+        """The version vector, and the records that a peer lacks."""
+
+    @property
+    def rounds(self) -> StabilityRounds:
+        """The writes that all sites have applied."""
+
+    @property
+    def rollbacks(self) -> RollbackDetection:
+        """Detection of a restored database."""
+
+    @property
+    def audit(self) -> RecordAudit:
+        """Anti-entropy and index checks."""
+
+    @property
+    def gc(self) -> RecordGC:
+        """Garbage collection of tombstones."""
+
+    @property
+    def quarantine(self) -> RecordQuarantine:
+        """The rejected and corrupt records that await an operator."""
+
+    @property
+    def unreadable(self) -> Mapping[str, str]:
+        """The reason, by key, for each record that was found unreadable since
+        the process started or by the last anti-entropy run.
+        """
+
+    @property
+    def large(self) -> set[str]:
+        """The keys of the records that exceed the size limit for writes.
+
+        Code that shrinks such a record removes its key.
+        """
+
+    @property
+    def replicates(self) -> bool:
+        """Whether the metadata backend replicates records to other sites
+        itself.
+        """
+
+    def watch(self, touched: Callable[[str], None]) -> None:
+        """Register a callback for records that this process merges or purges.
+
+        Polling for writes that are newer than a version vector can miss such
+        changes. Only one callback can be registered.
+
+        :param touched: called with the key of each record that was merged from
+            another site or removed from the database
+        """
 
     @property
     def local_state(self) -> LocalState:

@@ -24,8 +24,10 @@ from glance_geo.core.records.record import Context, Record, Unreadable, write
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.change_feed import PASS_SECONDS
+from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import AGENT_KINDS, RecordStore
+from glance_geo.db.records.replication_log import ReplicationLog
 
 _CHANGED = 'sql'
 # Polls overlap because Glance sets an image's timestamps from the clock of
@@ -128,13 +130,14 @@ class SQLRecords(RecordStore):
     """
 
     def __init__(self, backend: MetadataBackend, site: str, source: SQLSource):
-        super().__init__(backend, site)
         self._source = source
-        self._yielded_images: dict[str, bytes] = {}
-        self._fingerprints: set[int] = set()
-        self._next_pass = 0.0
-        self._yielded_placements: dict[str, bytes] = {}
-        self._next_placement_poll = 0.0
+        super().__init__(backend, site)
+
+    def _create_log(self, fence_dir: str | None) -> ReplicationLog:
+        return SQLChangeLog(self, self._source)
+
+    def _create_collector(self) -> RecordCollector:
+        return _AgentRecordCollector(self)
 
     @property
     def has_change_feed(self) -> bool:
@@ -144,7 +147,8 @@ class SQLRecords(RecordStore):
         return False
 
     # -- images -----------------------------------------------------------
-    def _images(self, where: Any) -> Iterator[Record]:
+    def images_where(self, where: Any) -> Iterator[Record]:
+        """Yield the images that match an SQLAlchemy condition, by ID."""
         table, last = models.Image.__table__, ''
         while True:
             page = self._source.rows(
@@ -176,7 +180,7 @@ class SQLRecords(RecordStore):
     def get(self, kind: str, id: str) -> Record | None:
         if kind != 'image':
             return super().get(kind, id)
-        return next(self._images(models.Image.__table__.c.id == id), None)
+        return next(self.images_where(models.Image.__table__.c.id == id), None)
 
     def images_of(self, id: str) -> Sequence[Record]:
         record = self.get('image', id)
@@ -186,11 +190,11 @@ class SQLRecords(RecordStore):
         if kind != 'image':
             yield from super().list(kind)
             return
-        yield from self._images(sa.true())
+        yield from self.images_where(sa.true())
 
     def list_strict(self, kind: str) -> Iterator[Record]:
         yield from (
-            self._images(sa.true())
+            self.images_where(sa.true())
             if kind == 'image'
             else super().list_strict(kind)
         )
@@ -205,7 +209,7 @@ class SQLRecords(RecordStore):
 
     def all_states(self) -> Iterator[Record | Unreadable]:
         yield from super().all_states()
-        yield from self._images(sa.true())
+        yield from self.images_where(sa.true())
 
     def seen_at(self, key: str) -> Context:
         kind, _, id = key.partition('/')
@@ -229,6 +233,10 @@ class SQLRecords(RecordStore):
         _check_agent_kind(incoming.kind)
         return super().merge(incoming)
 
+
+class _AgentRecordCollector(RecordCollector):
+    """A garbage collector that removes only the records that agents own."""
+
     def drop(self, key: str) -> bool:
         _check_agent_kind(key.partition('/')[0])
         return super().drop(key)
@@ -241,7 +249,20 @@ class SQLRecords(RecordStore):
         _check_agent_kind(record.kind)
         return super().compact_tombstone(record, token)
 
-    # -- change polling ---------------------------------------------------
+
+class SQLChangeLog(ReplicationLog):
+    """Finds changed images by polling the timestamps in Glance's tables."""
+
+    def __init__(self, records: SQLRecords, source: SQLSource):
+        super().__init__(records)
+        self._store = records
+        self._source = source
+        self._yielded_images: dict[str, bytes] = {}
+        self._fingerprints: set[int] = set()
+        self._next_pass = 0.0
+        self._yielded_placements: dict[str, bytes] = {}
+        self._next_placement_poll = 0.0
+
     def vector(self) -> Context:
         return {_CHANGED: wall_ms()}
 
@@ -257,7 +278,7 @@ class SQLRecords(RecordStore):
         """
         if _CHANGED not in than:
             times = self._read_fingerprints()
-            yield from self.list('image')
+            yield from self._store.list('image')
             self._fingerprints = set(times)
             yield from self._changed_placements()
             return
@@ -280,7 +301,7 @@ class SQLRecords(RecordStore):
         yielded.
         """
         self._next_placement_poll = time.monotonic() + _PLACEMENT_POLL_SECONDS
-        for record in self.list('placement'):
+        for record in self._store.list('placement'):
             state = codec.encode(record)
             if self._yielded_placements.get(record.id) != state:
                 yield record
@@ -291,7 +312,7 @@ class SQLRecords(RecordStore):
             (since_ms - _OVERLAP_MS) / 1000, datetime.UTC
         ).replace(tzinfo=None)
         table = models.Image.__table__
-        yield from self._images(
+        yield from self._store.images_where(
             sa.or_(table.c.updated_at >= since, table.c.deleted_at >= since)
         )
         if time.monotonic() < self._next_pass:
@@ -304,7 +325,7 @@ class SQLRecords(RecordStore):
             for fingerprint in fingerprints.keys() - self._fingerprints
         ]
         for start in range(0, len(late), _BATCH):
-            yield from self._images(
+            yield from self._store.images_where(
                 table.c.id.in_(late[start : start + _BATCH])
             )
         self._fingerprints = set(fingerprints)

@@ -82,7 +82,7 @@ class RecordSource:
     def copy_to(self, target: RecordStore, step: Step) -> int:
         # Read the version vector before the records, so that it does not cover
         # concurrent writes. Replication delivers those later.
-        vector = self._source.vector()
+        vector = self._source.replication.vector()
         changed = 0
         all_readable = True
         for record in self._source.all_states():
@@ -97,7 +97,7 @@ class RecordSource:
         # Do not advance past unreadable records, so that other sites still
         # send them.
         if all_readable:
-            target.advance(vector)
+            target.replication.advance(vector)
         return changed
 
     def find_differences(

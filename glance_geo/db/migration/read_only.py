@@ -13,7 +13,8 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend, Trait
 from glance_geo.core.records.record import Context
 from glance_geo.db.backends import open_backend
-from glance_geo.db.records.vectors import RecordVectors
+from glance_geo.db.records.entries import RecordEntries
+from glance_geo.db.records.replication_log import ReplicationLog
 
 LOG = logging.getLogger(__name__)
 
@@ -35,16 +36,27 @@ class _NoWriter:
         pass
 
 
-class BackendReader(RecordVectors):
-    """Read-only view of the records in a metadata backend."""
+class _ReadOnlyLog(ReplicationLog):
+    """A replication log that creates no identity for the site."""
 
     def _make_writer(self, fence_dir: str | None) -> Any:
-        return _NoWriter(self.backend, self.site)
+        return _NoWriter(self._backend, self._site)
 
     def vector(self) -> Context:
         seen = super().vector()
         seen.pop('', None)
         return seen
+
+
+class BackendReader(RecordEntries):
+    """Read-only view of the records in a metadata backend.
+
+    :ivar replication: the version vector of the records
+    """
+
+    def __init__(self, backend: MetadataBackend, site: str):
+        super().__init__(backend, site)
+        self.replication = _ReadOnlyLog(self)
 
 
 def open_reader(url: str, site: str) -> BackendReader:
@@ -55,7 +67,7 @@ def open_reader(url: str, site: str) -> BackendReader:
     """
     reader = BackendReader(open_backend(url, read_only=True), site)
     if (
-        not reader.incarnation
+        not reader.replication.incarnation
         and not url.startswith('sqlite')
         and next(reader.everything(), None) is None
     ):

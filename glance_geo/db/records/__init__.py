@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The record store: replicated metadata records on top of a metadata backend.
 
-- ``record_store`` writes and merges records. Its base classes, from the top:
-  ``gc`` (tombstone garbage collection), ``batches`` (paging),
-  ``stability_rounds`` (writes that all sites have), ``restores`` (rollback
-  detection), ``vectors`` (version vectors) and ``entries`` (reads).
+- ``entries`` reads records, and ``record_store`` also writes and merges them.
+- The store's components: ``replication_log`` (version vectors and paging),
+  ``rollbacks`` (detection of a restored database), ``stability_rounds`` (the
+  writes that all sites have), ``gc`` (tombstone garbage collection) and
+  ``audit`` (anti-entropy and index checks).
 - ``index_terms`` computes index entries, and ``index_check`` repairs them.
 - ``writers``, ``sibling_writer`` and ``incarnations`` assign dots to writes.
   ``identity`` and ``fence`` prevent the reuse of a dot.

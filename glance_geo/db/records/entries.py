@@ -1,27 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The read layer of the record store: decodes backend entries into records."""
+"""Reads a site's records: decodes the entries of a metadata backend."""
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
-from glance_geo.core.records import (
-    codec,
-    deletion_markers,
-    digests,
-    validation,
+from glance_geo.core.interfaces.backend import (
+    Entry,
+    MetadataBackend,
+    Term,
+    Trait,
 )
-from glance_geo.core.records.quarantine import REFUSED, QuarantineEntry
-from glance_geo.core.records.record import (
-    Context,
-    Creation,
-    Record,
-    Unreadable,
-    includes,
-)
+from glance_geo.core.records import codec, collisions, digests
+from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.db.records import incarnations, index_terms
-from glance_geo.db.records.local_state import LocalStateStore
+from glance_geo.db.records.local_state import LocalStateStore, load_round
 from glance_geo.db.records.quarantine import QuarantineStore
 
 LOG = logging.getLogger(__name__)
@@ -48,6 +41,7 @@ class RecordEntries:
         False if it keeps concurrent values (siblings) instead
     :ivar local_state: stores the site's own bookkeeping data, which is not
         replicated
+    :ivar quarantine: the rejected and corrupt records that await an operator
     :ivar unreadable: error text by key, for the records that this process or
         the last consistency check could not decode
     :ivar large: keys of the records seen by this process that exceed the size
@@ -61,7 +55,9 @@ class RecordEntries:
         self.local_state = LocalStateStore(backend, site)
         self.unreadable: dict[str, str] = {}
         self.large: set[str] = set()
-        self._quarantine = QuarantineStore(backend, site, self.local_state)
+        self.quarantine = QuarantineStore(
+            backend, site, self.local_state, self.seen_at
+        )
         self._on_change: Callable[[str], None] = lambda key: None
 
     def watch(self, on_change: Callable[[str], None]) -> None:
@@ -71,6 +67,10 @@ class RecordEntries:
         or garbage-collected. It replaces any previous callback.
         """
         self._on_change = on_change
+
+    def notify_change(self, key: str) -> None:
+        """Report a merged or removed record to the ``watch`` callback."""
+        self._on_change(key)
 
     @property
     def replicates(self) -> bool:
@@ -150,25 +150,8 @@ class RecordEntries:
         except UNREADABLE:
             return {}
 
-    def is_marked(self, key: str, creation: Creation | None) -> bool:
-        """Return True if a deletion marker shows that a record was deleted.
-
-        A deletion marker is the stub left at ``key`` by a garbage-collected
-        tombstone. It stops replication from resurrecting the record.
-
-        :param creation: identifies the write that created the record, because
-            several records can use the same key over time
-        """
-        entry = self.backend.get(key)
-        try:
-            return entry is not None and deletion_markers.proves_deletion(
-                self.state(key, entry), creation
-            )
-        except UNREADABLE:
-            return False
-
     # -- multiple records --
-    def _positions(
+    def positions(
         self,
         index: str,
         start: bytes | None = None,
@@ -190,29 +173,36 @@ class RecordEntries:
             else:
                 start = last + b'\0'
 
-    def _states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
+    def stored_states(
+        self, keys: Sequence[str]
+    ) -> Iterator[Record | Unreadable]:
         """Yield the records at ``keys``, including parts from newer releases,
         which replication must forward.
         """
         entries = self.backend.get_many(keys)
-        return self._decoded(
+        return self.decode_all(
             (key, entries[key]) for key in keys if key in entries
         )
 
-    def _decoded(
+    def decode_all(
         self, entries: Iterable[tuple[str, Entry]]
     ) -> Iterator[Record | Unreadable]:
+        """Decode (key, backend entry) pairs, including deletion markers.
+
+        An entry that cannot be decoded is yielded as ``Unreadable``.
+        """
         for key, entry in entries:
             try:
                 record = self.state(key, entry)
             except UNREADABLE as error:
-                self._note_unreadable(key, str(error))
+                self.note_unreadable(key, str(error))
                 yield Unreadable(key, str(error))
                 continue
             self.unreadable.pop(key, None)
             yield record
 
-    def _note_unreadable(self, key: str, reason: str) -> None:
+    def note_unreadable(self, key: str, reason: str) -> None:
+        """Add a record to ``unreadable``, and log a new reason."""
         if self.unreadable.get(key) != reason:
             LOG.error(
                 'Cannot read record %s at site %s: %s', key, self.site, reason
@@ -233,7 +223,7 @@ class RecordEntries:
                 if not record.is_marker:
                     yield record
             except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-                self._note_unreadable(key, str(error))
+                self.note_unreadable(key, str(error))
 
     def get_keys(self, keys: Sequence[str]) -> Iterator[Record]:
         """Yield the records at ``keys``, skipping absent and unreadable
@@ -267,7 +257,7 @@ class RecordEntries:
         keys are skipped, as are ``local/`` keys, which hold a site's
         unreplicated data.
         """
-        return self._states(
+        return self.stored_states(
             [key for key in keys if not key.startswith('local/')]
         )
 
@@ -287,7 +277,7 @@ class RecordEntries:
         :param reverse: scan in descending order
         :param batch: number of records fetched per backend request
         """
-        for term, key, entry in self._positions(
+        for term, key, entry in self.positions(
             index, start, stop, reverse, batch
         ):
             for record in self.readable([(key, entry)]):
@@ -320,7 +310,7 @@ class RecordEntries:
         A record that cannot be decoded is yielded as ``Unreadable``.
         """
         unvisited = set(self.unreadable)
-        for record in self._decoded(
+        for record in self.decode_all(
             (key, entry)
             for key, entry in self.backend.entries()
             if not key.startswith('local/')
@@ -340,26 +330,6 @@ class RecordEntries:
         """Read all records and return summary hashes for comparing sites."""
         return digests.summarize(self.all_states())
 
-    def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield the stubs that garbage-collected tombstones have left behind.
-
-        These deletion markers stop replication from resurrecting a deleted
-        record. A marker that cannot be decoded is yielded as ``Unreadable``.
-        """
-        return self._decoded(
-            (key, entry)
-            for index in (index_terms.MARKERS, index_terms.MARKERS_UNTIL)
-            for _, key, entry in self._positions(index)
-        )
-
-    def images_with_field_tombstones(self) -> Iterator[Record]:
-        """Yield the images that contain tombstones of removed fields."""
-        for _, key, entry in self._positions(index_terms.REMOVED):
-            try:
-                yield self.state(key, entry)
-            except UNREADABLE as error:
-                self._note_unreadable(key, str(error))
-
     # -- images -----------------------------------------------------------
     def images_of(self, id: str) -> Sequence[Record]:
         """Return the image records that may use data stored under an image ID.
@@ -375,7 +345,7 @@ class RecordEntries:
         prefix = index_terms.ordered(id)
         moved = {
             key: entry
-            for _, key, entry in self._positions(
+            for _, key, entry in self.positions(
                 'image.moved_from', prefix, index_terms.after(prefix)
             )
         }
@@ -404,56 +374,44 @@ class RecordEntries:
             )
         )
 
-    # -- quarantine --
-    def add_to_quarantine(
-        self,
-        kind: str,
-        key: str,
-        reason: str,
-        value: bytes,
-        peer: str | None = None,
-    ) -> bool:
-        """Quarantine a record's data for an operator to inspect. Idempotent.
+    # -- sites --
+    def sites(self) -> Iterator[Record]:
+        """Yield the records of all sites.
 
-        :param kind: category of the entry, such as ``REFUSED`` (a peer's
-            record failed validation) or ``DAMAGED`` (a local record was
-            unreadable)
-        :param key: the record's key
-        :param reason: explanation for the operator
-        :param value: the encoded record
-        :param peer: the site that sent the record, if any
-        :returns: True if replication should not yet treat the record as
-            received, so that another peer can deliver a valid copy
+        A damaged index must not hide a site, so every site that took part in
+        the last completed exchange of version vectors is also looked up by
+        name.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
         """
-        return self._quarantine.add(kind, key, reason, value, peer)
+        for key, entry in self.site_entries().items():
+            yield self.read(key, entry)
 
-    def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
-        """Quarantine values that were removed to shrink an oversized record.
+    def site_entries(self) -> dict[str, Entry]:
+        """Return the undecoded records of all sites, by key."""
+        keys = {
+            key for _, key in self.backend.scan(index_terms.kind_index('site'))
+        }
+        completed_round = load_round(self.local_state, 'done')
+        if completed_round is not None:
+            keys |= {f'site/{name}' for name in completed_round.entered}
+        return self.backend.get_many(sorted(keys))
 
-        The oldest such entries are discarded when there are too many.
+    # -- index --
+    def terms(self, record: Record) -> Sequence[Term]:
+        """Return the secondary index values that list a record."""
+        return index_terms.best_effort_terms(record, self.numbered)
+
+    def record_former_id(self, record: Record) -> None:
+        """Record an image's former ID in local state, as a backup of the
+        index.
         """
-        self._quarantine.quarantine_pruned(key, reason, value)
-
-    def discard_quarantined(self, entry: QuarantineEntry) -> None:
-        """Discard an entry from the quarantine."""
-        self._quarantine.discard_quarantined(entry)
-
-    def list_quarantine(
-        self, limit: int | None = None
-    ) -> Iterator[QuarantineEntry]:
-        """Yield the quarantine entries that await an operator's decision.
-
-        A rejected record is omitted if a valid copy has since been received.
-        """
-        for entry in self._quarantine.all(limit):
-            if entry.kind != REFUSED or not self._was_received(entry):
-                yield entry
-
-    def _was_received(self, entry: QuarantineEntry) -> bool:
-        try:
-            record = codec.decode(entry.value or b'')
-        except UNREADABLE:
-            return False
-        return validation.is_key(record.key) and includes(
-            self.seen_at(record.key), record.seen
-        )
+        id = record.extra.get(collisions.MOVED_FROM)
+        if id is not None and record.kind == 'image' and (self.numbered):
+            self.local_state.change(
+                'moved',
+                lambda present: {
+                    **present,
+                    id: sorted({*present.get(id, ()), record.key}),
+                },
+            )

@@ -1,28 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Garbage collection of tombstones, and maintenance of the record index."""
+"""Garbage collection of tombstones and of other obsolete records."""
 
-import dataclasses
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Entry, IndexCheckResult, Term
 from glance_geo.core.records import (
     codec,
-    collisions,
     deletion_markers,
     lifetimes,
     replica_index,
 )
 from glance_geo.core.records.quarantine import DROPPED
-from glance_geo.core.records.record import PENDING, Record
+from glance_geo.core.records.record import Creation, Record, Unreadable
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.records import index_check, index_terms
-from glance_geo.db.records.batches import RecordPages
-from glance_geo.db.records.entries import UNREADABLE
+from glance_geo.db.records import index_terms
+from glance_geo.db.records.entries import UNREADABLE, RecordEntries
 from glance_geo.db.records.local_state import wall_ms
-from glance_geo.disk import free_space
 
 PAGE = 'page'
 """Name prefix of the local documents that list a replica index page's images.
@@ -33,27 +28,60 @@ def _is_past(at: int | None) -> bool:
     return at is not None and at <= wall_ms() * 1000
 
 
-class RecordCollector(RecordPages):
-    """Record store layer that garbage-collects deleted and expired records.
+class RecordCollector:
+    """Garbage-collects deleted and expired records.
 
     A record that replication must never resurrect leaves a small deletion
     marker.
     """
 
-    @property
-    def free_bytes(self) -> int | None:
-        """Free bytes on the database's disk; None if the backend is not a
-        file.
-        """
-        file = self.backend.file
-        return None if file is None else free_space.free(file)
+    def __init__(self, records: RecordEntries):
+        self._records = records
+        self._backend = records.backend
+        self._local_state = records.local_state
 
-    # -- garbage collection --
     def is_deleted_or_expired(self, record: Record) -> bool:
         """Return True if a record is deleted or its expiry time has passed."""
         return index_terms.deletion_time(record) is not None or _is_past(
             lifetimes.expiry(record)
         )
+
+    def is_marked(self, key: str, creation: Creation | None) -> bool:
+        """Return True if a deletion marker shows that a record was deleted.
+
+        A deletion marker is the stub left at ``key`` by a garbage-collected
+        tombstone. It stops replication from resurrecting the record.
+
+        :param creation: identifies the write that created the record, because
+            several records can use the same key over time
+        """
+        entry = self._backend.get(key)
+        try:
+            return entry is not None and deletion_markers.proves_deletion(
+                self._records.state(key, entry), creation
+            )
+        except UNREADABLE:
+            return False
+
+    def markers(self) -> Iterator[Record | Unreadable]:
+        """Yield the stubs that garbage-collected tombstones have left behind.
+
+        These deletion markers stop replication from resurrecting a deleted
+        record. A marker that cannot be decoded is yielded as ``Unreadable``.
+        """
+        return self._records.decode_all(
+            (key, entry)
+            for index in (index_terms.MARKERS, index_terms.MARKERS_UNTIL)
+            for _, key, entry in self._records.positions(index)
+        )
+
+    def images_with_field_tombstones(self) -> Iterator[Record]:
+        """Yield the images that contain tombstones of removed fields."""
+        for _, key, entry in self._records.positions(index_terms.REMOVED):
+            try:
+                yield self._records.state(key, entry)
+            except UNREADABLE as error:
+                self._records.note_unreadable(key, str(error))
 
     def is_dead(self, record: Record) -> bool:
         """Return True if local metadata proves that a record is obsolete.
@@ -83,11 +111,11 @@ class RecordCollector(RecordPages):
 
     def _has_marker(self, image: str) -> bool:
         """Return True if only a deletion marker remains of an image."""
-        entry = self.backend.get(f'image/{image}')
+        entry = self._backend.get(f'image/{image}')
         try:
             return (
                 entry is not None
-                and self.state(f'image/{image}', entry).is_marker
+                and self._records.state(f'image/{image}', entry).is_marker
             )
         except UNREADABLE:
             return False
@@ -101,7 +129,7 @@ class RecordCollector(RecordPages):
         site = replica_index.site_of(replica_index.owner_of(record.id))
         return any(
             bool(resolved_values(site_record).get('retired'))
-            for site_record in self._states([f'site/{site}'])
+            for site_record in self._records.stored_states([f'site/{site}'])
             if isinstance(site_record, Record)
         )
 
@@ -112,7 +140,7 @@ class RecordCollector(RecordPages):
         return (
             record.kind == 'placement'
             and self.is_deleted_or_expired(record)
-            and self.backend.get(f'image/{record.id}') is None
+            and self._backend.get(f'image/{record.id}') is None
         )
 
     def _page_of(self, report: Record) -> replica_index.IndexPage | None:
@@ -126,7 +154,7 @@ class RecordCollector(RecordPages):
     ) -> replica_index.IndexPage | None:
         return replica_index.authoritative_page(
             record
-            for record in self._states(keys)
+            for record in self._records.stored_states(keys)
             if isinstance(record, Record)
         )
 
@@ -148,9 +176,11 @@ class RecordCollector(RecordPages):
             for image in page.compacted_images
         }
         remaining = set()
-        for key, entry in self.backend.get_many(list(images)).items():
+        for key, entry in self._backend.get_many(list(images)).items():
             try:
-                compacted = page.includes_report(self.state(key, entry))
+                compacted = page.includes_report(
+                    self._records.state(key, entry)
+                )
             except UNREADABLE:
                 compacted = False
             if not compacted or not self.purge(key, entry.token):
@@ -167,7 +197,7 @@ class RecordCollector(RecordPages):
         :param id: ID of the page's record
         :param images: manifest ID by image ID
         """
-        self.local_state.change(f'{PAGE}/{id}', lambda present: dict(images))
+        self._local_state.change(f'{PAGE}/{id}', lambda present: dict(images))
 
     def load_page_images(self, id: str) -> dict[str, bytes]:
         """Return the locally saved list of images in a replica index page.
@@ -178,7 +208,7 @@ class RecordCollector(RecordPages):
         :param id: ID of the page's record
         :returns: manifest ID by image ID; empty if no list was saved
         """
-        return self.local_state.get(f'{PAGE}/{id}')
+        return self._local_state.get(f'{PAGE}/{id}')
 
     def may_have_been_purged(self, record: Record) -> bool:
         """Return True if garbage collection may have erased a record entirely.
@@ -208,15 +238,17 @@ class RecordCollector(RecordPages):
         """
         before_us = max(0, before_us)
         for _, key, entry in itertools.chain(
-            self._positions(index_terms.GONE, stop=b'%016x' % before_us),
-            self._positions(
+            self._records.positions(
+                index_terms.GONE, stop=b'%016x' % before_us
+            ),
+            self._records.positions(
                 index_terms.MARKERS_UNTIL, stop=index_terms.until(before_us)
             ),
         ):
             try:
-                yield self.state(key, entry), entry.token
+                yield self._records.state(key, entry), entry.token
             except UNREADABLE as error:
-                self._note_unreadable(key, str(error))
+                self._records.note_unreadable(key, str(error))
 
     def purge(self, key: str, token: Any) -> bool:
         """Erase a record from the backend, leaving no tombstone or other
@@ -226,10 +258,10 @@ class RecordCollector(RecordPages):
         :returns: False if the record has changed since it was read
         """
         try:
-            self.backend.delete(key, token)
+            self._backend.delete(key, token)
         except errors.StaleToken:
             return False
-        self._on_change(key)
+        self._records.notify_change(key)
         return True
 
     def compact_tombstone(self, record: Record, token: Any) -> bool:
@@ -253,15 +285,15 @@ class RecordCollector(RecordPages):
         if marker is None:
             return self.purge(record.key, token)
         try:
-            self.backend.put(
+            self._backend.put(
                 marker.key,
                 codec.encode(marker),
                 token,
-                index_terms.of(marker, self.numbered),
+                index_terms.of(marker, self._records.numbered),
             )
         except errors.StaleToken:
             return False
-        self._on_change(marker.key)
+        self._records.notify_change(marker.key)
         return True
 
     def drop(self, key: str) -> bool:
@@ -274,16 +306,16 @@ class RecordCollector(RecordPages):
 
         :returns: whether the record was erased
         """
-        entry = self.backend.get(key)
+        entry = self._backend.get(key)
         if entry is None:
             return False
-        record = self.state(key, entry)
+        record = self._records.state(key, entry)
         if record.is_marker or not self.is_dead(record):
             return False
-        self._quarantine_if_live(record)
+        self.quarantine_if_live(record)
         return self.purge(key, entry.token)
 
-    def _quarantine_if_live(self, record: Record) -> None:
+    def quarantine_if_live(self, record: Record) -> None:
         """Quarantine a live record before its removal. Replica reports and
         placements are exempt, because agents recreate them.
         """
@@ -291,58 +323,9 @@ class RecordCollector(RecordPages):
             not self.is_deleted_or_expired(record)
             and record.kind not in deletion_markers.IMAGE_DEPENDENT_KINDS
         ):
-            self.add_to_quarantine(
+            self._records.quarantine.add(
                 DROPPED,
                 record.key,
                 'the record was permanently deleted at other sites',
                 codec.encode(record),
-            )
-
-    # -- index ------------------------------------------------------------
-    def check_index(self) -> IndexCheckResult:
-        """Verify and repair the metadata backend's secondary indexes.
-
-        The indexes are compared with all stored records.
-        """
-        return index_check.check(self)
-
-    def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
-        """Return the secondary index values that should list a stored entry.
-
-        The index check compares them with the actual index. They include the
-        record's size before the backend assigned its sequence number, so they
-        are computed from the record in that form.
-
-        :returns: None if they cannot be determined: the entry is unreadable,
-            has concurrent values, is from a newer release, or is another
-            site's unreplicated data
-        """
-        if key.startswith('local/'):
-            return self._quarantine.terms(key, entry)
-        if len(entry.values) > 1:
-            return None
-        decoded = next(
-            self._decoded([(key, dataclasses.replace(entry, stamp=PENDING))])
-        )
-        record = decoded if isinstance(decoded, Record) else None
-        if record is None or codec.unknown_parts(record):
-            return None
-        self._record_former_id(record)
-        return tuple(self._terms(record))
-
-    def _terms(self, record: Record) -> list[Term]:
-        return index_terms.best_effort_terms(record, self.numbered)
-
-    def _record_former_id(self, record: Record) -> None:
-        """Record an image's former ID in local state, as a backup of the
-        index.
-        """
-        id = record.extra.get(collisions.MOVED_FROM)
-        if id is not None and record.kind == 'image' and (self.numbered):
-            self.local_state.change(
-                'moved',
-                lambda present: {
-                    **present,
-                    id: sorted({*present.get(id, ()), record.key}),
-                },
             )

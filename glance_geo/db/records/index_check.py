@@ -32,13 +32,7 @@ _MAX_LOGGED_KEYS = 20
 
 
 class Indexed(Protocol):
-    """Protocol for a record store whose secondary indexes can be verified.
-
-    The store exposes its backend, and computes the index values that each
-    stored entry should have.
-    """
-
-    backend: MetadataBackend
+    """Computes the index values that each stored entry should have."""
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:
         """Return the secondary index values that should list a stored entry.
@@ -52,14 +46,14 @@ def _bucket(key: str) -> int:
     return hash(key) % _BUCKETS
 
 
-def check(records: Indexed) -> IndexCheckResult:
+def check(backend: MetadataBackend, records: Indexed) -> IndexCheckResult:
     """Scan all entries and the whole index, and repair the index.
 
     Safe to run concurrently with writes, to interrupt, and to run again.
 
     :raises BackendUnavailable: the backend failed; earlier repairs are kept
     """
-    backend, result = records.backend, IndexCheckResult()
+    result = IndexCheckResult()
     checksums = array('q', bytes(8 * _BUCKETS))
     unknown = set()
     for key, entry in backend.entries():
@@ -78,7 +72,7 @@ def check(records: Indexed) -> IndexCheckResult:
     batch_size = max(1, _BATCH_KEYS * _BUCKETS // max(1, result.entries))
     for start in range(0, len(differing), batch_size):
         buckets = frozenset(differing[start : start + batch_size])
-        for repair in _repairs(records, buckets):
+        for repair in _repairs(backend, records, buckets):
             if backend.repair(repair):
                 _add_to_result(repair, result)
     _log_result(result)
@@ -90,13 +84,15 @@ def _is_text(key: str) -> bool:
     return not any('\ud800' <= char <= '\udfff' for char in key)
 
 
-def _repairs(records: Indexed, buckets: Collection[int]) -> Iterator[Repair]:
+def _repairs(
+    backend: MetadataBackend, records: Indexed, buckets: Collection[int]
+) -> Iterator[Repair]:
     """Yield the index repairs for the keys in the given hash buckets.
 
     Entries are read before and after their postings, and skipped if they
     changed in between. The backend rejects a repair after a later change.
     """
-    backend = records.backend
+
     keys = [key for key, _ in backend.entries() if _bucket(key) in buckets]
     entries = backend.get_many(keys)
     present: dict[str, set[Posting]] = {key: set() for key in keys}
@@ -111,9 +107,7 @@ def _repairs(records: Indexed, buckets: Collection[int]) -> Iterator[Repair]:
         terms = () if entry is None else records.terms_at(key, entry)
         if terms is None:
             continue
-        expected = records.backend.postings_of(
-            terms, entry.stamp if entry else 0
-        )
+        expected = backend.postings_of(terms, entry.stamp if entry else 0)
         if expected != indexed:
             yield Repair(
                 key,

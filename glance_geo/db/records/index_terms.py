@@ -431,3 +431,10 @@ def _namespace(record: Record) -> Iterator[Term]:
 
 
 _BY_KIND = {'image': _image, 'task': _task, 'namespace': _namespace}
+
+
+def position_after(position: bytes) -> bytes:
+    """Return the first position after ``position``; b'' precedes all
+    others.
+    """
+    return position + b'\0' if position else b''

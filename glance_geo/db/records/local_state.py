@@ -16,6 +16,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
+from glance_geo.core.records import stability_rounds
 
 LOG = logging.getLogger(__name__)
 
@@ -25,6 +26,8 @@ _CHECK_BYTES = 16
 Document = dict[str, Any]
 DocumentMerger = Callable[[Sequence[Document]], Document]
 """Merges concurrent versions of a document, independently of their order."""
+ROUND = 'round'
+"""Name of the local document with the current and last completed rounds."""
 
 
 def wall_ms() -> int:
@@ -174,3 +177,22 @@ class LocalStateStore:
         raise errors.BackendUnavailable(
             f'cannot update local state {name}: too many concurrent writes'
         )
+
+
+def load_round(
+    local_state: LocalStateStore, slot: str
+) -> stability_rounds.Round | None:
+    """Return the site's stored copy of a stability round, or None.
+
+    A stability round collects the version vectors of all sites, to determine
+    which writes they all have.
+
+    :param slot: ``going`` for the current round, ``done`` for the last
+        completed one
+    """
+    document = local_state.get(ROUND).get(slot)
+    return (
+        None
+        if document is None
+        else stability_rounds.from_document(document, {})
+    )

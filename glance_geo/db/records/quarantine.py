@@ -8,17 +8,19 @@ manage the entries with the ``quarantine`` commands.
 
 import hashlib
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
+from glance_geo.core.records import codec, validation
 from glance_geo.core.records.quarantine import (
     REFUSED,
     TAKEN_OUT,
     QuarantineEntry,
 )
+from glance_geo.core.records.record import Context, includes
 from glance_geo.core.user_messages import shorten
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import LocalStateStore, unpack, wall_ms
@@ -57,11 +59,18 @@ class QuarantineStore:
     """Keeps rejected, corrupt and removed records for operators to inspect.
 
     The entries are stored at one site and are not replicated.
+
+    :param seen_at: returns the version vector of the local record at a key
     """
 
     def __init__(
-        self, backend: MetadataBackend, site: str, local_state: LocalStateStore
+        self,
+        backend: MetadataBackend,
+        site: str,
+        local_state: LocalStateStore,
+        seen_at: Callable[[str], Context],
     ):
+        self._seen_at = seen_at
         self._backend = backend
         self._site = site
         self._local_state = local_state
@@ -159,7 +168,7 @@ class QuarantineStore:
         except (errors.RecordCorrupt, LookupError):
             return None
 
-    def quarantine_pruned(self, key: str, reason: str, value: bytes) -> None:
+    def add_pruned(self, key: str, reason: str, value: bytes) -> None:
         """Quarantine values that were removed to shrink an oversized record.
 
         The oldest such entries are discarded when there are too many.
@@ -179,8 +188,26 @@ class QuarantineStore:
                 entry.id,
                 entry.key,
             )
-            self.discard_quarantined(entry)
+            self.discard(entry)
         self.add(TAKEN_OUT, key, reason, value)
+
+    def pending(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
+        """Yield the quarantine entries that await an operator's decision.
+
+        A rejected record is omitted if a valid copy has since been received.
+        """
+        for entry in self.all(limit):
+            if entry.kind != REFUSED or not self._was_received(entry):
+                yield entry
+
+    def _was_received(self, entry: QuarantineEntry) -> bool:
+        try:
+            record = codec.decode(entry.value or b'')
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            return False
+        return validation.is_key(record.key) and includes(
+            self._seen_at(record.key), record.seen
+        )
 
     def all(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield the quarantine entries that have not been discarded."""
@@ -206,7 +233,7 @@ class QuarantineStore:
             )
         )
 
-    def discard_quarantined(self, entry: QuarantineEntry) -> None:
+    def discard(self, entry: QuarantineEntry) -> None:
         """Discard a quarantine entry.
 
         A record rejected from a peer is remembered, so that it is not

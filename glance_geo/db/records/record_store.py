@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The record store: applies local writes and merges records from other sites.
 
-``writers`` assigns dots to writes. Reads and replication queries are in a
-chain of base classes: ``gc``, ``batches``, ``stability_rounds``, ``restores``,
-``vectors`` and ``entries``.
+The store also creates the components that replicate, audit and
+garbage-collect its records. They read the records, and never write through
+the store.
 """
 
 import logging
@@ -26,10 +26,15 @@ from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.quarantine import DAMAGED, REFUSED
 from glance_geo.core.records.record import Creation, Record, join_extra, write
 from glance_geo.db.records import incarnations
-from glance_geo.db.records.entries import key_of
+from glance_geo.db.records.audit import RecordAuditor
+from glance_geo.db.records.entries import RecordEntries, key_of
 from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.limits import WriteLimiter
 from glance_geo.db.records.local_state import wall_ms
+from glance_geo.db.records.replication_log import ReplicationLog
+from glance_geo.db.records.rollbacks import RollbackDetector
+from glance_geo.db.records.stability_rounds import StabilityTracker
+from glance_geo.disk import free_space
 
 LOG = logging.getLogger(__name__)
 
@@ -40,7 +45,7 @@ AGENT_KINDS = ('site', 'holding', 'placement')
 Change = Callable[[Any], Mapping[str, Any] | None]
 
 
-class RecordStore(RecordCollector):
+class RecordStore(RecordEntries):
     """Reads, writes and merges the metadata records of one site.
 
     :param changed: called after each local write; must not block
@@ -51,6 +56,11 @@ class RecordStore(RecordCollector):
     :param has_peers: whether this site is configured to replicate with other
         sites
     :param limits: size limits for user writes; None for the defaults
+    :ivar replication: the version vector, and the records that a peer lacks
+    :ivar rollbacks: detects a restored database, and recovers from it
+    :ivar rounds: determines the writes that all sites have
+    :ivar gc: removes tombstones and obsolete records
+    :ivar audit: supports anti-entropy, and verifies the indexes
     """
 
     def __init__(
@@ -64,12 +74,34 @@ class RecordStore(RecordCollector):
         has_peers: bool = False,
         limits: MetadataLimits | None = None,
     ):
-        super().__init__(backend, site, fence_dir)
+        super().__init__(backend, site)
+        self.replication = self._create_log(fence_dir)
+        self.rollbacks = RollbackDetector(self, self.replication)
+        self.rounds = self._create_rounds()
+        self.gc = self._create_collector()
+        self.audit = RecordAuditor(self)
         self.clock = clock or HybridClock(wall_ms)
         self.changed = changed
         self._check = check
         self._may_be_isolated = has_peers
         self._limiter = WriteLimiter(backend, limits or MetadataLimits())
+
+    def _create_log(self, fence_dir: str | None) -> ReplicationLog:
+        return ReplicationLog(self, fence_dir)
+
+    def _create_rounds(self) -> StabilityTracker:
+        return StabilityTracker(self, self.replication, self.rollbacks)
+
+    def _create_collector(self) -> RecordCollector:
+        return RecordCollector(self)
+
+    @property
+    def free_bytes(self) -> int | None:
+        """Free bytes on the database's disk; None if the backend is not a
+        file.
+        """
+        file = self.backend.file
+        return None if file is None else free_space.free(file)
 
     @property
     def has_change_feed(self) -> bool:
@@ -153,12 +185,12 @@ class RecordStore(RecordCollector):
         # A new record's key is rarely in use, so skip the read and let the
         # conditional write detect a conflict.
         blind = create is not None and self.numbered
-        with self._writer.writing(key):
+        with self.replication.writer.writing(key):
             for attempt in range(_ATTEMPTS):
                 assumes_new_key = blind and attempt == 0
                 if entry is None and not assumes_new_key:
                     entry = self.backend.get(key)
-                present = self._writer.seen(
+                present = self.replication.writer.seen(
                     key, None if entry is None else self.read(key, entry)
                 )
                 is_marker = present is not None and present.is_marker
@@ -172,8 +204,8 @@ class RecordStore(RecordCollector):
                     raise errors.IdTaken(
                         f'{kind} {id} was deleted, and its ID cannot be reused'
                     )
-                self._writer.check()
-                name = self._writer.name()
+                self.replication.writer.check()
+                name = self.replication.writer.name()
                 after = self._apply_changes(
                     kind,
                     id,
@@ -193,13 +225,13 @@ class RecordStore(RecordCollector):
                     # Read the key before rejecting the content: a duplicate
                     # id is reported first, as Glance's SQL backend does.
                     continue
-                self._record_former_id(after)
+                self.record_former_id(after)
                 try:
-                    stored = self._writer.put(after, entry, name)
+                    stored = self.replication.writer.put(after, entry, name)
                 except errors.StaleToken:
                     time.sleep(random.random() * 0.002 * min(attempt, 20))
                     if self.numbered:
-                        self._writer.refresh()
+                        self.replication.writer.refresh()
                     entry = None
                     continue
                 self.changed()
@@ -231,7 +263,7 @@ class RecordStore(RecordCollector):
                 extra={
                     **(create or {}),
                     **collisions.replacement_entries(
-                        present, self.is_creation_stable
+                        present, self.rounds.is_creation_stable
                     ),
                 },
             )
@@ -244,7 +276,7 @@ class RecordStore(RecordCollector):
         # Cache the result: a site that has synced once stays synced while its
         # data exists.
         self._may_be_isolated = self._may_be_isolated and not (
-            self.replicates or self._has_synced()
+            self.replicates or self.replication.has_synced()
         )
         return Creation(
             hlc + collisions.ISOLATED_OFFSET if self._may_be_isolated else hlc,
@@ -263,7 +295,7 @@ class RecordStore(RecordCollector):
             validation.check_record(incoming)
             return self.merge(incoming)
         except errors.RecordInvalid as error:
-            self.add_to_quarantine(
+            self.quarantine.add(
                 REFUSED, incoming.key, str(error), codec.encode(incoming)
             )
             raise
@@ -281,8 +313,8 @@ class RecordStore(RecordCollector):
                 self.clock.observe(value.hlc)
         if (
             incoming.kind in deletion_markers.IMAGE_DEPENDENT_KINDS
-            and not self.is_deleted_or_expired(incoming)
-            and self.is_dead(incoming)
+            and not self.gc.is_deleted_or_expired(incoming)
+            and self.gc.is_dead(incoming)
         ):
             return False
         for _ in range(_ATTEMPTS):
@@ -306,7 +338,7 @@ class RecordStore(RecordCollector):
 
         def present(key: str) -> Record | None:
             entries[key] = self.backend.get(key)
-            before[key] = self._writer.seen(
+            before[key] = self.replication.writer.seen(
                 key, self._mergeable(key, entries[key])
             )
             return before[key]
@@ -324,8 +356,8 @@ class RecordStore(RecordCollector):
                     f'exceeds the limit of {validation.INCARNATIONS_MAXIMUM}'
                 )
             if merged.is_marker and previous is not None:
-                self._quarantine_if_live(previous)
-            self._record_former_id(merged)
+                self.gc.quarantine_if_live(previous)
+            self.record_former_id(merged)
             encoded = codec.encode(merged)
             if len(encoded) > codec.MAX_RECORD_BYTES:
                 self.large.add(key)
@@ -334,10 +366,10 @@ class RecordStore(RecordCollector):
                 key,
                 encoded,
                 entry.token if entry else None,
-                self._terms(merged),
+                self.terms(merged),
             )
             self.unreadable.pop(key, None)
-            self._on_change(key)
+            self.notify_change(key)
             changed = True
         return changed
 
@@ -351,7 +383,7 @@ class RecordStore(RecordCollector):
             return self.state(key, entry)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             for value in entry.values:
-                self.add_to_quarantine(DAMAGED, key, str(error), value)
+                self.quarantine.add(DAMAGED, key, str(error), value)
             return None
 
     def _store_merged(
@@ -367,9 +399,9 @@ class RecordStore(RecordCollector):
                 record.key,
                 codec.encode(record),
                 entry.token,
-                self._terms(record),
+                self.terms(record),
             )
-            self._on_change(record.key)
+            self.notify_change(record.key)
         except (errors.StaleToken, errors.BackendUnavailable) as error:
             # The read has succeeded, and the next read retries the write.
             LOG.info(

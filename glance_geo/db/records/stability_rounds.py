@@ -12,14 +12,14 @@ sites have the same writes, no more can arrive, and the incarnation is sealed.
 
 import hashlib
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import stability_rounds, vectors
-from glance_geo.core.records.record import Context, Record
+from glance_geo.core.records.record import Context, Record, covers, includes
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import (
     Round,
@@ -28,9 +28,10 @@ from glance_geo.core.records.stability_rounds import (
 )
 from glance_geo.core.topology import incarnation_order, incarnation_site
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.local_state import wall_ms
-from glance_geo.db.records.restores import RollbackDetector
-from glance_geo.db.records.vectors import ROUND
+from glance_geo.db.records.entries import RecordEntries
+from glance_geo.db.records.local_state import ROUND, load_round, wall_ms
+from glance_geo.db.records.replication_log import ReplicationLog
+from glance_geo.db.records.rollbacks import RollbackDetector
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -40,12 +41,26 @@ _CURRENT, _DONE, _ENTERED = 'going', 'done', 'entered'
 _BEYOND_MAXIMUM = 10_000
 
 
-class StabilityTracker(RollbackDetector):
-    """Record store layer that determines which writes all sites have.
+class StabilityTracker:
+    """Determines which writes all sites have.
 
     In a stability round, every site reports its version vector. Tombstones
     that all reports cover can then be garbage-collected.
     """
+
+    def __init__(
+        self,
+        records: RecordEntries,
+        log: ReplicationLog,
+        rollbacks: RollbackDetector,
+    ):
+        self._records = records
+        self._backend = records.backend
+        self._local_state = records.local_state
+        self._site = records.site
+        self._log = log
+        self._rollbacks = rollbacks
+        self._known_members: dict[str, tuple[Sequence[bytes], bool]] = {}
 
     def join_round(
         self, peer_round: Round | None, peer: str = '', begin: bool = False
@@ -64,18 +79,20 @@ class StabilityTracker(RollbackDetector):
         :returns: the updated round, or None if none is running
         :raises PeerMisbehaved: the peer's round is impossible
         """
-        if not self.numbered or self.replicates:
+        if not self._records.numbered or self._records.replicates:
             return None
         if peer_round is not None:
             stability_rounds.check_number(peer_round, wall_ms() / 1000)
-            self.detect_rollback(peer_round.wrote, peer, relayed=True)
-        local_vector, beyond = self.vector(), self._gap_digests()
+            self._rollbacks.detect_rollback(
+                peer_round.wrote, peer, relayed=True
+            )
+        local_vector, beyond = self._log.vector(), self._gap_digests()
         entry = RoundEntry(
-            self.site,
+            self._site,
             local_vector,
             {**beyond, **self._pruning_digests(local_vector, beyond)},
-            bool(self.stale_reason),
-            {self.incarnation: self.backend.last_number()},
+            bool(self._log.stale_reason),
+            {self._log.incarnation: self._backend.last_number()},
         )
         sites = self._member_names()
         now, ended = vectors.digest(entry.vector), self._ended_with_gaps(entry)
@@ -90,7 +107,7 @@ class StabilityTracker(RollbackDetector):
             )
             return present if after == before else _encode_history(after)
 
-        self.local_state.change(ROUND, change)
+        self._local_state.change(ROUND, change)
         if after.done and after.done != before.done:
             self._seal_and_prune(after.done, ended, entry)
         return after.current
@@ -100,7 +117,7 @@ class StabilityTracker(RollbackDetector):
         unreadable.
         """
         try:
-            return {self.site, *self._members()}
+            return {self._site, *self._members()}
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             INCIDENTS.failed(
                 'Listing the member sites for a stability round', error
@@ -114,7 +131,7 @@ class StabilityTracker(RollbackDetector):
         version vectors of all sites, to determine which writes they all have.
         If no round is running, all of ``sites`` are returned.
         """
-        current_round = self.round(_CURRENT)
+        current_round = load_round(self._local_state, _CURRENT)
         return sorted(
             {*sites}
             - (current_round.entered if current_round else frozenset())
@@ -132,7 +149,7 @@ class StabilityTracker(RollbackDetector):
         rounds = [
             stability_round
             for slot in (_DONE, _CURRENT)
-            if (stability_round := self.round(slot))
+            if (stability_round := load_round(self._local_state, slot))
             and site in stability_round.entered
         ]
         if not rounds:
@@ -144,6 +161,66 @@ class StabilityTracker(RollbackDetector):
             if incarnation_site(name) == site
         }
 
+    def stable_vector(
+        self, sites: Collection[str] | None = None
+    ) -> Context | None:
+        """Return the version vector of the writes that all member sites have.
+
+        Tombstones that this vector covers can be garbage-collected.
+
+        :param sites: the member sites; None to read them from the site records
+        :returns: None until every member has reported its version vector in
+            the same round of reports, and this site has applied all the
+            reported writes
+        """
+        return stability_rounds.stable_vector(
+            load_round(self._local_state, 'done'),
+            load_round(self._local_state, 'going'),
+            self._log.vector(),
+            self._members() if sites is None else sites,
+        )
+
+    def _members(self) -> list[str]:
+        """Return the names of the member sites.
+
+        Every sync calls this, so only changed records are decoded.
+
+        :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
+        """
+        cached = self._known_members
+        membership: dict[str, tuple[Sequence[bytes], bool]] = {}
+        for key, entry in self._records.site_entries().items():
+            values, is_member = cached.get(key, ((), False))
+            if values != entry.values:
+                site = self._records.read(key, entry)
+                is_member = not resolved_values(site).get('retired')
+            membership[key] = entry.values, is_member
+        self._known_members = membership
+        return [
+            key.removeprefix('site/')
+            for key, (_, is_member) in membership.items()
+            if is_member
+        ]
+
+    def is_stable(self, record: Record) -> bool:
+        """Return True if every member site has this version of a record."""
+        stable = self.stable_vector()
+        return stable is not None and includes(stable, record.seen)
+
+    def is_creation_stable(self, record: Record) -> bool:
+        """Return True if every member site has seen a record's creation.
+
+        In that case all records that those sites created earlier are also
+        present here.
+        """
+        creation_dots = record.fields.get('created_at', {})
+        if not creation_dots:
+            return False
+        stable = self.stable_vector()
+        return stable is not None and all(
+            covers(stable, dot) for dot in creation_dots
+        )
+
     # -- sealing and pruning --
     def _gap_digests(self) -> dict[str, bytes]:
         """Return a digest for each incarnation with local writes beyond a gap.
@@ -151,12 +228,12 @@ class StabilityTracker(RollbackDetector):
         The digest covers the vector entry and those writes. Sealed
         incarnations are included.
         """
-        local_vector = vectors.without_seals(self.vector())
+        local_vector = vectors.without_seals(self._log.vector())
         names = [
             index.removeprefix(index_terms.SEEN)
-            for index in self.backend.indexes(index_terms.SEEN)
+            for index in self._backend.indexes(index_terms.SEEN)
         ]
-        scans, _ = self.backend.scan_and_get(
+        scans, _ = self._backend.scan_and_get(
             [
                 Range(
                     index_terms.SEEN + name,
@@ -189,7 +266,7 @@ class StabilityTracker(RollbackDetector):
         names = [
             name for ended_names in ended.values() for name in ended_names
         ]
-        scans, _ = self.backend.scan_and_get(
+        scans, _ = self._backend.scan_and_get(
             [
                 Range(index_terms.SEEN + name, reverse=True, limit=1)
                 for name in names
@@ -224,14 +301,14 @@ class StabilityTracker(RollbackDetector):
         """
         names = {
             name
-            for name in entry.beyond.keys() - {self.incarnation}
+            for name in entry.beyond.keys() - {self._log.incarnation}
             if name != topology.pruned_key(incarnation_site(name))
             and not vectors.is_sealed(entry.vector.get(name, 0))
         }
         if not names:
             return set()
         ended_sites = {
-            self.site,
+            self._site,
             *(
                 record.id
                 for record in self._sites()
@@ -248,7 +325,7 @@ class StabilityTracker(RollbackDetector):
         need all.
         """
         try:
-            return list(self.sites())
+            return list(self._records.sites())
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             INCIDENTS.failed(
                 'Reading the site records to seal ended incarnations',
@@ -275,26 +352,28 @@ class StabilityTracker(RollbackDetector):
             LOG.info(
                 'Site %s has received all surviving writes of the ended '
                 'incarnations %s',
-                self.site,
+                self._site,
                 ', '.join(sealed),
             )
-            self.advance(sealed)
-        own = topology.pruned_key(self.site)
+            self._log.advance(sealed)
+        own = topology.pruned_key(self._site)
         if own in entry.beyond and done.beyond.get(own) == entry.beyond[own]:
-            present = incarnation_order(self.incarnation)
+            present = incarnation_order(self._log.incarnation)
             # The round says nothing about an incarnation that ended after the
             # sites had entered: a restore may have removed its writes here.
             reported_order = max(
                 (
                     incarnation_order(name) or 0
                     for name in done.least
-                    if incarnation_site(name) == self.site
+                    if incarnation_site(name) == self._site
                 ),
                 default=0,
             )
             orders = [
                 order
-                for name in vectors.ended_incarnations(local_vector)[self.site]
+                for name in vectors.ended_incarnations(local_vector)[
+                    self._site
+                ]
                 if (order := incarnation_order(name) or 0) < reported_order
             ]
             # A peer may have forged an incarnation later than the current one.
@@ -304,7 +383,7 @@ class StabilityTracker(RollbackDetector):
             if prunable:
                 # Peers learn of the pruning through this site's version
                 # vector.
-                self.advance({own: max(prunable)})
+                self._log.advance({own: max(prunable)})
 
 
 def _is_pruned_with(name: str, ended: Collection[str]) -> bool:

@@ -305,7 +305,7 @@ class PeerServer:
         base = message.get('base')
         shared = {} if base is None else self._sent_vectors.recall(base)
         peer_round = message.get('round')
-        local_round = self._records.join_round(
+        local_round = self._records.rounds.join_round(
             None
             if peer_round is None
             else stability_rounds.from_document(peer_round, shared),
@@ -352,7 +352,7 @@ class PeerServer:
         attestations: Iterable[bytes] = ()
         if message.get('attested') is True:
             attestations = self._attested.frames(
-                self._records.incarnation, page.vector, vector
+                self._records.replication.incarnation, page.vector, vector
             )
         return messages.streamed(
             itertools.chain(
@@ -371,18 +371,18 @@ class PeerServer:
         """Return one page of the local records that are newer than a peer's
         vector.
         """
-        local_vector = self._records.vector()
+        local_vector = self._records.replication.vector()
         # The metadata backend replicates the records itself.
         if self._records.replicates:
             return RecordPage(local_vector)
         if vector != local_vector:
-            self._records.detect_rollback(vector, peer)
+            self._records.rollbacks.detect_rollback(vector, peer)
         # A new site also needs the deletion markers of records deleted long
         # ago.
         marked = message.get(
             'marked', None if vector.keys() & local_vector.keys() else b''
         )
-        return self._records.newer_page(
+        return self._records.replication.newer_page(
             vector,
             framing.PAGE,
             None if marked is None else validation.parse_position(marked),
@@ -395,10 +395,11 @@ class PeerServer:
             later
         :raises SiteStale: this site's own metadata is stale
         """
-        if self._records.stale_reason:
+        if self._records.replication.stale_reason:
             raise errors.SiteStale(
                 f'the metadata of site {self._site} is an older copy '
-                f'({self._records.stale_reason}), so no site can be '
+                f'({self._records.replication.stale_reason}), '
+                'so no site can be '
                 'reinitialized from it: use another site, or wait until '
                 'this one has caught up'
             )

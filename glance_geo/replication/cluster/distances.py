@@ -93,7 +93,7 @@ class Distances:
 
     def _publish(self, positions: Mapping[str, Position]) -> None:
         syncs = self._syncs.items()
-        if self._records.stale_reason:
+        if self._records.replication.stale_reason:
             return
         if not self.is_planned() and all(
             sync.is_gossip_peer for _, sync in syncs

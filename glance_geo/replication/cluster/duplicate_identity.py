@@ -71,7 +71,10 @@ class DuplicateSiteDetector:
                 # this host.
                 if self._ask(name, address) is not None:
                     yield name, address
-        if own is None or incarnation_order(self._records.incarnation) == 1:
+        if (
+            own is None
+            or incarnation_order(self._records.replication.incarnation) == 1
+        ):
             return
         peer = next(iter(self.answering()), None)
         reported = None if peer is None else self._nodes_at(peer)

@@ -73,7 +73,7 @@ class LeaderOnlyRecords:
             detect a concurrent change
         :returns: True if the tombstone was replaced
         """
-        return self._is_leader() and self._records.compact_tombstone(
+        return self._is_leader() and self._records.gc.compact_tombstone(
             record, token
         )
 
@@ -144,8 +144,8 @@ class LeaderTasks:
             return
         self.announce()
         # A site without peers completes the round by itself.
-        self._records.join_round(None, begin=True)
-        if self._records.stale_reason:
+        self._records.rounds.join_round(None, begin=True)
+        if self._records.replication.stale_reason:
             return
         record_compaction.prune_siblings(
             self._records, self._site, self._syncs.members()

@@ -144,8 +144,8 @@ def retire(
     :raises PeerRefused: the site is unknown or is this site, or data would be
         lost without ``force``
     """
-    local_vector = records.vector()
-    site_vector = records.reported_vector(site) if has is None else has
+    local_vector = records.replication.vector()
+    site_vector = records.rounds.reported_vector(site) if has is None else has
     if site == by:
         raise errors.PeerRefused(
             f'site {site} cannot retire itself: run the command at another '

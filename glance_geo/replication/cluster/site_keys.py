@@ -86,7 +86,7 @@ class SiteKeys:
         present = dict(self._keys()[0])
         # No keys means that the file is unreadable, so the published keys may
         # still be correct.
-        if present and not self._records.stale_reason:
+        if present and not self._records.replication.stale_reason:
             self._records.update(
                 'site',
                 self._site,

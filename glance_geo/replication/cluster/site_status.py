@@ -76,7 +76,7 @@ class SiteRecordPublisher:
 
         :raises ConfigurationInvalid: another agent runs under this site's name
         """
-        if self._records.stale_reason:
+        if self._records.replication.stale_reason:
             return
         address = self._address()
         stated = self._records.get('site', self._site)

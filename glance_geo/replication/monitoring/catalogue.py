@@ -100,7 +100,7 @@ class Catalogue:
     def _is_in_conflict(self, record: Record) -> bool:
         return bool(
             conflicts(record) or image_fields.is_displaced(record)
-        ) and not self._records.is_deleted_or_expired(record)
+        ) and not self._records.gc.is_deleted_or_expired(record)
 
     def _note_conflicts(self, key: str, has_conflicts: bool) -> None:
         with self._lock:
@@ -140,7 +140,7 @@ class Catalogue:
 
     # -- images -----------------------------------------------------------
     def _note_image(self, record: Record) -> None:
-        if self._records.is_deleted_or_expired(record):
+        if self._records.gc.is_deleted_or_expired(record):
             self.forget(record.id)
             return
         values = resolved_values(record)

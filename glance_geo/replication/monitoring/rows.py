@@ -100,7 +100,7 @@ class Rows:
         """
         sequence = self._catalogue.transfer_sequence(image)
         record = self._records.get('image', image)
-        if record is None or self._records.is_deleted_or_expired(record):
+        if record is None or self._records.gc.is_deleted_or_expired(record):
             self._catalogue.forget(image)
             self._catalogue.finish_transfer(image, sequence)
             return {'name': '(deleted)', 'cells': []}

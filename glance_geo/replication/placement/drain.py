@@ -173,7 +173,7 @@ class DrainController:
         :returns: the name of the site that accepted the request
         :raises PeerRefused: no site accepted; the message lists the reasons
         """
-        local_vector = self._records.vector()
+        local_vector = self._records.replication.vector()
         causes = []
         for sync in self._handoff.nearest_targets():
             peer = sync.peer
@@ -480,7 +480,7 @@ class DrainController:
 
     def _find_synced_site(self) -> str | None:
         """Return a nearby site that has applied all local writes, or None."""
-        local_vector = self._records.vector()
+        local_vector = self._records.replication.vector()
         for sync in self._handoff.nearest_targets()[:_SITES_QUERIED]:
             if self._records.replicates:
                 return sync.peer.site

@@ -42,7 +42,7 @@ class Coordinator:
         """Whether this node is its site's leader and its metadata is not
         stale.
         """
-        return self.is_leader() and not self.records.stale_reason
+        return self.is_leader() and not self.records.replication.stale_reason
 
     def sites(self) -> dict[str, Record]:
         """Return site name -> site record for all sites that are not

@@ -87,7 +87,7 @@ class ReportCompactor:
         entries.
         """
         singles = self._singles.get(page.owner, {})
-        left = self._records.drop_compacted_reports(page)
+        left = self._records.gc.drop_compacted_reports(page)
         for image in page.compacted_images:
             if image not in left:
                 singles.pop(image, None)
@@ -105,8 +105,8 @@ class ReportCompactor:
                     f'holding/{replica_index.page_id(owner, "")}'
                 )
             )
-        if self._has_pages[owner] and self._records.is_dead(single):
-            self._records.drop(single.key)
+        if self._has_pages[owner] and self._records.gc.is_dead(single):
+            self._records.gc.drop(single.key)
             return
         report = Replica.from_record(single)
         if owner in self._singles:
@@ -140,7 +140,7 @@ class ReportCompactor:
                     for finished in self._singles.values()
                 )
             )
-            or self._records.stale_reason
+            or self._records.replication.stale_reason
             or not membership.all_support_index_pages(self._records)
         ):
             return
@@ -285,14 +285,14 @@ class ReportCompactor:
 
         A rebuild of the chunk index needs this list.
         """
-        page_images = self._records.load_page_images(id)
+        page_images = self._records.gc.load_page_images(id)
         for single in singles:
             report = Replica.from_record(single)
             if report and report.manifest and report.total_chunks:
                 page_images[report.image] = bytes.fromhex(report.manifest)
             else:
                 page_images.pop(replica_index.image_of(single.id), None)
-        self._records.save_page_images(id, page_images)
+        self._records.gc.save_page_images(id, page_images)
 
     def _split_if_long(self, page: IndexPage, prefix: str) -> Iterator[str]:
         """Split a page if it is too long; yield the resulting prefixes."""
@@ -313,12 +313,12 @@ class ReportCompactor:
         get correct results at every step.
         """
         id = replica_index.page_id(page.owner, prefix)
-        page_images = self._records.load_page_images(id)
+        page_images = self._records.gc.load_page_images(id)
         for child_prefix, value in report_compaction.split_page(
             page, prefix
         ).items():
             child_id = replica_index.page_id(page.owner, child_prefix)
-            self._records.save_page_images(
+            self._records.gc.save_page_images(
                 child_id,
                 {
                     image: manifest
@@ -333,7 +333,7 @@ class ReportCompactor:
                 IndexPage(page.owner, value), child_prefix
             )
         self._write(id, None)
-        self._records.save_page_images(id, {})
+        self._records.gc.save_page_images(id, {})
 
     def _child_pages(self, owner: str, prefix: str) -> list[Record]:
         """Return the records of the child pages of a prefix."""
@@ -379,8 +379,8 @@ class ReportCompactor:
         id = replica_index.page_id(owner, prefix)
         page_images: dict[str, bytes] = {}
         for child in children:
-            page_images |= self._records.load_page_images(child.id)
-        self._records.save_page_images(id, page_images)
+            page_images |= self._records.gc.load_page_images(child.id)
+        self._records.gc.save_page_images(id, page_images)
         self._write(id, value)
         page = IndexPage(owner, value)
         self._clear_merged(page, prefix)
@@ -394,7 +394,7 @@ class ReportCompactor:
                 child
             ) is not None and page.includes_page(child):
                 self._write(child.id, None)
-                self._records.save_page_images(child.id, {})
+                self._records.gc.save_page_images(child.id, {})
 
     def _write(self, id: str, value: Mapping[str, Any] | None) -> None:
         self._records.update('holding', id, lambda present: {FIELD: value})

@@ -154,9 +154,9 @@ class ImageWatcher:
         :returns: the number of image records processed
         """
         # Writes of a sealed incarnation can still arrive by anti-entropy.
-        vector = vectors.without_seals(self._records.vector())
+        vector = vectors.without_seals(self._records.replication.vector())
         seen = 0
-        for record in self._records.newer(self._cursor):
+        for record in self._records.replication.newer(self._cursor):
             if not isinstance(record, Record):
                 continue
             self.worker.attempt(

@@ -99,7 +99,7 @@ class FullScanAudit:
                 self._peer.digest({}).get('indexes')
             )
             self._indexes = sorted(
-                {*self._records.kind_indexes(), *peer_indexes}
+                {*self._records.audit.kind_indexes(), *peer_indexes}
             )
         if self._indexes:
             before = self.done.compared + self.done.merged
@@ -119,7 +119,7 @@ class FullScanAudit:
         return bool(self._indexes)
 
     def _compare(self, index: str) -> None:
-        local, until = self._records.list_digests(
+        local, until = self._records.audit.list_digests(
             index, self._after, None, BATCH_SIZE
         )
         request = {'index': index, 'after': self._after, 'until': until}
@@ -153,7 +153,7 @@ class FullScanAudit:
         until = validation.parse_range_end(answer, self._after, until)
         # Read the local digests again, because the peer's list is newer than
         # the first read.
-        local, until = self._records.list_digests(
+        local, until = self._records.audit.list_digests(
             index, self._after, until, BATCH_SIZE
         )
         self.done.compared += len(local)
@@ -226,7 +226,10 @@ def answer(
     """
     if 'index' not in document:
         # Read the incarnation first, so that the vector is at least as new.
-        name, vector = records.incarnation, records.vector()
+        name, vector = (
+            records.replication.incarnation,
+            records.replication.vector(),
+        )
         if document.get('latest'):
             # Keep the response small: hundreds of sites may ask after each
             # write.
@@ -234,15 +237,17 @@ def answer(
         return {
             'incarnation': name,
             'vector': vector,
-            'indexes': list(records.kind_indexes()),
+            'indexes': list(records.audit.kind_indexes()),
         }
     index, after, until = validation.parse_index_range(document)
-    if index not in records.kind_indexes():
+    if index not in records.audit.kind_indexes():
         return {'digest': digests.combine(()), 'count': 0, 'records': {}}
     if document.get('counts'):
-        count, through = records.count_records(index, after, _COUNTED)
+        count, through = records.audit.count_records(index, after, _COUNTED)
         return {'count': count, 'through': through}
-    entries, through = records.list_digests(index, after, until, BATCH_SIZE)
+    entries, through = records.audit.list_digests(
+        index, after, until, BATCH_SIZE
+    )
     if through == until:
         through = None
     if document.get('each'):
@@ -306,8 +311,8 @@ def repair(
     :raises Unreachable: the peer did not respond; repairs made so far are kept
     """
     for record in records.states(sorted(local.keys() - remote.keys())):
-        if isinstance(record, Record) and records.is_dead(record):
-            result.dropped += records.drop(record.key)
+        if isinstance(record, Record) and records.gc.is_dead(record):
+            result.dropped += records.gc.drop(record.key)
     # A record may exist locally although its index entry is missing or
     # misplaced.
     local = {
@@ -335,8 +340,8 @@ def repair(
         peer.site,
         check=ClaimVerifier(
             peer.site,
-            incarnation_site(records.incarnation),
-            records.vector(),
+            incarnation_site(records.replication.incarnation),
+            records.replication.vector(),
             ask,
         ).check,
     )
@@ -347,7 +352,9 @@ def repair(
             raise errors.RecordInvalid(
                 'the peer sent a record that was not requested'
             )
-        return record.key in local or not records.may_have_been_purged(record)
+        return record.key in local or not records.gc.may_have_been_purged(
+            record
+        )
 
     with peer.states(differing) as frames:
         for frame in frames:

@@ -177,7 +177,7 @@ def unseen(records: SiteRecords, seen: Context) -> list[Record]:
     seen = dict(vectors.without_seals(seen))
     return [
         record
-        for record in records.newer(seen)
+        for record in records.replication.newer(seen)
         if isinstance(record, Record)
         and not includes(seen, record.seen)
         and record.kind not in ('holding', 'site', 'placement')

@@ -96,7 +96,7 @@ class DigestCache:
         (incarnation) last changed, because such a change may mean that a
         backup was restored.
         """
-        return self._incarnation == self._records.incarnation
+        return self._incarnation == self._records.replication.incarnation
 
     def __len__(self) -> int:
         with self._lock:
@@ -203,9 +203,9 @@ class DigestCache:
     def _follow(self, touched: set[str]) -> None:
         # Ignore seals: an audit may still deliver writes of a sealed
         # incarnation.
-        vector = vectors.without_seals(self._records.vector())
+        vector = vectors.without_seals(self._records.replication.vector())
         if vector != self._cursor:
-            for state in self._records.newer(self._cursor):
+            for state in self._records.replication.newer(self._cursor):
                 self._store_digest(state)
                 touched.discard(state.key)
             self._cursor = vector
@@ -242,13 +242,14 @@ class DigestCache:
         with self._reads:
             if (
                 self._scan is None
-                or self._scan.incarnation != self._records.incarnation
+                or self._scan.incarnation
+                != self._records.replication.incarnation
             ):
                 self._begin()
             scan = self._scan
             assert scan is not None
             if scan.indexes:
-                entries, last = self._records.list_digests(
+                entries, last = self._records.audit.list_digests(
                     scan.indexes[0], scan.after, None, _BATCH_SIZE
                 )
                 with self._lock:
@@ -263,12 +264,12 @@ class DigestCache:
 
     def _begin(self) -> None:
         began = time.monotonic()
-        vector = vectors.without_seals(self._records.vector())
-        incarnation = self._records.incarnation
+        vector = vectors.without_seals(self._records.replication.vector())
+        incarnation = self._records.replication.incarnation
         if self._incarnation != incarnation:
             self._cursor = vector
         self._scan = _FullScan(
-            began, incarnation, [*self._records.kind_indexes()]
+            began, incarnation, [*self._records.audit.kind_indexes()]
         )
 
     def _end(self, scan: _FullScan) -> None:

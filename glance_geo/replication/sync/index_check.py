@@ -61,7 +61,7 @@ class PeriodicIndexCheck:
             kept
         """
         try:
-            result = self._records.check_index()
+            result = self._records.audit.check_index()
         except errors.GeoError as error:
             self._error = str(error)
             raise

@@ -196,11 +196,11 @@ class RecordIngester:
         If the site had made and lost them, it would have a new incarnation by
         now.
         """
-        own = self._records.incarnation
+        own = self._records.replication.incarnation
         number = record.seen.get(own, 0)
         if number > self._local_vector.get(own, 0):
             self._local_vector = (
-                self._records.vector()
+                self._records.replication.vector()
             )  # reread only when necessary
         if number > self._local_vector.get(own, 0):
             raise errors.RecordInvalid(
@@ -251,7 +251,7 @@ class RecordIngester:
         self, frame: bytes, record: Record | None, reason: str
     ) -> None:
         key = 'not known' if record is None else record.key
-        if not self._records.add_to_quarantine(
+        if not self._records.quarantine.add(
             REFUSED, key, reason, frame, self._peer
         ):
             return  # already discarded, or retried for long enough

@@ -164,7 +164,7 @@ def learn(records: SiteRecords, encoded: bytes) -> bool:
     :returns: True if the local record changed
     :raises PeerMisbehaved: the peer sent a different or invalid record
     """
-    own = incarnation_site(records.incarnation)
+    own = incarnation_site(records.replication.incarnation)
     return take_one(records, encoded, f'site/{own}')
 
 

@@ -191,14 +191,16 @@ class PeerSync:
         if self._notify_due:
             self._notify_due = False
             try:
-                self.peer.notify(self._lacks(self._records.vector()))
+                self.peer.notify(
+                    self._lacks(self._records.replication.vector())
+                )
             except errors.GeoError:
                 self._notify_due = True
                 raise
         if self._pull_due:
             self._pull_due = False
             try:
-                if self._records.stale_reason:
+                if self._records.replication.stale_reason:
                     # Only an audit finds deletions whose tombstones the other
                     # sites have collected.
                     self.maintenance.audit(since=0.0)
@@ -211,7 +213,7 @@ class PeerSync:
             except errors.GeoError:
                 self._pull_due, self._news = True, None
                 raise
-            if self._records.stale_reason:
+            if self._records.replication.stale_reason:
                 self.pull_soon()
             self._pulled = time.monotonic()
             if changed:
@@ -281,7 +283,7 @@ class PeerSync:
         # Clear the flag before reading the vector, so that a concurrent write
         # sets it again.
         self._notify_due = False
-        local_vector = self._records.vector()
+        local_vector = self._records.replication.vector()
         self._notify_due |= notify_due and self._lacks(local_vector) != {}
         if not self._pull_due or not news:
             return 0.0

@@ -56,14 +56,14 @@ def pull(
     :raises Unreachable: the link failed; received records are kept, and the
         next pull resumes
     """
-    stale_reason = records.stale_reason
-    own, replicated = records.replicated_position()
+    stale_reason = records.replication.stale_reason
+    own, replicated = records.rollbacks.replicated_position()
     # Until a rollback of this site is ruled out, a reused write number could
     # make one write appear to supersede another.
-    local_vector = records.vector()
+    local_vector = records.replication.vector()
     verifier = ClaimVerifier(
         peer.site,
-        incarnation_site(records.incarnation),
+        incarnation_site(records.replication.incarnation),
         local_vector,
         ask,
         attested,
@@ -94,17 +94,17 @@ def pull(
     if records.replicates:
         ingester.merge_deferred()
         return 0
-    _check_ahead(peer.site, peer_vector, records.vector())
+    _check_ahead(peer.site, peer_vector, records.replication.vector())
     # After a rollback, renumber the local writes with reused numbers before
     # merging.
-    rolled_back = records.detect_rollback(
+    rolled_back = records.rollbacks.detect_rollback(
         join(peer_vector, ingester.claimed(own)), peer.site
     )
     ingester.merge_deferred()
-    site = incarnation_site(records.incarnation)
+    site = incarnation_site(records.replication.incarnation)
 
     def advance() -> None:
-        records.advance(
+        records.replication.advance(
             ingester.seen(verifier.verified_vector(paging.covered()), site)
         )
 
@@ -119,11 +119,11 @@ def pull(
     advance()
     _report_unknown_incarnations(records, peer.site, peer_vector)
     for name, reason in verifier.refuted.items():
-        records.add_to_quarantine(
+        records.quarantine.add(
             REFUSED, f'vector/{name}', reason, b'', peer.site
         )
     if stale_reason and not ingester.unsent:
-        records.mark_caught_up()
+        records.rollbacks.mark_caught_up()
     return ingester.changed
 
 
@@ -133,12 +133,12 @@ def _report_unknown_incarnations(
     """Add a quarantine entry if a peer's vector has implausibly many
     incarnations that were not adopted locally.
     """
-    local_vector = records.vector()
+    local_vector = records.replication.vector()
     if (
         sum(name not in local_vector for name in peer_vector)
         > _MAX_UNKNOWN_INCARNATIONS
     ):
-        records.add_to_quarantine(
+        records.quarantine.add(
             REFUSED,
             'vector',
             "the peer's version vector lists more incarnations than the "

@@ -55,7 +55,7 @@ def collect_field_tombstones(
     :param sites: the names of all member sites
     :returns: the number of images changed
     """
-    stable = records.stable_vector(sites)
+    stable = records.rounds.stable_vector(sites)
     if stable is None:
         return 0
 
@@ -65,7 +65,7 @@ def collect_field_tombstones(
         return field_gc.gc_changes(present, stable) or None
 
     changed_count = 0
-    for record in records.images_with_field_tombstones():
+    for record in records.gc.images_with_field_tombstones():
         if home(record, sites) == site and change(record):
             records.update('image', record.id, change)
             changed_count += 1
@@ -119,7 +119,7 @@ def _prune_record(records: SiteRecords, record: Record) -> bool:
             return None
         size = len(codec.encode(present))
         # Quarantine the values first, so that a crash cannot lose them.
-        records.quarantine_pruned(
+        records.quarantine.add_pruned(
             present.key,
             f'the record grew to {size} bytes through concurrent writes at '
             'many sites, so these values were pruned',

@@ -8,7 +8,7 @@ last exchange.
 
 from typing import Protocol
 
-from glance_geo.core.interfaces.records import RecordReplication
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.stability_rounds import Round
 
 
@@ -38,7 +38,7 @@ class RoundPeer(Protocol):
 
 
 def exchange(
-    records: RecordReplication, peer: RoundPeer, agreed: Round | None = None
+    records: SiteRecords, peer: RoundPeer, agreed: Round | None = None
 ) -> Round | None:
     """Merge the state of the current stability round with a peer's.
 
@@ -52,12 +52,12 @@ def exchange(
     :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed, but
         the peer may have merged the state
     """
-    local_round = records.join_round(None, begin=True)
+    local_round = records.rounds.join_round(None, begin=True)
     if local_round is None or local_round == agreed:
         return local_round
     peer_round = peer.round(local_round)
     return (
         local_round
         if peer_round is None
-        else records.join_round(peer_round, peer.site)
+        else records.rounds.join_round(peer_round, peer.site)
     )

@@ -50,12 +50,12 @@ def collect(
     """
     sites = list(sites)
     stable, awaited = (
-        records.stable_vector(sites),
-        records.awaited_sites(sites),
+        records.rounds.stable_vector(sites),
+        records.rounds.awaited_sites(sites),
     )
     before_us = time.time_ns() // 1000 - int(days * 86_400_000_000)
     waiting, blocked, collected = 0, collections.Counter[str](), 0
-    for record, token in records.tombstones(before_us):
+    for record, token in records.gc.tombstones(before_us):
         # A site that must still delete image data from its site-local store
         # needs the tombstone too.
         pending_sites = {
@@ -67,7 +67,7 @@ def collect(
         elif pending_sites:
             waiting += 1
             blocked.update(pending_sites)
-        elif records.compact_tombstone(record, token):
+        elif records.gc.compact_tombstone(record, token):
             collected += 1
     stats.waiting, stats.blocked_by = waiting, dict(blocked)
     stats.collected += collected

@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.vectors import Vector
@@ -21,7 +20,9 @@ from glance_geo.core.topology import (
     pruned_key,
 )
 from glance_geo.db.records import writers
-from glance_geo.db.records.vectors import RecordVectors
+from glance_geo.db.records.entries import RecordEntries
+from glance_geo.db.records.local_state import load_round
+from glance_geo.db.records.replication_log import ReplicationLog
 from glance_geo.db.records.writers import NumberingWriter
 
 LOG = logging.getLogger(__name__)
@@ -48,17 +49,16 @@ def _describe_rollback(
     )
 
 
-class RollbackDetector(RecordVectors):
-    """Record store layer that detects a rolled-back database and recovers from
-    it.
-    """
+class RollbackDetector:
+    """Detects a rolled-back database, and recovers from the rollback."""
 
-    def __init__(
-        self, backend: MetadataBackend, site: str, fence_dir: str | None = None
-    ):
+    def __init__(self, records: RecordEntries, log: ReplicationLog):
+        self._records = records
+        self._local_state = records.local_state
+        self._site = records.site
+        self._log = log
         self._claims: dict[str, list[float]] = {}
         self._requested_counters: dict[str, int] = {}
-        super().__init__(backend, site, fence_dir)
 
     def renew_incarnation(self) -> str:
         """Give this site a new ID in version vectors, and return the ID.
@@ -67,38 +67,29 @@ class RollbackDetector(RecordVectors):
         is required after a restore, when the next sequence numbers of the
         current ID may already have been used.
         """
-        if isinstance(self._writer, writers.NumberingWriter):
-            self._writer.renew()
+        if isinstance(self._log.writer, writers.NumberingWriter):
+            self._log.writer.renew()
         else:
-            self._writer.refresh()
-        return self.incarnation
-
-    @property
-    def stale_reason(self) -> str:
-        """Why this site must catch up with a peer before it writes; '' if it
-        is up to date.
-        """
-        if self.numbered:
-            self._writer.refresh()
-        return self._writer.identity.stale_reason
+            self._log.writer.refresh()
+        return self._log.incarnation
 
     def force_writes(self) -> None:
         """Allow writes at a rolled-back site before it has caught up with a
         peer.
         """
-        if isinstance(self._writer, NumberingWriter):
-            self._writer.force_writes()
+        if isinstance(self._log.writer, NumberingWriter):
+            self._log.writer.force_writes()
 
     def mark_caught_up(self) -> None:
         """Record that a rolled-back site has caught up with a peer, and allow
         writes.
         """
-        if isinstance(self._writer, NumberingWriter):
+        if isinstance(self._log.writer, NumberingWriter):
             LOG.info(
                 'Site %s has caught up with a peer and accepts writes again',
-                self.site,
+                self._site,
             )
-            self._writer.mark_caught_up()
+            self._log.writer.mark_caught_up()
 
     @contextlib.contextmanager
     def restoring(self, seen: Context, reason: str) -> Iterator[None]:
@@ -113,14 +104,14 @@ class RollbackDetector(RecordVectors):
         :param seen: the backup's version vector
         :param reason: shown to operators while writes are blocked
         """
-        assert isinstance(self._writer, NumberingWriter)
-        self._writer.renew(
-            reason, self._last_order((*seen, self.incarnation), seen)
+        assert isinstance(self._log.writer, NumberingWriter)
+        self._log.writer.renew(
+            reason, self._last_order((*seen, self._log.incarnation), seen)
         )
         yield
-        self.advance(seen)
-        if not self._needs_catch_up():
-            self._writer.mark_caught_up()
+        self._log.advance(seen)
+        if not self._log.needs_catch_up():
+            self._log.writer.mark_caught_up()
 
     def replicated_position(self) -> tuple[str, int]:
         """Return how far this site's own writes are known to be replicated.
@@ -134,21 +125,23 @@ class RollbackDetector(RecordVectors):
             number; ('', 0) if the backend does not number writes or replicates
             by itself
         """
-        if not self.numbered or self.replicates:
+        if not self._records.numbered or self._records.replicates:
             return '', 0
-        completed_round = self.round('done')
+        completed_round = load_round(self._local_state, 'done')
         number = (
             0
             if completed_round is None
-            else completed_round.least.get(self.incarnation, 0)
+            else completed_round.least.get(self._log.incarnation, 0)
         )
-        return self.incarnation, 0 if vectors.is_sealed(number) else number
+        return self._log.incarnation, 0 if vectors.is_sealed(
+            number
+        ) else number
 
     def _own_incarnations(self, seen: Mapping[str, int]) -> list[str]:
         """Return the incarnations in a version vector that belong to this
         site.
         """
-        prefix = f'{self.site}.'
+        prefix = f'{self._site}.'
         return [name for name in seen if name.startswith(prefix)]
 
     def _lagging_incarnations(
@@ -170,24 +163,25 @@ class RollbackDetector(RecordVectors):
                     local_counter,
                 )
             elif ahead > 0 or (
-                vectors.is_sealed(number) and name == self._writer.incarnation
+                vectors.is_sealed(number)
+                and name == self._log.writer.incarnation
             ):
                 # A sealed incarnation cannot be the current one.
                 yield name
-        if Vector(seen).has_pruned(self._writer.incarnation):
+        if Vector(seen).has_pruned(self._log.writer.incarnation):
             # A pruned incarnation cannot be the current one either.
-            yield self._writer.incarnation
+            yield self._log.writer.incarnation
 
     def _last_order(
         self, names: Iterable[str], seen: Mapping[str, int]
     ) -> int:
         """Return the highest ordinal among this site's incarnations."""
         return max(
-            seen.get(pruned_key(self.site), 0),
+            seen.get(pruned_key(self._site), 0),
             *(
                 incarnation_order(name) or 0
                 for name in names
-                if incarnation_site(name) == self.site
+                if incarnation_site(name) == self._site
             ),
         )
 
@@ -226,13 +220,13 @@ class RollbackDetector(RecordVectors):
         :raises PeerMisbehaved: the peer claims rollbacks too often
         """
         if (
-            not isinstance(self._writer, NumberingWriter)
-            or self.replicates
+            not isinstance(self._log.writer, NumberingWriter)
+            or self._records.replicates
             or not self._own_incarnations(seen)
         ):
             return False
-        local_vector = self.vector()
-        identity = self._writer.identity
+        local_vector = self._log.vector()
+        identity = self._log.writer.identity
         # Try only once to recover a former incarnation's writes. If no peer
         # sends them, each sync would otherwise start a new incarnation.
         lagging = [
@@ -256,7 +250,7 @@ class RollbackDetector(RecordVectors):
         if is_direct_claim and not is_accepted:
             raise errors.PeerMisbehaved(
                 f'site {peer} repeatedly claims to have seen writes of site '
-                f'{self.site} that do not exist at site {self.site}'
+                f'{self._site} that do not exist at site {self._site}'
             )
         # Writes that existed when an incarnation ended do not indicate another
         # rollback.
@@ -283,15 +277,15 @@ class RollbackDetector(RecordVectors):
             name,
         )
         above = self.replicated_position()[1]
-        self._writer.renew(
+        self._log.writer.renew(
             f'site {peer} {reason}',
             self._last_order((*seen, *local_vector), seen),
         )
         if identity.incarnation in lagging:
-            self._writer.renumber(identity.incarnation, above)
+            self._log.writer.renumber(identity.incarnation, above)
             # Writes up to this point keep their old numbers. Peers supply the
             # rest.
-            self.local_state.change(
+            self._local_state.change(
                 'vector',
                 lambda present: {**present, identity.incarnation: above},
             )
