@@ -196,7 +196,7 @@ def test_waiters_are_notified_of_compacted_replicas(node):
     for number in range(20):
         node.telling.publish(make_report(number))
     reports = node.gather()
-    assert {entry['image'] for entry in reports if entry['here']} >= {
+    assert {entry.image for entry in reports if entry.present_chunks} >= {
         image(number) for number in range(20)
     }
 

@@ -78,7 +78,7 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
         node.log.heard = 1
     nantes.hear()
     reports = [
-        {'site': site, 'here': 1, 'total': 3, 'kept': True}
+        Replica(IMAGE, site, f'{site}/{site}', '', 1, 3, shard_layout='old')
         for site in ('rennes', 'nantes')
     ]
     handoff = ImageHandoff(
