@@ -36,6 +36,7 @@ from glance_geo.replication.cluster.certificate_expiry import (
     CertificateMonitor,
 )
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
+from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.placement import drain
@@ -56,6 +57,7 @@ from glance_geo.replication.rpc.local_client import (
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import claim_verification, home
@@ -128,6 +130,7 @@ class Agent:
             swarm,
             rules.site_wide,
         )
+        catalogue = Catalogue(records)
         self.storage = ReplicaService(
             runtime,
             settings,
@@ -139,15 +142,16 @@ class Agent:
             rules,
             swarm,
             free,
+            catalogue,
         )
         self.chunks = self.storage.chunks
         self.monitor = Monitor(
             site,
             records,
+            catalogue,
             self.status,
             self.storage.local_progress.current_reports,
         )
-        self.storage.watcher.on_record = self.monitor.catalogue.note
         self._tombstone_worker = Worker(
             'tombstones',
             self._run_maintenance,
@@ -413,7 +417,7 @@ class Agent:
 
     # -- status -----------------------------------------------------------
     @property
-    def workers(self) -> list[Worker]:
+    def workers(self) -> list[Worker | PeriodicTask]:
         """All background workers of this agent."""
         return [
             *self.sync_service.workers,

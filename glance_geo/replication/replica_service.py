@@ -25,16 +25,19 @@ from glance_geo.replication.replicas.chunk_backend import (
     ReplicaSettings,
 )
 from glance_geo.replication.replicas.coordinator import Coordinator
-from glance_geo.replication.replicas.deletions import InterruptedDeletions
 from glance_geo.replication.replicas.eviction import Evictor
+from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.maintenance import (
+    InterruptedDeletions,
+    NodeFileCleaner,
+)
 from glance_geo.replication.replicas.materializer import Materializer
-from glance_geo.replication.replicas.node_files import NodeFileCleaner
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.replicas.remote_progress import ClusterProgress
-from glance_geo.replication.replicas.report_compaction import ReportCompactor
-from glance_geo.replication.replicas.watcher import ImageWatcher
+from glance_geo.replication.replicas.watcher import ImageWatcher, RecordIndex
 from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync_service import MetadataSyncService
@@ -47,6 +50,7 @@ class ReplicaService:
     """Manages a node's image data: replication, placement, eviction and reads.
 
     :param free: deletes an image's data from one of Glance's other stores
+    :param index: receives every changed record
     :ivar chunks: manages the replicas in the chunk store
     :ivar quota: approves placements that exceeded a replica quota earlier
     :ivar placement: chooses the sites that store each image
@@ -69,6 +73,7 @@ class ReplicaService:
         settings: ReplicaSettings,
         ipfs: IPFSBackend,
         free: site_local_stores.DeleteLocation,
+        index: RecordIndex,
     ):
         self._store = store
         self.ipfs = ipfs
@@ -76,6 +81,7 @@ class ReplicaService:
         fetcher, traffic = transfers.fetcher, transfers.traffic
         self.evictor = Evictor(site, records, store, transfers.lease_grantors)
         self.chunks = ChunkBackend(
+            runtime,
             site,
             node,
             records,
@@ -131,11 +137,12 @@ class ReplicaService:
         self.chunks.puller.has_prefetch_request = self.prefetch.has_request
         self.events = Events(exchange.syncs, lambda: self.watcher.has_begun)
         self.watcher: ImageWatcher = ImageWatcher(
+            runtime,
             records,
             [
-                InterruptedDeletions(records),
+                InterruptedDeletions(runtime.clock, records),
                 self.site_local_stores,
-                NodeFileCleaner(settings.glance_directories, records),
+                NodeFileCleaner(runtime, settings.glance_directories, records),
                 self.chunks,
                 *ipfs.controllers,
                 self.materializer,
@@ -146,7 +153,8 @@ class ReplicaService:
                 OrphanedPlacementCleaner(coordinator),
                 self.events,
             ],
-            ReportCompactor(records, node),
+            ReportCompactor(runtime.clock, records, node),
+            index,
         )
         self.local_progress = LocalProgress(
             site, records, self.chunks, ipfs, traffic.tracker
@@ -217,7 +225,7 @@ class ReplicaService:
 
     # -- status -----------------------------------------------------------
     @property
-    def workers(self) -> Sequence[Worker]:
+    def workers(self) -> Sequence[Worker | PeriodicTask]:
         """All background workers of the service, for status reporting."""
         return [*self.watcher.workers, *self.ipfs.workers, self.drain.worker]
 

@@ -14,7 +14,8 @@ from glance_geo.core.records import replica_index, vectors
 from glance_geo.core.replicas import lookup, report_compaction
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.replicas.report_compaction import ReportCompactor
+from glance_geo.replication.replicas.index_pages import ReportCompactor
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
@@ -46,7 +47,10 @@ class Node:
         self.begin()
 
     def begin(self):
-        self.gatherer, self.cursor = ReportCompactor(self.log, NODE), {}
+        self.gatherer, self.cursor = (
+            ReportCompactor(SystemClock(), self.log, NODE),
+            {},
+        )
 
     def tell(self, image):
         report = {

@@ -12,6 +12,7 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.operations import prefetch_status
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas.reporter import ReplicaReporter
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import record_compaction, tombstone_gc
 from tests.support.callers import ADMIN, caller
 
@@ -150,7 +151,7 @@ def write_all_kinds(data_api, site):
             f'staged:{site}': {'until': 1 << 52, 'by': None},
         },
     )
-    ReplicaReporter(data_api.records, f'{site}/{site}').publish(
+    ReplicaReporter(SystemClock(), data_api.records, f'{site}/{site}').publish(
         Replica.from_document(
             {
                 'image': IMAGE,

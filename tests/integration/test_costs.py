@@ -27,7 +27,6 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
-from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, tombstone_gc
 from glance_geo.replication.transfer import writer
@@ -37,6 +36,7 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import IndexDatabase
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
+from tests.support.report_helpers import watch
 
 BIG = (
     'chunks',
@@ -357,6 +357,7 @@ def test_idle_cost_does_not_grow_with_the_image_count(
 def new_chunk_backend(node):
     """Return the chunk backend of a newly started agent."""
     return ChunkBackend(
+        node.agent.runtime,
         'paris',
         'paris/paris',
         node.records,
@@ -378,7 +379,9 @@ def test_startup_cost_per_image_is_constant(tmp_path, monkeypatch):
             node.store.refs.add(image_id(number), manifest, '0' * 16, 0)
             node.create(number, manifest=manifest)
         node.agent.storage.watcher.run_once()
-        again = ImageWatcher(node.records, [new_chunk_backend(node)])
+        again = watch(
+            node.agent.runtime, node.records, new_chunk_backend(node)
+        )
         cost[count] = steps.of(again.run_once) / count
         node.close()
     assert cost[100] < cost[20] * 1.5, cost

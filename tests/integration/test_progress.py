@@ -5,7 +5,6 @@ without a write per chunk.
 
 import contextlib
 import json
-import threading
 from types import SimpleNamespace
 
 import pytest
@@ -38,10 +37,8 @@ from glance_geo.replication.replicas import (
     reporter,
     watcher,
 )
-from glance_geo.replication.replicas.chunk_counts import (
-    ChunkCountCache,
-    EventRateLimiter,
-)
+from glance_geo.replication.replicas.inventory import ChunkCountCache
+from glance_geo.replication.replicas.reporter import EventRateLimiter
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
@@ -186,10 +183,12 @@ def test_p9_a_failure_is_not_reported_on_every_retry():
     )
 
 
-def test_p9_failure_reports_are_throttled_but_not_lost(monkeypatch):
+def test_p9_failure_reports_are_throttled_but_not_lost(runtime, monkeypatch):
     monkeypatch.setattr(reporter, '_SECONDS', 3600)
     records = RecordStore(MemoryBackend(), 'paris')
-    replica_reporter = reporter.ReplicaReporter(records, 'paris/paris')
+    replica_reporter = reporter.ReplicaReporter(
+        runtime.clock, records, 'paris/paris'
+    )
 
     def written():
         result = [
@@ -215,20 +214,18 @@ def test_p9_failure_reports_are_throttled_but_not_lost(monkeypatch):
         Replica.from_document({**MINIMAL, 'image': 'i199', 'here': 40})
     )
     assert written()['i199']['here'] == 40
-    replica_reporter._limiter = EventRateLimiter(200, 3600)
+    replica_reporter._limiter = EventRateLimiter(runtime.clock, 200, 3600)
     replica_reporter.flush()
     assert len(written()) == 200 and written()['i199']['here'] == 40
     assert not replica_reporter._deferred
 
 
-def test_p9_throttled_reports_include_the_last_step(monkeypatch):
+def test_p9_throttled_reports_include_the_last_step(runtime, simulation):
     """Each write causes a sync at every site."""
-    now = [0.0]
-    monkeypatch.setattr(
-        reporter, 'time', SimpleNamespace(monotonic=lambda: now[0])
-    )
     records = RecordStore(MemoryBackend(), 'paris')
-    replica_reporter = reporter.ReplicaReporter(records, 'paris/paris')
+    replica_reporter = reporter.ReplicaReporter(
+        runtime.clock, records, 'paris/paris'
+    )
 
     def reported():
         result = [
@@ -244,15 +241,15 @@ def test_p9_throttled_reports_include_the_last_step(monkeypatch):
                     {**MINIMAL, 'image': image, 'here': here}
                 )
             )
-        now[0] += 1
+        simulation.run(1)
         replica_reporter.flush()
         assert {*reported().values()} == {1 if here < 30 else 30}
-    now[0] += reporter._REST_SECONDS
+    simulation.run(reporter._REST_SECONDS)
     replica_reporter.flush()
     assert reported() == {'a': 35, 'b': 35}
 
 
-def test_p9_progress_does_not_regress_during_a_recount():
+def test_p9_progress_does_not_regress_during_a_recount(runtime):
     """A recount takes seconds if there are millions of chunks."""
     seen = []
 
@@ -284,7 +281,7 @@ def test_p9_progress_does_not_regress_during_a_recount():
             return self.here, 100, self.here
 
     store = Store()
-    cache = ChunkCountCache(store)
+    cache = ChunkCountCache(runtime.clock, store)
     cache.count([IMAGE], b'm')
     cache.add_received(IMAGE, b'm', 20, 20)
     store.here = 30
@@ -294,7 +291,7 @@ def test_p9_progress_does_not_regress_during_a_recount():
     assert seen == [((30, 100, 30), 300)] * 2
 
 
-def test_the_last_chunk_triggers_a_recount():
+def test_the_last_chunk_triggers_a_recount(runtime):
     class Store:
         here, looks = 30, 0
 
@@ -313,11 +310,11 @@ def test_the_last_chunk_triggers_a_recount():
         def count(self, images, manifest):
             self.looks += 1
             # delays the next recount by four seconds
-            threading.Event().wait(0.2)
+            runtime.clock.sleep(0.2)
             return self.here, 100, self.here
 
     store = Store()
-    cache = ChunkCountCache(store)
+    cache = ChunkCountCache(runtime.clock, store)
     assert cache.get_counts([IMAGE], b'm')[0] == 30
     cache.add_received(IMAGE, b'm', 69, 69)
     assert cache.get_counts([IMAGE], b'm')[0] == 99
@@ -327,8 +324,8 @@ def test_the_last_chunk_triggers_a_recount():
     assert cache.get_counts([IMAGE], b'm') == (100, 100, 100)
 
 
-def test_the_event_rate_limiter_empties_and_refills():
-    budget = EventRateLimiter(3, 3600)
+def test_the_event_rate_limiter_empties_and_refills(runtime, simulation):
+    budget = EventRateLimiter(runtime.clock, 3, 3600)
     assert [
         budget.take(2),
         budget.take(2),
@@ -337,9 +334,8 @@ def test_the_event_rate_limiter_empties_and_refills():
         budget.take(),
     ] == [True, False, True, True, False]
     assert not budget.has_token()
-    budget = EventRateLimiter(1, 0.01)
-    budget.take()
-    wait(budget.has_token)
+    simulation.run(3601)
+    assert budget.take() and not budget.has_token()
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 from glance_store import exceptions
+from studylib.clock import Clock
 
 from glance_geo.core import errors
 from glance_geo.core.images import location as geo_location
@@ -21,7 +22,6 @@ from glance_geo.core.replicas import lookup
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
 from glance_geo.replication.replicas import site_local_stores
-from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.sync import tombstone_gc
 from tests.support import agents
 from tests.support.agents import wait
@@ -34,6 +34,7 @@ from tests.support.conflicts import (
     trashed,
 )
 from tests.support.locations import FILE, GEO, create, location, seen, urls
+from tests.support.report_helpers import watch
 
 authority = agents.authority  # fixtures
 sites_of_agents = agents.sites
@@ -66,7 +67,7 @@ def freed_by(data_api, free=None, trash_days=0.0):
         free or (lambda url, store: freed.append((url, store))),
         trash_days,
     )
-    watcher = ImageWatcher(data_api.records, [cleaner])
+    watcher = watch(Clock(1).runtime(), data_api.records, cleaner)
     watcher.run_once()
     cleaner.check_trash()
     watcher.start()
@@ -174,7 +175,8 @@ def test_a_failed_deletion_is_retried(sites):
     cleaner = site_local_stores.SiteLocalStoreCleaner(
         'paris', paris.records, busy, 0.0
     )
-    watcher = ImageWatcher(paris.records, [cleaner])
+    watcher = watch(Clock(1).runtime(), paris.records, cleaner)
+    watcher.run_once()
     watcher.start()
     assert tried.wait(20)
     wait(lambda: cleaner.failed)

@@ -129,7 +129,7 @@ def test_p2_disk_damage_is_detected_and_repaired(start):
             assert site.store.scrub(1 << 30).damaged == 1
             assert not has_complete_replica(site, manifest)
             # ``Scrubber`` does the same.
-            site.agent.chunks.maintenance.worker.wake()
+            site.agent.chunks.maintenance.task.wake()
             wait(lambda s=site: has_complete_replica(s, manifest))
     wait(lambda: not paris.agent.status()['store']['damaged'])
 

@@ -22,10 +22,8 @@ from glance_geo.core.replicas import lookup, report_compaction
 from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.replicas import (
-    report_compaction as replicas_report_compaction,
-)
-from glance_geo.replication.replicas import reporter
+from glance_geo.replication.replicas import index_pages, reporter
+from glance_geo.replication.runtime.clock import SystemClock
 
 NODE = 'paris/paris'
 IMAGES = [str(uuid.UUID(int=n, version=4)) for n in range(5)]
@@ -156,10 +154,12 @@ class Site:
 
     def begin(self):
         """Start or restart the agent."""
-        self.reporter = reporter.ReplicaReporter(self.records, NODE)
+        self.reporter = reporter.ReplicaReporter(
+            SystemClock(), self.records, NODE
+        )
         self.reporter._acquire_token = lambda *_: True
-        self.compactor = replicas_report_compaction.ReportCompactor(
-            self.records, self.node
+        self.compactor = index_pages.ReportCompactor(
+            SystemClock(), self.records, self.node
         )
         self.cursor = {}
 

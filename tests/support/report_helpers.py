@@ -3,7 +3,10 @@
 
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.replicas.report_compaction import ReportCompactor
+from glance_geo.replication.monitoring.catalogue import Catalogue
+from glance_geo.replication.replicas.index_pages import ReportCompactor
+from glance_geo.replication.replicas.watcher import ImageWatcher
+from glance_geo.replication.runtime.clock import SystemClock
 
 
 def reported_chunk_counts(site, of):
@@ -16,7 +19,7 @@ def reported_chunk_counts(site, of):
 
 def compact_reports(records, node):
     """Compact a node's replica reports into pages, as agents do weekly."""
-    compactor = ReportCompactor(records, node)
+    compactor = ReportCompactor(SystemClock(), records, node)
     compactor._round = 0
     for _ in range(2):
         upto = vectors.without_seals(records.replication.vector())
@@ -24,3 +27,11 @@ def compact_reports(records, node):
             if record.kind == 'holding':
                 list(compactor.process_record(record))
         compactor.compact(upto)
+
+
+def watch(runtime, records, *controllers):
+    """Return a watcher for some controllers, which writes no index pages."""
+    compactor = ReportCompactor(runtime.clock, records, '')
+    return ImageWatcher(
+        runtime, records, controllers, compactor, Catalogue(records)
+    )

@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.record import Record
 from glance_geo.db import api
-from glance_geo.replication.replicas.node_files import NodeFileCleaner
+from glance_geo.replication.replicas.maintenance import NodeFileCleaner
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, delayed_deletion, merge_all, scrub
 from tests.support.locations import GEO, create
@@ -38,14 +38,16 @@ def show(files, record):
     files.image_changed(record, read_image_info(record))
 
 
-def test_files_of_a_deleted_image_are_removed(sites, tmp_path):
+def test_files_of_a_deleted_image_are_removed(runtime, sites, tmp_path):
     paris, rennes = sites
     directories = [tmp_path / 'staging', tmp_path / 'cache']
     for directory in directories:
         directory.mkdir()
         (directory / ID).write_text('x')
     files = NodeFileCleaner(
-        [*map(str, directories), str(tmp_path / 'none')], rennes.records
+        runtime,
+        [*map(str, directories), str(tmp_path / 'none')],
+        rennes.records,
     )
     create(paris, GEO)
     merge_all(*sites)
@@ -57,7 +59,7 @@ def test_files_of_a_deleted_image_are_removed(sites, tmp_path):
         assert not any((directory / ID).exists() for directory in directories)
 
 
-def test_files_of_a_restorable_image_are_kept(sites, tmp_path):
+def test_files_of_a_restorable_image_are_kept(runtime, sites, tmp_path):
     """Glance still lists the image as cached and reads the file after a
     restore.
     """
@@ -65,7 +67,7 @@ def test_files_of_a_restorable_image_are_kept(sites, tmp_path):
     create(paris, GEO)
     delayed_deletion(paris)
     (tmp_path / ID).write_text('x')
-    files = NodeFileCleaner([str(tmp_path)], paris.records)
+    files = NodeFileCleaner(runtime, [str(tmp_path)], paris.records)
     show(files, paris.records.get('image', ID))
     assert (tmp_path / ID).exists()
     scrub(paris)
@@ -73,7 +75,7 @@ def test_files_of_a_restorable_image_are_kept(sites, tmp_path):
     assert not (tmp_path / ID).exists()
 
 
-def test_p7_invalid_id_cannot_name_a_file(sites, tmp_path):
+def test_p7_invalid_id_cannot_name_a_file(runtime, sites, tmp_path):
     paris, _ = sites
     create(paris, GEO)
     delete(paris)
@@ -82,26 +84,30 @@ def test_p7_invalid_id_cannot_name_a_file(sites, tmp_path):
     (tmp_path / 'x').write_text('x')
     for name in ('../x', str(tmp_path / 'x')):
         show(
-            NodeFileCleaner([str(tmp_path / 'staging')], paris.records),
+            NodeFileCleaner(
+                runtime, [str(tmp_path / 'staging')], paris.records
+            ),
             Record('image', name, fields=fields),
         )
     assert (tmp_path / 'x').exists()
 
 
-def test_failed_removal_is_logged(sites, tmp_path, caplog):
+def test_failed_removal_is_logged(runtime, sites, tmp_path, caplog):
     paris, _ = sites
     create(paris, GEO)
     delete(paris)
     (tmp_path / ID).mkdir()
     with caplog.at_level(logging.WARNING):
         show(
-            NodeFileCleaner([str(tmp_path)], paris.records),
+            NodeFileCleaner(runtime, [str(tmp_path)], paris.records),
             paris.records.get('image', ID),
         )
     assert ID in caplog.text
 
 
-def test_files_of_a_purged_image_are_removed(sites, tmp_path):
+def test_files_of_a_purged_image_are_removed(
+    runtime, simulation, sites, tmp_path
+):
     """The node was offline until only a deletion marker remained."""
     paris, rennes = sites
     directory = tmp_path / 'cache'
@@ -111,22 +117,22 @@ def test_files_of_a_purged_image_are_removed(sites, tmp_path):
     for name in (ID, UNKNOWN, 'cache.db'):
         (directory / name).write_text('x')
     files = NodeFileCleaner(
-        [str(tmp_path / 'none'), str(directory)], rennes.records
+        runtime, [str(tmp_path / 'none'), str(directory)], rennes.records
     )
-    files.sweep()
+    (task,) = files.workers
+    task.start()
+    simulation.run(1)
     assert (directory / ID).exists()
     delete(*sites)
     record, token = next(rennes.records.gc.tombstones(1 << 60))
     assert rennes.records.gc.compact_tombstone(record, token)
     assert rennes.records.get('image', ID) is None
-    # The watcher polls this every two seconds.
-    for _, work in files.due():
-        work()
+    simulation.run(86_400)
     assert sorted(path.name for path in directory.iterdir()) == [
         UNKNOWN,
         'cache.db',
     ]
-    assert not files.due()
+    assert task.status()['runs'] == 2
 
 
 def test_the_cache_lists_no_image_that_another_site_deleted(sites):

@@ -20,11 +20,10 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
-from glance_geo.replication.replicas import (
-    report_compaction as replicas_report_compaction,
-)
-from glance_geo.replication.replicas.report_compaction import ReportCompactor
+from glance_geo.replication.replicas import index_pages
+from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.reporter import ReplicaReporter
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import tombstone_gc
 
 NODE = 'paris/paris'
@@ -46,8 +45,8 @@ class Node:
 
     def __init__(self, store=None):
         self.log = store or RecordStore(MemoryBackend(), 'paris')
-        self.telling = ReplicaReporter(self.log, NODE)
-        self.gatherer = ReportCompactor(self.log, NODE)
+        self.telling = ReplicaReporter(SystemClock(), self.log, NODE)
+        self.gatherer = ReportCompactor(SystemClock(), self.log, NODE)
         self.cursor = {}
         self.says('paris', pages=True)
 
@@ -99,15 +98,12 @@ def node():
 
 
 def test_many_images_are_one_record(node):
-    for number in range(replicas_report_compaction._MIN_REPORTS):
+    for number in range(index_pages._MIN_REPORTS):
         assert not node.pages
         node.telling.publish(make_report(number))
         node.gather()
     (page,) = node.pages
-    assert (
-        len(page) == replicas_report_compaction._MIN_REPORTS
-        and not node.singles
-    )
+    assert len(page) == index_pages._MIN_REPORTS and not node.singles
     replica = page.find(image(3), MANIFEST)
     assert (replica.stored, replica.source) == (5000, 'rennes')
     assert page.find(image(3), 'cd' * 32) is None
@@ -125,7 +121,7 @@ def test_few_reports_are_compacted_weekly(node, monkeypatch):
 
 
 def test_compaction_writes_few_pages_per_run(node, monkeypatch):
-    monkeypatch.setattr(replicas_report_compaction, '_PAGES_PER_RUN', 2)
+    monkeypatch.setattr(index_pages, '_PAGES_PER_RUN', 2)
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
     for number in range(400):
         node.telling.publish(make_report(number))
@@ -388,9 +384,9 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
     for number in range(20):
         node.telling.publish(make_report(number))
     node.gather()
-    other = ReplicaReporter(node.log, 'paris/second')
+    other = ReplicaReporter(SystemClock(), node.log, 'paris/second')
     other.publish(dataclasses.replace(make_report(1), node='paris/second'))
-    second = ReportCompactor(node.log, 'paris/second')
+    second = ReportCompactor(SystemClock(), node.log, 'paris/second')
     second._round = 0
     for record in list(node.log.list('holding')):
         list(second.process_record(record))

@@ -3,12 +3,11 @@
 
 import pytest
 
-from glance_geo.replication.replicas import scrubber
-from glance_geo.replication.replicas.scrubber import BackgroundScrubber
+from glance_geo.replication.replicas import maintenance
+from glance_geo.replication.replicas.maintenance import BackgroundScrubber
 from glance_geo.store.chunks import packs, scrub
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import chunks
-from tests.support.agents import wait
 from tests.support.chunks import IMAGE, OTHER, data_of, put
 from tests.support.packs import flip
 
@@ -93,24 +92,25 @@ def test_a_pack_that_is_compacted_meanwhile_is_no_damage(two, monkeypatch):
     assert not damaged(two)
 
 
-def test_p2_damage_is_reported_and_the_rate_limit_is_kept(two, monkeypatch):
-    monkeypatch.setattr(scrubber, '_FIRST_SECONDS', 0)
-    monkeypatch.setattr(scrubber, '_STEP_BYTES', 1)
+def test_p2_damage_is_reported_and_the_rate_limit_is_kept(
+    two, runtime, simulation, monkeypatch
+):
+    monkeypatch.setattr(maintenance, '_SCRUB_STEP_BYTES', 1)
     path, entry = next(first_chunks(two))
     flip(path, entry.offset + 20)
     notifications = []
-    background = BackgroundScrubber(
-        two, 4_000_000, lambda: notifications.append(damaged(two))
-    )
+    repair = runtime.task('repair', lambda: notifications.append(damaged(two)))
+    repair.start()
+    simulation.run(1)
+    notifications.clear()
+    background = BackgroundScrubber(runtime, two, 4_000_000, repair)
     assert background.status() is None
     # A pack has some 900 kB.
     assert 0.2 < background._run() < 0.3
-    (worker,) = background.workers
-    worker.start()
-    try:
-        wait(lambda: background.status()['finished'])
-    finally:
-        worker.stop()
+    (task,) = background.tasks
+    task.start()
+    simulation.run(60)
+    assert background.status()['finished']
     assert notifications == [1]
     assert background.status()['damaged_chunks'] == 1
-    assert not BackgroundScrubber(two, 0, lambda: None).workers
+    assert not BackgroundScrubber(runtime, two, 0, repair).tasks

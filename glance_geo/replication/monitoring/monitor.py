@@ -37,13 +37,14 @@ class Monitor:
         self,
         site: str,
         records: SiteRecords,
+        catalogue: Catalogue,
         status: Callable[[], dict[str, Any]],
         live: Callable[[str], Iterable[Replica]],
     ):
         self._site = site
         self._records = records
         self._probe = Probe(status)
-        self.catalogue = Catalogue(records)
+        self.catalogue = catalogue
         self._rows = Rows(records, self.catalogue, live)
         self._board = Board(
             {

@@ -10,14 +10,13 @@
 - ``puller`` downloads required replicas, and ``fill`` completes partially read
   ones; ``capacity`` checks for space, and ``attempts`` tracks their state
 - ``sources`` and ``source_finder`` select the nodes to download from
-- ``release``, ``eviction``, ``shards``, ``gc`` and ``maintenance`` free space
+- ``release``, ``eviction``, ``shards`` and ``maintenance`` free space
 - ``leases`` requests commitments to keep replicas; ``verifier`` reads a
-  replica before a lease is granted; ``scrubber`` finds damaged chunks
-- ``chunk_counts``, ``inventory``, ``reporter`` and ``report_compaction``
-  report local replicas to all sites
+  replica before a lease is granted
+- ``inventory`` counts the local chunks, ``reporter`` writes replica reports,
+  and ``index_pages`` compacts them
 - ``progress``, ``remote_progress`` and ``replica_status`` show where an image
   is and how far its transfers are
 - ``materializer`` copies images into site-local Glance stores;
-  ``site_local_stores`` and ``node_files`` clean up after deleted images
-- ``deletions`` completes interrupted deletions
+  ``site_local_stores`` cleans up after deleted images
 """

@@ -19,17 +19,23 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.replicas.capacity import CapacityChecker
-from glance_geo.replication.replicas.chunk_counts import ChunkCountCache
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.fill import Filler
-from glance_geo.replication.replicas.gc import ChunkGarbageCollector
-from glance_geo.replication.replicas.inventory import ReplicaInventory
+from glance_geo.replication.replicas.inventory import (
+    ChunkCountCache,
+    ReplicaInventory,
+)
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
-from glance_geo.replication.replicas.maintenance import StoreMaintenance
+from glance_geo.replication.replicas.maintenance import (
+    BackgroundScrubber,
+    ChunkGarbageCollector,
+    StoreMaintenance,
+)
 from glance_geo.replication.replicas.puller import Puller
 from glance_geo.replication.replicas.release import Releaser
-from glance_geo.replication.replicas.scrubber import BackgroundScrubber
 from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 
@@ -76,6 +82,7 @@ class ChunkBackend(ImageController):
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         node: str,
         records: SiteRecords,
@@ -91,7 +98,7 @@ class ChunkBackend(ImageController):
         self._store = store
         self._fetcher = fetcher
         self._site_wide = settings.site_wide
-        self._counts = ChunkCountCache(store)
+        self._counts = ChunkCountCache(runtime.clock, store)
         self._is_checked = False
         fetcher.on_stored = self._on_chunks_stored
         capacity = CapacityChecker(records, store)
@@ -105,7 +112,7 @@ class ChunkBackend(ImageController):
             check_sources,
             touched=lambda *image: self.inventory.mark_changed(*image),
             # Garbage collection determines what can be evicted.
-            on_store_full=lambda: self.maintenance.worker.wake(),
+            on_store_full=lambda: self.maintenance.task.wake(),
         )
         self.filler = Filler(
             site,
@@ -116,6 +123,7 @@ class ChunkBackend(ImageController):
             touched=lambda *image: self.inventory.mark_changed(*image),
         )
         self.inventory = ReplicaInventory(
+            runtime.clock,
             site,
             node,
             records,
@@ -141,19 +149,23 @@ class ChunkBackend(ImageController):
             incomplete=self._on_incomplete,
         )
         self.maintenance = StoreMaintenance(
-            store, self.collector, settings.gc_interval, settings.compact_rate
+            runtime,
+            store,
+            self.collector,
+            settings.gc_interval,
+            settings.compact_rate,
         )
         self.scrubber = BackgroundScrubber(
-            store, settings.scrub_rate, self.maintenance.worker.wake
+            runtime, store, settings.scrub_rate, self.maintenance.task
         )
 
     @property
-    def workers(self) -> Sequence[Worker]:
+    def workers(self) -> Sequence[Worker | PeriodicTask]:
         return [
             *self.puller.queue.workers,
             *self.filler.queue.workers,
-            self.maintenance.worker,
-            *self.scrubber.workers,
+            self.maintenance.task,
+            *self.scrubber.tasks,
         ]
 
     def retry_now(self) -> None:
@@ -204,7 +216,7 @@ class ChunkBackend(ImageController):
         :raises ReplicaRequired: the replica must be kept; the message says why
         """
         stored = self._evictor.evict_image(request['of'])
-        self.maintenance.worker.wake()
+        self.maintenance.task.wake()
         return {'stored': stored}
 
     # -- change notifications ---------------------------------------------

@@ -27,7 +27,7 @@ from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.capacity import CapacityChecker
-from glance_geo.replication.replicas.chunk_counts import ChunkCountCache
+from glance_geo.replication.replicas.inventory import ChunkCountCache
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 

@@ -34,6 +34,7 @@ from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.release import has_only_deletion_marker
 from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.sync import membership
@@ -90,7 +91,9 @@ class PinBackend(ImageController):
             'pinner', self._work, _RETRY_SECONDS
         )
         self.attempts = PullAttempts(self._queue.next_retry)
-        self._reporter = ReplicaReporter(records, node, IPFS_SUFFIX)
+        self._reporter = ReplicaReporter(
+            SystemClock(), records, node, IPFS_SUFFIX
+        )
         self._received: tuple[str, int] = '', 0
         self._failed: dict[str, tuple[str, int]] = {}
         self.state = PinState()

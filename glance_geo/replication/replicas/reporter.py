@@ -5,7 +5,6 @@ Every report is replicated to all sites, so minor changes are deferred.
 """
 
 import dataclasses
-import time
 from typing import Any, NamedTuple
 
 from glance_geo.core.images.image_info import report_id
@@ -18,7 +17,7 @@ from glance_geo.core.replicas.model import (
     ReportUrgency,
     change_urgency,
 )
-from glance_geo.replication.replicas.chunk_counts import EventRateLimiter
+from glance_geo.replication.runtime.clock import Clock
 
 # Rate limit for transfer updates. If 500 sites all download at once, each
 # receives 16 changes per second.
@@ -31,6 +30,43 @@ _RESERVED_TOKENS = {ReportUrgency.PROGRESS: 10, ReportUrgency.STATE_CHANGE: 0}
 # updates are written only at intervals and when a transfer pauses.
 _STEP_SECONDS = 30.0
 _REST_SECONDS = 3.0
+
+
+class EventRateLimiter:
+    """A non-blocking token bucket that limits how often an event may happen.
+
+    :param burst: maximum number of tokens; the bucket starts full
+    :param seconds: time to refill one token
+    """
+
+    def __init__(self, clock: Clock, burst: int, seconds: float):
+        self._clock = clock
+        self._burst = burst
+        self._seconds = seconds
+        self._left = float(burst)
+        self._at = self._clock.monotonic()
+
+    def has_token(self, reserve: int = 0) -> bool:
+        """Return True if a token is available, without consuming it.
+
+        :param reserve: number of further tokens that must remain
+        """
+        now = self._clock.monotonic()
+        self._left = min(
+            self._burst, self._left + (now - self._at) / self._seconds
+        )
+        self._at = now
+        return self._left >= 1 + reserve
+
+    def take(self, reserve: int = 0) -> bool:
+        """Consume one token if available, and return whether that succeeded.
+
+        :param reserve: number of further tokens that must remain
+        """
+        if not self.has_token(reserve):
+            return False
+        self._left -= 1
+        return True
 
 
 class _DeferredReport(NamedTuple):
@@ -52,10 +88,13 @@ class ReplicaReporter:
     :param suffix: appended to the record IDs to distinguish stores
     """
 
-    def __init__(self, records: RecordWriter, node: str, suffix: str = ''):
+    def __init__(
+        self, clock: Clock, records: RecordWriter, node: str, suffix: str = ''
+    ):
+        self._clock = clock
         self._records = records
         self._owner = f'{node}{suffix}'
-        self._limiter = EventRateLimiter(_BURST, _SECONDS)
+        self._limiter = EventRateLimiter(clock, _BURST, _SECONDS)
         self._deferred: dict[str, _DeferredReport] = {}
         # Image ID -> earliest time for its next progress update.
         self._next_step: dict[str, float] = {}
@@ -74,7 +113,10 @@ class ReplicaReporter:
             replica
         """
         image = report.image
-        before, since = self._deferred.pop(image, None), time.monotonic()
+        before, since = (
+            self._deferred.pop(image, None),
+            self._clock.monotonic(),
+        )
         if before is not None and before.report == report:
             since = before.since
 
@@ -108,7 +150,7 @@ class ReplicaReporter:
         """Return True, and consume a token, if a change may be written now."""
         if urgency is not ReportUrgency.PROGRESS:
             return self._limiter.take(_RESERVED_TOKENS[urgency])
-        now = time.monotonic()
+        now = self._clock.monotonic()
         if now < min(self._next_step.get(image, now), since + _REST_SECONDS):
             return False
         if not self._limiter.take(_RESERVED_TOKENS[urgency]):

@@ -8,14 +8,16 @@ watcher replays every record, which rebuilds that state.
 import functools
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record
 from glance_geo.core.replicas.model import Replica
-from glance_geo.replication.replicas.report_compaction import ReportCompactor
+from glance_geo.replication.replicas.index_pages import ReportCompactor
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 
 _DUE_SECONDS = 2.0
@@ -26,15 +28,15 @@ _DEBOUNCE_SECONDS = 0.05
 class ImageController(ABC):
     """A component that reacts to changes of image, placement and site records.
 
-    ``ImageWatcher`` calls its methods from a single thread.
+    ``ImageWatcher`` calls its methods from a single task.
     """
 
     @property
-    @abstractmethod
-    def workers(self) -> Sequence[Worker]:
-        """The controller's background workers, which the watcher starts and
+    def workers(self) -> Sequence[Worker | PeriodicTask]:
+        """The controller's background tasks, which the watcher starts and
         stops.
         """
+        return ()
 
     @abstractmethod
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
@@ -70,31 +72,40 @@ class ImageController(ABC):
         return ()
 
 
+class RecordIndex(Protocol):
+    """An in-memory summary of records of all kinds."""
+
+    def note(self, record: Record) -> None:
+        """Update the summary with a new or changed record. Idempotent."""
+
+
 class ImageWatcher:
     """Notifies components of changed image, site and replica records.
 
     :param controllers: the components to notify
-    :param compactor: combines this node's replica reports into fewer records;
-        if None, they stay individual records
-    :ivar worker: the background worker that polls for changes
-    :ivar on_record: called with every changed record, of any kind
+    :param compactor: combines this node's replica reports into fewer records
+    :param index: receives every changed record, of any kind
     """
 
     def __init__(
         self,
+        runtime: Runtime,
         records: SiteRecords,
         controllers: Sequence[ImageController],
-        compactor: ReportCompactor | None = None,
+        compactor: ReportCompactor,
+        index: RecordIndex,
     ):
         self._records = records
         self._controllers = controllers
-        self._compactor = compactor or ReportCompactor(records, '')
+        self._compactor = compactor
+        self._index = index
         self._cursor: Context = {}
-        self.on_record: Callable[[Record], None] = lambda record: None
-        self.worker = Worker('watcher', self._work, debounce=_DEBOUNCE_SECONDS)
+        self._task = runtime.task(
+            'watcher', self._work, debounce=_DEBOUNCE_SECONDS
+        )
 
     @property
-    def workers(self) -> Sequence[Worker]:
+    def workers(self) -> Sequence[Worker | PeriodicTask]:
         """The background workers that act on and detect record changes.
 
         Those of the components that this watcher notifies come first, followed
@@ -106,7 +117,7 @@ class ImageWatcher:
                 for controller in self._controllers
                 for worker in controller.workers
             ),
-            self.worker,
+            self._task,
         ]
 
     @property
@@ -132,14 +143,14 @@ class ImageWatcher:
 
     def changed(self) -> None:
         """Wake the watcher, so that it processes changed records soon."""
-        self.worker.wake()
+        self._task.wake()
 
     def _work(self) -> float:
         for controller in self._controllers:
             for name, work in controller.due():
-                self.worker.attempt(name, work)
-        self.worker.attempt('Processing changed image records', self.run_once)
-        self.worker.attempt(
+                self._task.attempt(name, work)
+        self._task.attempt('Processing changed image records', self.run_once)
+        self._task.attempt(
             'Compacting replica reports',
             lambda: self._compactor.compact(self._cursor),
         )
@@ -159,9 +170,9 @@ class ImageWatcher:
         for record in self._records.replication.newer(self._cursor):
             if not isinstance(record, Record):
                 continue
-            self.worker.attempt(
+            self._task.attempt(
                 'Processing a changed record',
-                functools.partial(self.on_record, record),
+                functools.partial(self._index.note, record),
             )
             if record.kind == 'holding':
                 for report in self._compactor.process_record(record):

@@ -8,7 +8,6 @@ single record. Every site drops the individual reports that a page includes.
 
 import collections
 import itertools
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -23,6 +22,7 @@ from glance_geo.core.replicas import report_compaction
 from glance_geo.core.replicas.lookup import report_from_page
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import incarnation_site
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.sync import membership
 
 # A page has several kilobytes and each write reaches all sites. So it is
@@ -42,13 +42,14 @@ class ReportCompactor:
     A replica report is a record that tells all sites how much of one image a
     node stores. Reports are merged into pages: single records that list the
     replicas of all images with a given ID prefix. Not thread-safe: only the
-    image watcher's thread may use it.
+    image watcher's task may use it.
 
     :param node: name of this node. If empty, no pages are written, and only
         the reports that other nodes have merged are dropped.
     """
 
-    def __init__(self, records: SiteRecords, node: str):
+    def __init__(self, clock: Clock, records: SiteRecords, node: str):
+        self._clock = clock
         self._records = records
         # Page owner -> image ID -> whether its individual report is finished.
         self._singles: dict[str, dict[str, bool]] = (
@@ -59,7 +60,7 @@ class ReportCompactor:
         self._shrunk: set[tuple[str, str]] = set()
         self._has_pages: dict[str, bool] = {}
         self._next_check = 0.0
-        self._round = time.monotonic() + _FIRST_SECONDS
+        self._round = self._clock.monotonic() + _FIRST_SECONDS
 
     # -- change notifications ---------------------------------------------
     def process_record(self, record: Record) -> Iterator[Replica | None]:
@@ -127,7 +128,7 @@ class ReportCompactor:
         :param upto: version vector of the writes that this object has
             processed
         """
-        now = time.monotonic()
+        now = self._clock.monotonic()
         if now < self._next_check:
             return
         self._next_check = now + _CHECK_SECONDS
