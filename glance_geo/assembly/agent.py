@@ -123,7 +123,7 @@ def certificate(conf: cfg.ConfigOpts, site: str) -> Certificate:
 
     :raises Unreachable: one of the site's nodes cannot be contacted
     """
-    from glance_geo.replication.sync import membership
+    from glance_geo.replication.cluster import membership
 
     node_credentials = credentials(conf)
     nodes = membership.nodes_of(records(conf).get('site', site), site)
@@ -230,7 +230,7 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
 
     agent.storage.quota.quotas = settings.replica_quotas
 
-    agent.sync_service.dead_sites.dead_after = settings.site_dead_after
+    agent.peer_table.dead_after = settings.site_dead_after
 
     agent.storage.pass_through.stall_timeout = settings.read_stall_timeout
 

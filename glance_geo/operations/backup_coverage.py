@@ -20,7 +20,7 @@ from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.replicas import lookup
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.inventory import PackInventory

@@ -11,6 +11,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import itertools
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
@@ -22,7 +23,7 @@ from glance_geo.core.interfaces.progress import (
     ProgressReporter,
     ignore_progress,
 )
-from glance_geo.core.records import codec
+from glance_geo.core.records import codec, validation
 from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site
@@ -35,7 +36,7 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import claim_verification, ingest
+from glance_geo.replication.sync import claim_verification
 from glance_geo.replication.sync.attestations import LatestWrite
 from glance_geo.replication.sync.pull import pull
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -235,7 +236,7 @@ def _collect_image_records(
         ):
             record = codec.decode_frame(frame)
             if isinstance(record, Record) and record.key in frames_by_key:
-                ingest.validate(record)
+                validation.check_received(record, time.time_ns() // 1000)
                 frames_by_key[record.key].append(frame)
     return frames_by_key
 

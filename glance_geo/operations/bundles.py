@@ -31,8 +31,8 @@ from glance_geo.operations.bundle_files import Bundle, ChunkFile
 from glance_geo.operations.missing_data import MissingChunks
 from glance_geo.operations.site_inventory import SiteInventory
 from glance_geo.replication.api.peer_server import encode_for_peer
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.signing import Signer
-from glance_geo.replication.sync import membership
 from glance_geo.store.chunks.check import StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import disk_errors, sync_directory

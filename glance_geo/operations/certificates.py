@@ -9,10 +9,10 @@ from pathlib import Path
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import ca, certificates
 from glance_geo.replication.pki.ca import IssuedCertificate
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.sync import membership
 
 DAYS = ca.DAYS
 """Default validity period of a certificate, in days."""

@@ -23,9 +23,9 @@ from glance_geo.core.replicas.model import (
     decode_reports,
 )
 from glance_geo.core.replicas.progress import Progress
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
-from glance_geo.replication.sync import membership
 
 
 @dataclasses.dataclass(frozen=True)

@@ -13,8 +13,7 @@ from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
 from glance_geo.operations.images import ImageSummary
-from glance_geo.replication.cluster import distances
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import distances, membership
 
 
 @dataclasses.dataclass(frozen=True)

@@ -14,9 +14,8 @@ from glance_geo.core.replicas.lookup import is_complete, read_reports
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
-from glance_geo.replication.sync import membership
 
 
 @dataclasses.dataclass(frozen=True)

@@ -17,10 +17,10 @@ from glance_geo.core.records.record import Record
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine, record_files
-from glance_geo.replication.cluster import admission, retirement
+from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync import bootstrap, membership
+from glance_geo.replication.sync import bootstrap
 
 
 @dataclasses.dataclass(frozen=True)

@@ -21,7 +21,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import lookup
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI

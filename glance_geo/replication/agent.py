@@ -36,10 +36,11 @@ from glance_geo.replication.cluster.certificate_expiry import (
     CertificateMonitor,
 )
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.placement import drain
+from glance_geo.replication.placement import drain, home
 from glance_geo.replication.replica_service import ReplicaService
 from glance_geo.replication.replicas import (
     leases,
@@ -60,7 +61,7 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync import claim_verification, home
+from glance_geo.replication.sync import claim_verification
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer_service import TransferService
 
@@ -97,11 +98,20 @@ class Agent:
         self._intervals = intervals
         self._started_at = time.monotonic()
         swarm = swarm or IPFSBackend()
+        self.peer_table = PeerTable(
+            runtime.clock,
+            site,
+            records,
+            peers,
+            intervals.silence,
+            intervals.sync,
+        )
+        self.peer_table.recovered.subscribe(self._on_site_reachable)
         self.contacts = PeerDirectory(
             site,
             node,
             records,
-            peers,
+            self.peer_table,
             address,
             connect,
             nodes,
@@ -112,19 +122,16 @@ class Agent:
             settings,
             self.contacts,
             records,
-            peers,
             intervals,
             rules.trash_days,
             location_keys,
             self._changed,
-            self._on_site_reachable,
         )
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
             runtime,
             settings,
             self.contacts,
-            self.syncs,
             records,
             store,
             swarm,
@@ -245,7 +252,7 @@ class Agent:
     @property
     def peers(self) -> dict[str, PeerClient]:
         """The RPC clients for all currently known peer sites, by site name."""
-        return {site: sync.peer for site, sync in self.syncs.items()}
+        return {site: peer.client for site, peer in self.peer_table.items()}
 
     def claim_home(self, image_id: str) -> None:
         """Make this site the home site of an image that has no data yet.
@@ -354,8 +361,7 @@ class Agent:
         self.sync_service.stop()
         self.storage.stop()
         self.transfers.close()
-        for peer in self.peers.values():
-            peer.close()
+        self.peer_table.close()
         self.contacts.stop()
         self.runtime.stop(0)
 

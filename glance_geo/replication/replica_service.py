@@ -115,7 +115,7 @@ class ReplicaService:
         coordinator = Coordinator(
             site,
             contacts.leader_records,
-            exchange.syncs,
+            contacts.peers,
             contacts.heartbeat.is_leader,
             exchange.written,
         )
@@ -123,7 +123,7 @@ class ReplicaService:
         exchange.distances.is_planned = self.placement.is_needed
         self.health = ReplicaHealthMonitor(
             coordinator,
-            exchange.dead_sites,
+            contacts.peers,
             self.placement.set_dead_sites,
             self.placement.exclude_site,
         )
@@ -135,7 +135,7 @@ class ReplicaService:
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
         self.chunks.puller.queue.priority_keys = self.prefetch.deadlines
         self.chunks.puller.has_prefetch_request = self.prefetch.has_request
-        self.events = Events(exchange.syncs, lambda: self.watcher.has_begun)
+        self.events = Events(contacts.peers, lambda: self.watcher.has_begun)
         self.watcher: ImageWatcher = ImageWatcher(
             runtime,
             records,
@@ -161,14 +161,14 @@ class ReplicaService:
         )
         self.local_progress.deadlines = self.prefetch.deadlines
         self.cluster_progress = ClusterProgress(
-            site, records, self.local_progress, exchange.syncs, contacts.nodes
+            site, records, self.local_progress, contacts.peers, contacts.nodes
         )
         self.cluster_progress.missing = self.health.describe_missing
         self.drain = DrainController(
             site,
             records,
             store,
-            exchange.syncs,
+            contacts.peers,
             contacts.nodes,
             self.evictor,
             exchange.written,

@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 # Maximum number of entries reported for each long list.
 _MAX_LISTED = 100

@@ -9,23 +9,17 @@ from typing import Any
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
-from glance_geo.replication.cluster import (
-    admission,
-    leader_tasks,
-    retirement,
-    site_keys,
-)
-from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
+from glance_geo.replication.cluster import admission, retirement, site_keys
 from glance_geo.replication.cluster.discovery import Discovery
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.invitations import Invitations
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
+from glance_geo.replication.sync import leader_tasks
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.change_feed import ChangeFeedWatcher
 from glance_geo.replication.sync.digest_cache import DigestCache
@@ -38,14 +32,11 @@ class MetadataSyncService:
     """Runs an agent's metadata replication: gossip, anti-entropy, discovery
     and failure detection.
 
-    :param peers: clients for the initially configured sites
     :param trash_days: minimum number of days to keep deleted records
     :param location_keys: returns the location signing keys that this site
         accepts
     :param changed: called after any local or replicated change of records
-    :param reached: called when a site becomes reachable
     :ivar syncs: the synchronizer for each peer site
-    :ivar dead_sites: detects sites that have been unreachable for a long time
     :ivar discovery: discovers further sites; None if disabled
     """
 
@@ -55,14 +46,12 @@ class MetadataSyncService:
         agent_settings: AgentSettings,
         contacts: PeerDirectory,
         records: SiteRecords,
-        peers: Sequence[PeerClient],
         intervals: Intervals,
         trash_days: float,
         location_keys: site_keys.Keys,
         changed: Callable[[], None],
-        reached: Callable[[], None],
     ):
-        site = contacts.site
+        site, peers = contacts.site, contacts.peers
         self._records = records
         self._contacts = contacts
         self._changed = changed
@@ -74,34 +63,27 @@ class MetadataSyncService:
             site, functools.partial(admission.check_peer, records)
         )
         self.syncs = PeerSyncs(
-            site,
             records,
             peers,
             intervals,
             changed=self._on_records_received,
-            reached=reached,
             is_leader=is_leader,
             digests=self.digests,
             attested=self.attested,
         )
-        if contacts.duplicate_detector is not None:
-            contacts.duplicate_detector.answering = self.syncs.answering
         self.discovery = (
             None
             if contacts.connect is None
             else Discovery(
                 site,
                 contacts.admission,
-                self.syncs,
+                peers,
                 contacts.connect,
                 intervals.sync,
             )
         )
-        self.liveness = LivenessMonitor(self.syncs)
-        self.dead_sites = DeadSiteDetector(
-            records.local_state, self.syncs, self.liveness.reached_by
-        )
-        self.distances = Distances(site, contacts.leader_records, self.syncs)
+        self.liveness = LivenessMonitor(runtime, peers)
+        self.distances = Distances(site, contacts.leader_records, peers)
         self.invitations = Invitations(site, records, contacts.admission)
         self.location_keys = site_keys.SiteKeys(site, records, location_keys)
         self.index = PeriodicIndexCheck(records, intervals.audit, is_leader)
@@ -109,7 +91,7 @@ class MetadataSyncService:
         self.leader_tasks = leader_tasks.LeaderTasks(
             site,
             contacts.leader_records,
-            self.syncs,
+            peers,
             contacts.publisher,
             self.location_keys,
             trash_days,
@@ -230,7 +212,6 @@ class MetadataSyncService:
             'peers': [
                 {
                     **sync.status(),
-                    **self.liveness.status(sync),
                     **(
                         {}
                         if local_vector is None
@@ -251,11 +232,8 @@ class MetadataSyncService:
             URLs)
         """
         return {
-            'sites': self.syncs.sites(),
-            'peers': [
-                {**sync.status(), **self.liveness.status(sync)}
-                for _, sync in sorted(self.syncs.items())
-            ],
+            'sites': self._contacts.peers.sites(),
+            'peers': [sync.status() for _, sync in sorted(self.syncs.items())],
             'tombstones': dataclasses.asdict(self.tombstones),
             'index': self.index.status(),
             'location_keys': self.location_keys.status(),

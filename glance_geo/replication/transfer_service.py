@@ -20,7 +20,6 @@ from glance_geo.replication.replicas.sources import SourceResolver
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.transfer.image_fetcher import ImageFetcher
 from glance_geo.replication.transfer.traffic import Traffic
 
@@ -43,17 +42,18 @@ class TransferService:
         runtime: Runtime,
         agent_settings: AgentSettings,
         contacts: PeerDirectory,
-        syncs: PeerSyncs,
         records: SiteRecords,
         store: LocalChunks,
         ipfs: IPFSBackend,
         site_wide: bool,
     ):
-        self._syncs = syncs
+        self._peers = contacts.peers
         self._ipfs = ipfs
         site, nodes = contacts.site, contacts.nodes
         self.traffic = Traffic(site, records.local_state, nodes.notify_soon)
-        self.source_finder = SourceFinder(contacts.node, records, syncs, nodes)
+        self.source_finder = SourceFinder(
+            contacts.node, records, contacts.peers, nodes
+        )
         self.source_finder.is_full = self.traffic.incoming.is_saturated
         self.sources = SourceResolver(
             site, records, self.source_finder, site_wide
@@ -122,7 +122,7 @@ class TransferService:
 
         :raises ImageDataUnavailable: the image has no data with this manifest
         """
-        members = self._syncs.members()
+        members = self._peers.members()
         return [
             peer
             for peer in self.sources.order(image, manifest)

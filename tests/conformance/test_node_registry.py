@@ -20,7 +20,7 @@ from glance_geo.db.records.node_registry import (
     Heartbeat,
 )
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import leader_tasks
+from glance_geo.replication.cluster.leader import leader_only
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from tests.support import metadata_backends
 from tests.support.site_nodes import NAMES, Nodes
@@ -195,9 +195,7 @@ class Work:
         self._standing = SiteRecordPublisher(
             'paris',
             name,
-            leader_tasks.leader_only(
-                self.records, lambda: self.node.is_leader
-            ),
+            leader_only(self.records, lambda: self.node.is_leader),
             (),
         )
 
@@ -243,7 +241,7 @@ def test_a_former_leader_collects_no_tombstones(site):
     records.update('task', 'x', lambda present: {'deleted': True})
     (record,) = [task for task in records.list('task')]
     token = site.engine.get(record.key).token
-    led = leader_tasks.leader_only(records, lambda: first.node.is_leader)
+    led = leader_only(records, lambda: first.node.is_leader)
     take_over(site, second.node)
     assert not led.gc.compact_tombstone(record, token)
     assert records.get('task', 'x')

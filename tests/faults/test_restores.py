@@ -29,6 +29,7 @@ from tests.support import metadata_backends
 from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.convergence import Wire
+from tests.support.peers import peer_table
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -459,7 +460,7 @@ def peer_sync(stores, at, to):
     peer.vector, peer.notify = None, lambda news: None
     return PeerSync(
         stores[at],
-        peer,
+        peer_table(at, stores[at], [peer])[to],
         1.0,
         PeerMaintenance(stores[at], peer, 60, 3600),
         lambda sync: None,

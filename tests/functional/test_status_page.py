@@ -53,7 +53,7 @@ def test_hostile_markup_is_escaped_and_fits_a_phone_screen(browser, site):
     site.holds(image, 'rennes', 5, state='failed', error=MARKUP)
     site.conflict(image, f'prop:{MARKUP}')
     sync = site.agent.syncs['rennes']
-    sync.reachable, sync.error = False, MARKUP + 'W' * 9999
+    sync.peer.reachable, sync.peer.error = False, MARKUP + 'W' * 9999
     site.follow()
     with browsers.opened(browser, site.url, 390) as page:
         page.click('summary')

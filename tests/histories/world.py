@@ -31,13 +31,12 @@ from glance_geo.db.backends.sqlite.backend import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.api.peer_server import PeerServer
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.placement import home
 from glance_geo.replication.replicas import site_local_stores
 from glance_geo.replication.sync import (
     bootstrap,
-    home,
-    membership,
     record_compaction,
     stability_rounds,
     tombstone_gc,

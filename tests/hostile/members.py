@@ -105,9 +105,9 @@ def assert_healthy(victim, honest, number):
     for source, other in ((honest, victim), (victim, honest)):
         id = f'{number:08x}-{source.name.ljust(4, "x")[:4]}'
         source.records.create('image', id, lambda present: {'name': 'new'})
-        assert exchange(other.agent.syncs[source.name]), other.agent.syncs[
-            source.name
-        ].error
+        assert exchange(other.agent.syncs[source.name]), (
+            other.agent.peer_table[source.name].error
+        )
         assert other.records.get('image', id), f'{id} does not come'
     ordinary.run_maintenance(victim.agent)
     ordinary.read_all(victim.data_api)
@@ -141,7 +141,7 @@ def met(tmp_path, authority):
     for site in created:
         for sync in site.agent.syncs.values():
             exchange(sync)
-            assert sync.error is None
+            assert sync.peer.error is None
     yield created
     for site in created:
         site.close()

@@ -220,13 +220,13 @@ def run_maintenance(agent):
     records = agent._records
     agent.storage.watcher.run_once()
     tombstone_gc.collect(
-        records, agent.syncs.members(), 0, agent.sync_service.tombstones
+        records, agent.peer_table.members(), 0, agent.sync_service.tombstones
     )
     record_compaction.collect_field_tombstones(
-        records, agent.site, agent.syncs.members()
+        records, agent.site, agent.peer_table.members()
     )
     record_compaction.prune_siblings(
-        records, agent.site, agent.syncs.members()
+        records, agent.site, agent.peer_table.members()
     )
     retirement.find_sole_replicas(records, 'nantes')
     agent.storage.site_local_stores.check_trash()

@@ -22,10 +22,10 @@ from glance_geo.core.records.record import (
 )
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.api.peer_server import BODY_MAXIMA, CHUNKS
-from glance_geo.replication.cluster import admission, retirement
+from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
-from glance_geo.replication.sync import bootstrap, membership
+from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import malicious_clients
 from tests.support import manual_sync

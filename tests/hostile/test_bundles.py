@@ -13,9 +13,9 @@ import zstandard
 from glance_geo.core import errors
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_files import ChunkFile
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import membership
 from tests.hostile import members
 from tests.support import bundles
 from tests.support.agents import IMAGE, Site, data_of

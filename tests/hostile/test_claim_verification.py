@@ -77,7 +77,7 @@ def test_p6_known_writes_are_not_verified_again(met):
         return paris.agent.syncs.ask(site)
 
     assert exchange(nantes.agent.syncs['rennes'])
-    peer = paris.agent.syncs['nantes'].peer
+    peer = paris.agent.peers['nantes']
     for times in (1, 1):  # the second time there is nothing new
         pull(paris.records, peer, ask=ask)
         assert asked == ['rennes'] * times
@@ -93,7 +93,7 @@ def pull_from(source, to, **how):
 
     pull(
         to.records,
-        to.agent.syncs[source.name].peer,
+        to.agent.peers[source.name],
         ask=ask,
         attested=to.agent.sync_service.attested,
     )
@@ -197,7 +197,7 @@ def test_p4_writes_of_a_partitioned_site_are_relayed(met):
     rennes.records.create('image', id, lambda present: {'name': 'x'})
     assert exchange(nantes.agent.syncs['rennes'])
     rennes.serving.stop()
-    paris.agent.syncs['rennes'].reachable = False
+    paris.agent.peer_table['rennes'].reachable = False
     assert exchange(paris.agent.syncs['nantes'])
     assert paris.records.get('image', id)
     assert not quarantine_reasons(paris, f'image/{id}')
@@ -232,7 +232,7 @@ def test_p4_forged_round_entry_is_detected(met):
         )
 
     nantes.lies['/v1/round'] = lie
-    pull(nantes.records, nantes.agent.syncs['paris'].peer)
+    pull(nantes.records, nantes.agent.peers['paris'])
     exchange(paris.agent.syncs['nantes'])
     assert paris.records.rounds.is_stable(record), 'it was told so'
     exchange(paris.agent.syncs['rennes'])
@@ -267,7 +267,7 @@ def test_p4_forced_incarnation_renewals_are_bounded(met, monkeypatch):
     assert 'repeatedly claims' in peer_status['error']
     # The same claim in a request is rejected too.
     own = paris.records.replication.incarnation
-    answer = nantes.agent.syncs['paris'].peer._http.post(
+    answer = nantes.agent.peers['paris']._http.post(
         '/v1/records', content=framing.pack({'vector': more({})})
     )
     assert (
@@ -328,7 +328,7 @@ def test_p4_peer_that_relays_false_claims_is_not_rejected(
         exchange(rennes.agent.syncs['nantes'])
         for _ in range(2):
             sync = paris.agent.syncs['rennes']
-            assert exchange(sync), sync.error
+            assert exchange(sync), sync.peer.error
         assert not paris.records.replication.stale_reason
         names.add(paris.records.replication.incarnation)
     assert len(names) <= 4
@@ -343,7 +343,7 @@ def test_p1_forged_value_does_not_replace_a_write(met):
     (dot,) = forged.fields['name']
     forged.fields['name'] = {dot: Sibling(1 << 60, 'forged')}
     inject_records(nantes, codec.encode(forged))
-    pull(paris.records, paris.agent.syncs['nantes'].peer)
+    pull(paris.records, paris.agent.peers['nantes'])
     assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'
     future = write(
         record,

@@ -18,6 +18,7 @@ from glance_geo.replication.cluster.duplicate_identity import (
 )
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, wait
+from tests.support.peers import peer_table
 
 authority = agents.authority  # a fixture
 
@@ -109,10 +110,10 @@ def test_p7_peer_cannot_make_a_site_its_own_duplicate(begin):
         asked.append(address)
         return lyon.client(site, lyon.port)
 
-    twins = DuplicateSiteDetector(lyon.records, 'lyon', 'lyon/lyon', connect)
-    twins.answering = lambda: [
-        types.SimpleNamespace(get_site_status=lambda: codec.encode(forged))
-    ]
+    peers = peer_table('lyon', lyon.records, ['paris'])
+    peers['paris'].client.get_site_status = lambda: codec.encode(forged)
+    peers['paris'].record_success()
+    twins = DuplicateSiteDetector(lyon.records, peers, 'lyon/lyon', connect)
     twins.check(lyon.address())
     assert asked == [Address('127.0.0.1', 1)]
 
@@ -124,7 +125,7 @@ def test_p9_duplicate_with_unreadable_record_is_detected():
         get_site_status=lambda: b'later', close=lambda: None
     )
     twins = DuplicateSiteDetector(
-        log, 'lyon', 'lyon/lyon', lambda site, address: twin
+        log, peer_table('lyon', log), 'lyon/lyon', lambda site, address: twin
     )
     with pytest.raises(
         errors.ConfigurationInvalid, match='is already running'

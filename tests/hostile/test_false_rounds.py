@@ -77,7 +77,7 @@ def test_p4_forged_rounds_do_not_block_sync(met, lie):
         return framing.pack({'round': honest and lie(*honest)})
 
     nantes.lies['/v1/round'] = lies
-    peer = nantes.agent.syncs['paris'].peer
+    peer = nantes.agent.peers['paris']
     for number in range(2):
         write(paris, number)
         sync_all(met, 1)
@@ -97,5 +97,7 @@ def test_p4_forged_rounds_do_not_block_sync(met, lie):
         record
     ) and rennes.records.rounds.is_stable(record)
     assert not [
-        sync.error for sync in paris.agent.syncs.values() if sync.error
+        sync.peer.error
+        for sync in paris.agent.syncs.values()
+        if sync.peer.error
     ]

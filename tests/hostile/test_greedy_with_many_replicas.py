@@ -127,4 +127,4 @@ def test_p6_greedy_writer_does_not_block_other_projects(pair):
         node = f'{other.name}/{other.name}'
         key = replica_index.page_id(node, 'f')
         wait(lambda s=site, k=key: s.records.get('holding', k))
-        assert site.agent.syncs[other.name].reachable
+        assert site.agent.peer_table[other.name].reachable

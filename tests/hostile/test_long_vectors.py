@@ -28,8 +28,10 @@ def test_p7_a_million_entries_are_refused(met):
     inject_records(nantes, vector=lambda honest: {**honest, **many})
     sync = paris.agent.syncs['nantes']
     assert not exchange(sync)
-    assert 'bytes' in sync.error or 'entries' in sync.error, sync.error
-    peer = nantes.agent.syncs['paris'].peer
+    assert 'bytes' in sync.peer.error or 'entries' in sync.peer.error, (
+        sync.peer.error
+    )
+    peer = nantes.agent.peers['paris']
     # The agent stops reading, so the sender may miss the response.
     with contextlib.suppress(httpx.NetworkError):
         body = framing.pack({'vector': many})
@@ -50,7 +52,7 @@ def test_p7_a_million_entries_are_refused(met):
 @pytest.mark.parametrize('site', ['x{}', 'nantes', 'rennes'])
 def test_p4_invented_incarnations_hide_no_real_one(met, site, monkeypatch):
     paris, rennes, nantes = met
-    honest = paris.agent.syncs['rennes'].peer
+    honest = paris.agent.peers['rennes']
     monkeypatch.setattr(honest, 'digest', mock.Mock(wraps=honest.digest))
     for part in range(2):
         names = made_up(9000, site, part + 1)

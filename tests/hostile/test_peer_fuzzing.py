@@ -20,9 +20,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import progress
 from glance_geo.operations import images
 from glance_geo.replication.api.peer_server import BODY_MAXIMA
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import membership
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.agents import IMAGE, data_of, read
@@ -79,7 +79,7 @@ def test_p7_malformed_requests_do_no_harm(met, share, rng):
     paris.agent.sync_service.digests.prepare()
     exchange(nantes.agent.syncs['paris'])
     read(nantes, manifest)
-    peer = nantes.agent.syncs['paris'].peer
+    peer = nantes.agent.peers['paris']
     for number, (path, description, make) in enumerate(
         sample(rng, mutated_requests(paris.heard), share * 4)
     ):
@@ -120,7 +120,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
     )
 
     def by_name():
-        with sync.peer.chunks(IMAGE, manifest, [manifest]) as frames:
+        with sync.peer.client.chunks(IMAGE, manifest, [manifest]) as frames:
             list(frames)
 
     def ask():
@@ -131,10 +131,10 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),
             by_name,
-            lambda: sync.peer.keep(IMAGE, manifest),
+            lambda: sync.peer.client.keep(IMAGE, manifest),
             lambda: LeaseRequester().acquire(
                 [LeaseRequest(IMAGE, manifest, frozenset('n'))],
-                {'n': sync.peer},
+                {'n': sync.peer.client},
             ),
             lambda: paris.agent.storage.evictor.shards.acquire_leases(
                 read_image_info(paris.records.get('image', IMAGE)),
@@ -142,10 +142,10 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
                 ReplicaSet(('nantes',), 'so it is', 1, 0, 1),
             ),
             lambda: membership.learn(
-                paris.records, sync.peer.get_site_status()
+                paris.records, sync.peer.client.get_site_status()
             ),
             lambda: paris.agent.sync_service.liveness._confirm(['metz']),
-            lambda: watch(paris, sync.peer),
+            lambda: watch(paris, sync.peer.client),
         ):
             with contextlib.suppress(errors.GeoError):
                 call()
@@ -183,13 +183,13 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
                 peer['error']
                 for peer in status['peers']
                 if peer['site'] == 'nantes'
-            ] == [sync.error]
-            assert 'Traceback' not in sync.error
+            ] == [sync.peer.error]
+            assert 'Traceback' not in sync.peer.error
         if number % 100 == 0:
             assert_healthy(paris, rennes, number)
     assert_healthy(paris, rennes, 1 << 30)
     nantes.lies = {}
-    assert exchange(sync), sync.error
+    assert exchange(sync), sync.peer.error
 
 
 # -- records ------------------------------------------------------------------
@@ -263,7 +263,7 @@ def test_p4_malformed_records_do_no_harm(met, share, rng):
             )
         }
         try:
-            assert exchange(sync), sync.error
+            assert exchange(sync), sync.peer.error
             assert_healthy(paris, rennes, count + (1 << 30))
         except Exception as error:
             LOG.exception('Hurt')

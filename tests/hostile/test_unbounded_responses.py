@@ -36,7 +36,7 @@ def test_p7_pages_end(met, count):
     frame = codec.encode(nantes.records.get('image', ordinary.IMAGE))
     send_endless_pages(nantes, *[frame] * count)
     sync = paris.agent.syncs['nantes']
-    assert not exchange(sync) and 'almost empty pages' in sync.error
+    assert not exchange(sync) and 'almost empty pages' in sync.peer.error
     assert_healthy(paris, rennes, 1)
 
 
@@ -63,7 +63,7 @@ def test_p7_an_audit_ends(met, monkeypatch):
 
     nantes.lies['/v1/digest'] = lie
     with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
-        anti_entropy.audit(paris.records, paris.agent.syncs['nantes'].peer)
+        anti_entropy.audit(paris.records, paris.agent.peers['nantes'])
     assert_healthy(paris, rennes, 1)
 
 
@@ -91,7 +91,7 @@ def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
     nantes.lies['/v1/records'] = lambda body: stream
     tracemalloc.start()
     try:
-        pull(paris.records, paris.agent.syncs['nantes'].peer)
+        pull(paris.records, paris.agent.peers['nantes'])
         _, most = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

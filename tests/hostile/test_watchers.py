@@ -84,7 +84,10 @@ def test_only_the_page_is_served(site, path, host, status):
 def test_untrusted_text_is_truncated_and_forges_no_event(site):
     site.conflict(site.image('a\n\nevent: list\ndata: {}\n\n\u202egnp'))
     sync = site.agent.syncs['rennes']
-    sync.error, sync.estimate = '\x1b' + 'x' * 1_000_000, float('inf')
+    sync.peer.error, sync.peer.estimated_rtt = (
+        '\x1b' + 'x' * 1_000_000,
+        float('inf'),
+    )
     site.follow()
     overview = site.event('overview')
     _, link = overview['links']

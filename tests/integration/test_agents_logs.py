@@ -70,7 +70,7 @@ def test_p9_an_unavailable_image_logs_few_lines(sites, said):
 def test_p9_a_link_failure_and_its_recovery_are_logged_once(sites, said):
     paris, rennes, nantes = sites
     syncs = [site.agent.syncs['paris'] for site in (rennes, nantes)]
-    wait(lambda: all(sync.reachable for sync in syncs))
+    wait(lambda: all(sync.peer.reachable for sync in syncs))
     assert not said('Sync with')
     for sync in syncs:
         sync._interval = 0.01
@@ -78,13 +78,13 @@ def test_p9_a_link_failure_and_its_recovery_are_logged_once(sites, said):
     once = syncs[0].run_once
     syncs[0].run_once = lambda: (attempts.append(1), once())
     paris.serving.stop()
-    wait(lambda: all(sync.reachable is False for sync in syncs))
+    wait(lambda: all(sync.peer.reachable is False for sync in syncs))
     attempts.clear()
     wait(lambda: len(attempts) > 50)
     # One line per site, although the error changed from reset to refused.
     assert len(said('Sync with site paris')) == 2
     paris.serve(paris.port)
-    wait(lambda: all(sync.reachable for sync in syncs))
+    wait(lambda: all(sync.peer.reachable for sync in syncs))
     attempts.clear()
     wait(lambda: len(attempts) > 10)
     assert len(said('Sync with site paris', 'recovered after')) == 2

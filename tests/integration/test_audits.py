@@ -78,6 +78,6 @@ def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):
     paris, rennes = pair
     paris.agent.sync_service.digests.prepare()
     paths = record_requests(paris, monkeypatch)
-    peer = rennes.agent.syncs['paris'].peer
+    peer = rennes.agent.peers['paris']
     lose_and_repair(rennes, PeerMaintenance(rennes.records, peer, 60, 3600))
     assert set(paths) == {'/v1/digest', '/v1/states'}

@@ -16,9 +16,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine, record_files
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import bootstrap, membership
+from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
 from tests.support.damage import damage
 from tests.support.manual_sync import client, create, sync_sites

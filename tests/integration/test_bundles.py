@@ -63,7 +63,7 @@ def test_p5_imported_data_is_not_sent_when_the_link_recovers(sites, tmp_path):
     wait(
         lambda: (
             knows_replica(paris, 'rennes', IMAGE)
-            and rennes.agent.syncs['paris'].reachable
+            and rennes.agent.peer_table['paris'].reachable
         )
     )
     assert has_complete_replica(rennes, manifest)

@@ -196,13 +196,13 @@ def frequent_operations(node, manifest):
     yield 'delete', lambda: node.delete(4)
     yield 'follow on', node.agent.storage.watcher.run_once
     yield 'status', agent.status
-    yield 'sites', agent.syncs.members
+    yield 'sites', agent.peer_table.members
     yield 'tidy', agent.storage.site_local_stores.check_trash
     yield (
         'tombstones',
         lambda: tombstone_gc.collect(
             node.records,
-            agent.syncs.members(),
+            agent.peer_table.members(),
             0,
             agent.sync_service.tombstones,
         ),

@@ -17,6 +17,7 @@ from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
 from tests.support import agents, forgery
 from tests.support.agents import IMAGE, Site, data_of, read, wait
+from tests.support.peers import peer_table
 
 pytestmark = pytest.mark.system
 
@@ -46,7 +47,11 @@ def make(tmp_path, authority):
 
 def knows(site, *names):
     return lambda: (
-        {name for name, sync in site.agent.syncs.items() if sync.reachable}
+        {
+            name
+            for name, sync in site.agent.syncs.items()
+            if sync.peer.reachable
+        }
         == {*names}
     )
 
@@ -69,7 +74,7 @@ def test_p3_a_site_trusted_by_one_member_is_discovered_by_all(make):
     lyon = make('lyon', paris)
     for site in (paris, rennes, lyon):
         wait(knows(site, *{'paris', 'rennes', 'lyon'} - {site.name}))
-    assert rennes.agent.syncs['lyon'].peer.address == f'127.0.0.1:{lyon.port}'
+    assert rennes.agent.peers['lyon'].address == f'127.0.0.1:{lyon.port}'
     # A discovered site serves image data like any other.
     manifest = lyon.create(data_of(300_000))
     wait(lambda: rennes.records.get('image', IMAGE))
@@ -152,10 +157,10 @@ def test_p7_a_wrong_address_cannot_impersonate_a_site(make):
 
     def is_refused():
         sync = rennes.agent.syncs.get('lyon')
-        return sync and 'is site paris, not lyon' in (sync.error or '')
+        return sync and 'is site paris, not lyon' in (sync.peer.error or '')
 
     wait(is_refused)
-    wait(lambda: rennes.agent.syncs['lyon'].reachable is False)
+    wait(lambda: rennes.agent.peer_table['lyon'].reachable is False)
     wait(knows(rennes, 'paris'))
     # The address in ``peers`` takes precedence.
     assert rennes.agent.peers['paris'].address == f'127.0.0.1:{paris.port}'
@@ -173,7 +178,7 @@ def test_p6_fake_sites_do_not_delay_replication(make):
     trust(paris, 'rennes', 'lyon')
     wait(lambda: 'lyon' in rennes.agent.peers)
     untried = sum(
-        sync.reachable is None for sync in rennes.agent.syncs.values()
+        sync.peer.reachable is None for sync in rennes.agent.syncs.values()
     )
     assert untried <= discovery._UNTRIED
     manifest = paris.create(data_of(300_000))
@@ -185,7 +190,7 @@ def test_p3_discovery_continues_beyond_the_untried_limit(monkeypatch):
     """The sites respond, and most of them are not gossip peers."""
 
     def answers(sync):
-        sync.reachable = True
+        sync.peer.reachable = True
         return True
 
     monkeypatch.setattr(PeerSync, 'attempt', answers)
@@ -197,11 +202,12 @@ def test_p3_discovery_continues_beyond_the_untried_limit(monkeypatch):
                 'site', name, lambda _: {'site': {'address': '10.0.0.1:1'}}
             )
         )
-    syncs = PeerSyncs('paris', records, [], Intervals(), bool, bool)
+    peers = peer_table('paris', records)
+    syncs = PeerSyncs(records, peers, Intervals(), bool)
     site_discovery = discovery.Discovery(
         'paris',
         admission.Admission(records, 'paris', others),
-        syncs,
+        peers,
         lambda site, address: mock.Mock(
             site=site, host='10.0.0.1', rtt=None, vector=None
         ),
@@ -209,7 +215,8 @@ def test_p3_discovery_continues_beyond_the_untried_limit(monkeypatch):
     )
     syncs.start()
     wait(site_discovery.run_once)
-    assert syncs.keys() == {*others}
+    assert peers.keys() == {*others}
+    wait(lambda: syncs.keys() == {*others})
     syncs.stop()
 
 

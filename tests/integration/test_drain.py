@@ -14,9 +14,9 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import drain
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import drain as handing_on
 from glance_geo.replication.replicas import eviction, leases
-from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -92,7 +92,7 @@ def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(sites):
     assert drained.safe and by in ('rennes', 'nantes')
     for site in sites:
         wait(lambda s=site: membership.retired(s.records.get('site', 'paris')))
-    wait(lambda: 'paris' not in target.agent.syncs.members())
+    wait(lambda: 'paris' not in target.agent.peer_table.members())
     with pytest.raises(errors.SiteRetired, match='was retired at site'):
         drain.leave(agent, ignore_progress)
     paris.stop()
@@ -206,7 +206,9 @@ def test_a_drain_waits_while_disconnected_and_resumes(sites):
     for site in (rennes, nantes):
         site.serving.stop()
     wait(
-        lambda: not any(sync.reachable for sync in paris.agent.syncs.values())
+        lambda: (
+            not any(sync.peer.reachable for sync in paris.agent.syncs.values())
+        )
     )
     manifest = paris.create(DATA)
     result = drain.drain(Commands(paris), ignore_progress, False)

@@ -349,7 +349,9 @@ def test_p8_every_active_image_stays_readable(tmp_path, authority, rng, seed):
     rng.shuffle(operations)
     try:
         wait(
-            lambda: all(len(n.agent.syncs.members()) == 3 for n in cloud.nodes)
+            lambda: all(
+                len(n.agent.peer_table.members()) == 3 for n in cloud.nodes
+            )
         )
         for policy in (*POLICIES[:2], rng.choice(POLICIES[2:])):
             cloud.create(policy)

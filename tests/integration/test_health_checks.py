@@ -65,7 +65,7 @@ def systemd(tmp_path):
 def test_p3_a_disconnected_site_stays_in_its_load_balancer(site):
     assert checked(site.agent.status) == (200, 'ready', [])
     for sync in site.agent.syncs.values():
-        sync.reachable = False
+        sync.peer.reachable = False
     assert checked(site.agent.status) == (
         200,
         'degraded',
@@ -75,9 +75,9 @@ def test_p3_a_disconnected_site_stays_in_its_load_balancer(site):
 
 def test_an_untried_site_matters_only_if_it_is_a_gossip_peer(site):
     sync = site.agent.syncs['rennes']
-    sync.reachable, sync.is_gossip_peer = None, True
+    sync.peer.reachable, sync.peer.is_gossip_peer = None, True
     assert checked(site.agent.status)[1] == 'degraded'
-    sync.is_gossip_peer = False
+    sync.peer.is_gossip_peer = False
     assert checked(site.agent.status)[1] == 'ready'
 
 

@@ -17,11 +17,10 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
 from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.cluster import invitations, retirement
+from glance_geo.replication.cluster import invitations, membership, retirement
 from glance_geo.replication.pki import ca, tokens
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 
@@ -115,7 +114,11 @@ def rennes(tmp_path, authority, paris):
 
 def reaches(site, *names):
     return lambda: (
-        {name for name, sync in site.agent.syncs.items() if sync.reachable}
+        {
+            name
+            for name, sync in site.agent.syncs.items()
+            if sync.peer.reachable
+        }
         == {*names}
     )
 

@@ -14,9 +14,8 @@ import pytest
 from glance_geo.core import errors, health
 from glance_geo.replication.api import peer_server
 from glance_geo.replication.cluster import liveness
-from glance_geo.replication.cluster.liveness import LivenessState
+from glance_geo.replication.cluster.peers import LivenessState, Peer
 from glance_geo.replication.rpc.http_client import format_date
-from glance_geo.replication.sync.peer_sync import PeerSync
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, wait
 
@@ -132,7 +131,7 @@ def test_p9_a_site_that_calls_in_is_not_down(make):
         rennes=['paris', unreachable_site('nantes')],
         nantes=['paris'],
     )
-    wait(lambda: paris.agent.syncs.has_sent_request('nantes'))
+    wait(lambda: paris.agent.peer_table['nantes'].has_sent_request)
     for _ in range(3):
         wait(lambda: states(paris)['nantes'] == (LivenessState.SUSPECT, None))
         assert states(paris)['rennes'] == (LivenessState.ALIVE, None)
@@ -189,11 +188,11 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
         ]
         before = threading.active_count()
         paris, rennes = make(paris=['rennes', *others], rennes=['paris'])
-        wait(lambda: paris.agent.syncs['rennes'].reachable)
+        wait(lambda: paris.agent.peer_table['rennes'].reachable)
         with monkeypatch.context() as counted:
             tried = []
             counted.setattr(
-                PeerSync, 'schedule_probe', lambda sync: tried.append(sync)
+                Peer, 'schedule_probe', lambda peer: tried.append(peer)
             )
             request = {'sites': [f's{number}' for number in range(64)]}
             for _ in range(10):
@@ -233,7 +232,7 @@ def test_p9_a_clock_skew_of_a_year_is_reported(cut, monkeypatch):
 
 def test_p9_a_clock_that_jumps_changes_nothing(make, monkeypatch):
     paris, rennes = make(paris=['rennes'], rennes=['paris'])
-    wait(lambda: paris.agent.syncs['rennes'].reachable)
+    wait(lambda: paris.agent.peer_table['rennes'].reachable)
     now = time.time
     for jump in (-365 * 24 * 3600, 365 * 24 * 3600):
         monkeypatch.setattr(time, 'time', lambda jump=jump: now() + jump)

@@ -11,9 +11,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.sync import anti_entropy, bootstrap, membership
+from glance_geo.replication.sync import anti_entropy, bootstrap
 from tests.support import audits, manual_sync
 from tests.support.agents import Site, wait
 from tests.support.damage import damage
@@ -168,7 +168,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_rejected(sites):
     sync_sites(sites, 'paris', 'rennes')
     collect_tombstones(sites, 'paris', 'rennes')
     assert paris.get('image', 'i') is None
-    assert sites['paris'].agent.syncs.members() == ['paris', 'rennes']
+    assert sites['paris'].agent.peer_table.members() == ['paris', 'rennes']
     # The retired site returns: it gets instructions, and no site pulls from
     # it.
     with pytest.raises(errors.SiteRetired, match='admit nantes.*bootstrap'):
@@ -200,7 +200,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_rejected(sites):
     assert nantes.get('image', 'alone') is None
     assert sync(sites, 'nantes', 'paris') == 0
     sync(sites, 'paris', 'nantes')
-    assert 'nantes' in sites['paris'].agent.syncs.members()
+    assert 'nantes' in sites['paris'].agent.peer_table.members()
 
 
 def test_expired_tasks_are_purged_like_deleted_ones(sites):

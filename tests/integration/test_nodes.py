@@ -10,8 +10,8 @@ from glance.db.sqlalchemy import models
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import nodes
+from glance_geo.replication.cluster.membership import nodes_of
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.sync.membership import nodes_of
 from tests.support import agents, cockroach, metadata_backends
 from tests.support.agents import IMAGE
 from tests.support.migrations import command

@@ -631,7 +631,7 @@ def test_p9_a_failed_pull_is_retried_after_a_relevant_change(
         )
         nantes.agent.sync_service.written()
     elif news == 'a site':
-        rennes.agent.syncs['nantes'].reachable = False
+        rennes.agent.peer_table['nantes'].reachable = False
     else:
         paris.records.update('image', IMAGE, lambda present: {'name': 'y'})
         paris.agent.sync_service.written()
@@ -647,7 +647,7 @@ def test_a_site_that_is_cut_off_is_not_asked_for_each_image(sites):
     rennes.agent.transfers.check_sources(image_info, manifest)
     paris.serving.stop()
     paris.serving = None
-    wait(lambda: rennes.agent.syncs['paris'].reachable is False)
+    wait(lambda: rennes.agent.peer_table['paris'].reachable is False)
     with pytest.raises(errors.ImageDataUnavailable, match='paris') as caught:
         rennes.agent.transfers.check_sources(image_info, manifest)
     assert caught.value.plain == 'site paris is unreachable'

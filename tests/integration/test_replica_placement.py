@@ -8,8 +8,8 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,

@@ -12,9 +12,9 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.lookup import live_reports
 from glance_geo.db import api
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc.local_client import LocalAgent, retired_path
-from glance_geo.replication.sync import bootstrap, membership
+from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
 from tests.support.agents import wait
 from tests.support.callers import ADMIN

@@ -16,9 +16,9 @@ from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.operations import nodes
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import fill, remote_progress, watcher
 from glance_geo.replication.rpc import http_client
-from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -232,7 +232,7 @@ def test_p3_another_site_reaches_whichever_node_is_left(make):
     reachability = set()
 
     def came():
-        reachability.add(rennes.agent.syncs['paris'].reachable)
+        reachability.add(rennes.agent.peer_table['paris'].reachable)
         return rennes.records.get('task', 'x')
 
     wait(came, 60)

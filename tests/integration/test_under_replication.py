@@ -11,9 +11,9 @@ from geolab import uploads
 from glance_geo.cmd import images
 from glance_geo.core import health
 from glance_geo.operations import images as operations
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.placement import health as placement_health
-from glance_geo.replication.sync import membership
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.packs import flip_data
@@ -40,7 +40,7 @@ def start(tmp_path, authority, monkeypatch):
         publisher.zone = zones.get(site.name, 'eu')
         free = 1 << 60 if site.name in zones else 1 << 40
         publisher.free = lambda: free
-        site.agent.sync_service.dead_sites.dead_after = 0
+        site.agent.peer_table.dead_after = 0
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
@@ -59,7 +59,7 @@ def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
     sites = start()
     paris = sites[0]
     for site in sites:
-        site.agent.sync_service.dead_sites.dead_after = DEAD_AFTER_SECONDS
+        site.agent.peer_table.dead_after = DEAD_AFTER_SECONDS
         # On a busy machine, a transfer takes longer than the timeout.
         site.agent.storage.health._exclude_site = lambda image, site: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
@@ -99,7 +99,7 @@ def test_p8_a_chosen_site_that_never_downloads_is_excluded(start):
     wait(lambda: 'lyon: waiting' in under_replication_reason(paris))
     entry = under_replicated(paris)['oldest'][IMAGE]
     assert (entry['healthy_replicas'], entry['required_replicas']) == (1, 2)
-    paris.agent.sync_service.dead_sites.dead_after = DEAD_AFTER_SECONDS
+    paris.agent.peer_table.dead_after = DEAD_AFTER_SECONDS
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
     wait(lambda: not under_replicated(paris)['images'])

@@ -33,11 +33,10 @@ from glance_geo.core.records.record import NO_SITE, REMOVED
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.sync import (
     anti_entropy,
     bootstrap,
-    membership,
     stability_rounds,
     tombstone_gc,
 )

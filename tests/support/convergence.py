@@ -10,8 +10,9 @@ import uuid
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.db.backends import open_backend
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import anti_entropy, membership
+from glance_geo.replication.sync import anti_entropy
 from tests.support import audits
 
 

@@ -74,7 +74,7 @@ def collect_tombstones(sites, *names):
 
         tombstone_gc.collect(
             sites[name].records,
-            agent.syncs.members(),
+            agent.peer_table.members(),
             0,
             agent.sync_service.tombstones,
         )

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Readmit a retired site."""
 
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 from tests.support import manual_sync
 
 sites = manual_sync.sites  # a fixture

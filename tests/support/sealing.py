@@ -6,7 +6,8 @@ import copy
 from glance_geo.core.records import vectors
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import membership, stability_rounds
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.sync import stability_rounds
 from tests.property.sync import Peer, pull
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')

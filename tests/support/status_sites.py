@@ -31,7 +31,7 @@ class WatchedSite(agents.Site):
         self.url = f'http://127.0.0.1:{self.port}/'
         self.connect([_Peer(name) for name in others])
         for sync in self.agent.syncs.values():
-            sync.reachable = True
+            sync.peer.reachable = True
         self._page = self.agent.monitor.page('127.0.0.1')
         self._count = 0
         self._writers = {}
@@ -140,9 +140,11 @@ def among_500(folder, authority, rng):
         fields = {'site': {'name': name, 'zone': _ZONES[zone]}}
         site.records.update('site', name, lambda _, its=fields: its)
         sync = site.agent.syncs[name]
-        sync.is_gossip_peer = number % 71 == 7
-        sync.reachable = (sync.is_gossip_peer or number % 5 > 0) or None
-        sync.estimate = (
+        sync.peer.is_gossip_peer = number % 71 == 7
+        sync.peer.reachable = (
+            sync.peer.is_gossip_peer or number % 5 > 0
+        ) or None
+        sync.peer.estimated_rtt = (
             (12, 35, 25, 45, 130, 8)[zone] * rng.uniform(0.5, 2) / 1000
         )
     down = site.agent.syncs['edge-007']

@@ -14,9 +14,9 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
-from glance_geo.replication.cluster.leader_tasks import leader_only
+from glance_geo.replication.cluster.leader import leader_only
 from glance_geo.replication.replicas.source_finder import SourceFinder
-from glance_geo.replication.sync.peer_sync import PeerSync
+from tests.support.peers import peer_table
 
 # Positions on a line, in milliseconds. The last site was never reached.
 PLACES = {f's{n}': 10 * n for n in range(1, 10)}
@@ -45,14 +45,13 @@ def log():
 
 
 @pytest.fixture
-def syncs(log):
-    peer_syncs = {}
+def peers(log):
+    table = peer_table('paris', log, PLACES)
     for name, place in PLACES.items():
-        rtt = None if name == UNMEASURED else (place + 2) / 1000
-        peer = mock.Mock(site=name, rtt=rtt, rate=None, is_unresponsive=False)
-        peer_syncs[name] = PeerSync(log, peer, 10.0, mock.Mock(), mock.Mock())
-        peer_syncs[name].is_gossip_peer = name < 's5'
-    return peer_syncs
+        if name != UNMEASURED:
+            table[name].client.rtt = (place + 2) / 1000
+        table[name].is_gossip_peer = name < 's5'
+    return table
 
 
 @pytest.fixture
@@ -67,31 +66,31 @@ def position(log):
     return distances.position(log.get('site', 'paris'))
 
 
-def test_p9_distance_of_an_unreached_site_is_estimated(log, syncs, due):
-    estimator = Distances('paris', log, syncs)
+def test_p9_distance_of_an_unreached_site_is_estimated(log, peers, due):
+    estimator = Distances('paris', log, peers)
     estimator.estimate()
     estimator.estimate()
-    far = syncs[UNMEASURED]
-    assert far.peer.rtt is None
-    assert far.distance == far.estimate == pytest.approx(0.092, rel=0.1)
+    far = peers[UNMEASURED]
+    assert far.client.rtt is None
+    assert far.distance == far.estimated_rtt == pytest.approx(0.092, rel=0.1)
     assert far.status()['rtt_ms'] is None
     assert far.status()['estimated_rtt_ms'] == pytest.approx(92, rel=0.1)
-    assert syncs['s1'].distance == 0.012  # as measured
+    assert peers['s1'].distance == 0.012  # as measured
     # An accurate position is not written again.
     vector = log.replication.vector()
     estimator.estimate()
     assert log.replication.vector() == vector
 
 
-def test_p9_nearest_source_is_tried_first(log, syncs):
-    for name, sync in syncs.items():
-        sync.peer.rtt = None
-        sync.estimate = math.dist([PLACES[name]], [0]) / 1000
-    syncs['s1'].estimate, syncs['s2'].peer.rtt = None, 0.035
+def test_p9_nearest_source_is_tried_first(log, peers):
+    for name, peer in peers.items():
+        peer.client.rtt = None
+        peer.estimated_rtt = math.dist([PLACES[name]], [0]) / 1000
+    peers['s1'].estimated_rtt, peers['s2'].client.rtt = None, 0.035
     nodes = mock.Mock()
     nodes.same_site.return_value = {}
     nodes.for_site = lambda peer: {f'{peer.site}/{peer.site}': peer}
-    finder = SourceFinder('paris/paris', log, syncs, nodes)
+    finder = SourceFinder('paris/paris', log, peers, nodes)
     image_info = mock.Mock(image='x', home='s4')
     finder._read_reports = lambda *_: {}
     order = [peer.site for peer in finder.order(image_info, b'')]
@@ -100,17 +99,17 @@ def test_p9_nearest_source_is_tried_first(log, syncs):
     assert order[:5] == ['s4', 's1', 's3', 's2', 's5']
 
 
-def test_full_mesh_publishes_no_position(log, syncs, due):
-    for sync in syncs.values():
-        sync.is_gossip_peer = True
-    Distances('paris', log, syncs).estimate()
+def test_full_mesh_publishes_no_position(log, peers, due):
+    for peer in peers.values():
+        peer.is_gossip_peer = True
+    Distances('paris', log, peers).estimate()
     assert position(log) is None
 
 
-def test_only_the_leader_publishes_the_position(log, syncs, due):
-    Distances('paris', leader_only(log, lambda: False), syncs).estimate()
+def test_only_the_leader_publishes_the_position(log, peers, due):
+    Distances('paris', leader_only(log, lambda: False), peers).estimate()
     assert position(log) is None
-    Distances('paris', leader_only(log, lambda: True), syncs).estimate()
+    Distances('paris', leader_only(log, lambda: True), peers).estimate()
     assert position(log) is not None
 
 

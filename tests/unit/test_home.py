@@ -7,7 +7,7 @@ from glance.common.exception import InvalidImageStatusTransition as Refused
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.calls.image_home import BINDING_STATUSES
-from glance_geo.replication.sync import home
+from glance_geo.replication.placement import home
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, merge_all
 from tests.support.locations import FILE, create, location

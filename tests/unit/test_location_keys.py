@@ -19,8 +19,7 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import site_keys
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership, site_keys
 from tests.support.commands import run
 
 IMAGE = '11111111-2222-3333-4444-555555555555'

@@ -132,7 +132,7 @@ def test_p9_next_coordinator_probes_the_home():
     for site in names[1:]:
         placer = world.decider(site)
         # In a large cloud, a site gossips with only a few peers.
-        home = placer._syncs['paris']
+        home = placer._peers['paris']
         home.is_gossip_peer, home.reachable = False, None
         home.schedule_probe = lambda site=site: probed.append(site)
         assert not world.follow(placer)
@@ -140,8 +140,8 @@ def test_p9_next_coordinator_probes_the_home():
     assert world.follow(world.decider(successor, {'paris'})) == 1
     # Once a decision exists, no probe is needed.
     placer = world.decider(successor)
-    placer._syncs['paris'].is_gossip_peer = False
-    placer._syncs['paris'].schedule_probe = lambda: probed.append('again')
+    placer._peers['paris'].is_gossip_peer = False
+    placer._peers['paris'].schedule_probe = lambda: probed.append('again')
     assert not world.follow(placer)
     assert probed == [successor]
 

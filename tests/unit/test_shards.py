@@ -18,9 +18,9 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.handoff import ImageHandoff
 from glance_geo.replication.replicas import shards
-from glance_geo.replication.sync import membership
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shard_interleavings as orders
 from tests.unit.test_eviction_interleavings import IMAGE, MANIFEST

@@ -12,7 +12,7 @@ from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.glance_sql import row_fields
-from glance_geo.replication.sync import home
+from glance_geo.replication.placement import home
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, merge_all
 from tests.support.locations import FILE, GEO, create, location, urls

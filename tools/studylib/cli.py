@@ -12,7 +12,7 @@ from typing import Any
 from geolab.processes import LabError
 
 from glance_geo.core import errors
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 from studylib.evaluation import cli as evaluation
 from studylib.history import cli as history
 

@@ -174,7 +174,7 @@ def run(
         progress('audits')
         audited = audits(cloud)
         partners = statistics.fmean(
-            sum(sync.is_gossip_peer for sync in site.syncs.values())
+            sum(sync.peer.is_gossip_peer for sync in site.syncs.values())
             for site in cloud.sites.values()
         )
     # Half of an audit's bytes go each way, and each site is audited as often

@@ -15,19 +15,22 @@ from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.replication.api.peer_server import PeerServer
-from glance_geo.replication.cluster import admission, leader_tasks, site_keys
+from glance_geo.replication.cluster import admission, site_keys
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.leader import (
     NodeHeartbeat,
     SingleNodeRegistry,
+    leader_only,
     own_nodes,
     with_node_failover,
 )
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.sync import leader_tasks
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
@@ -132,22 +135,29 @@ class Node:
         attested = Attestations(site, self._check)
         signer = SimulatedSigner(site)
         attested.signer = lambda: signer
-        self.syncs = PeerSyncs(
+        runtime = clock.runtime(self.process)
+        self.peers = PeerTable(
+            runtime.clock,
             site,
             self.records,
             peers,
+            intervals.silence,
+            intervals.sync,
+        )
+        self.syncs = PeerSyncs(
+            self.records,
+            self.peers,
             intervals,
             changed=self._came,
-            reached=lambda: None,
             worker=pool.worker,
             is_leader=self.presence.is_leader,
             attested=attested,
         )
-        led = leader_tasks.leader_only(self.records, self._look)
+        led = leader_only(self.records, self._look)
         self._work = leader_tasks.LeaderTasks(
             site,
             led,
-            self.syncs,
+            self.peers,
             SiteRecordPublisher(
                 site,
                 name,
@@ -191,11 +201,11 @@ class Node:
         self.presence.join()
         self._server._sent_vectors.remember(vector)
         for site, sync in self.syncs.items():
-            sync.peer.rtt = 2 * self._network.latency(self.site, site)
+            sync.peer.client.rtt = 2 * self._network.latency(self.site, site)
         self.syncs._choose()
         for site, sync in self.syncs.items():
-            if sync.is_gossip_peer and site in agreed.informed:
-                sync.peer._peer_vector.vector = vector
+            if sync.peer.is_gossip_peer and site in agreed.informed:
+                sync.peer.client._peer_vector.vector = vector
                 sync.maintenance._agreed = agreed
 
     def read_records(self) -> None:

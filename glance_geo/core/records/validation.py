@@ -8,8 +8,9 @@ Only ``check_record`` also checks which site wrote a field. Fields of newer
 releases are accepted unchanged.
 """
 
+import contextlib
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import errors
@@ -212,6 +213,52 @@ def check_revocation(site_record: Record, now_us: int) -> None:
             f'{ahead // _AHEAD_US} days in the future: check the clocks of '
             'this site and of the site that ran the retirement'
         )
+
+
+def check_received(incoming: Record, now_us: int) -> None:
+    """Check that a record from another site is valid.
+
+    In particular, a site record must not revoke certificates more than a day
+    into the future.
+
+    :param now_us: current time in microseconds since 1970
+    :raises RecordInvalid: the record fails validation
+    """
+    check_record(incoming)
+    check_revocation(incoming, now_us)
+
+
+@contextlib.contextmanager
+def requested_record(
+    encoded: bytes, key: str, now_us: int
+) -> Iterator[Record]:
+    """Decode and validate the single record that was requested from a peer.
+
+    The caller merges the record inside the ``with`` block, so that the peer is
+    also blamed if the record store rejects the record.
+
+    :param key: the key that the record must have
+    :param now_us: current time in microseconds since 1970
+    :raises PeerMisbehaved: the record is unreadable, invalid or has another
+        key
+    """
+    try:
+        record = codec.decode(encoded)
+        if record.key != key:
+            raise errors.RecordInvalid(
+                f"the received record's key is not the requested key {key}"
+            )
+        check_received(record, now_us)
+        yield record
+    except (
+        errors.RecordCorrupt,
+        errors.RecordTooNew,
+        errors.RecordInvalid,
+    ) as error:
+        raise errors.PeerMisbehaved(
+            "the peer's response is not a valid copy of the requested "
+            f'record: {error}'
+        ) from error
 
 
 def _check_field(incoming: Record, name: str, siblings: Siblings) -> None:

@@ -30,23 +30,18 @@ from glance_geo.core.user_messages import shorten
 from glance_geo.replication.api import messages
 from glance_geo.replication.api.chunk_handlers import ChunkHandlers
 from glance_geo.replication.api.throttled_response import ResponseThrottle
-from glance_geo.replication.cluster import invitations, liveness
+from glance_geo.replication.cluster import invitations, liveness, membership
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.placement import drain
+from glance_geo.replication.placement import drain, home
 from glance_geo.replication.replicas import leases, remote_progress, shards
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.http_client import DATE_HEADER, format_date
 from glance_geo.replication.rpc.limits import RejectionCounters
 from glance_geo.replication.rpc.vector_cache import SentVectorCache
 from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
-from glance_geo.replication.sync import (
-    anti_entropy,
-    home,
-    membership,
-    merkle_ranges,
-)
+from glance_geo.replication.sync import anti_entropy, merkle_ranges
 from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.transfer.seeding_logs import SeedingLogs

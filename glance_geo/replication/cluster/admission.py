@@ -27,11 +27,11 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import Address
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.membership import Nodes
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.limits import host_key
-from glance_geo.replication.sync import membership
-from glance_geo.replication.sync.membership import Nodes
 
 # How long the site records are cached. The shorter time applies when an
 # untrusted site connects, because it may just have been admitted.

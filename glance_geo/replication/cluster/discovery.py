@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 from glance_geo.core.topology import Address
 from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync.gossip import PeerSyncs
 
 LOG = logging.getLogger(__name__)
 
@@ -71,7 +71,7 @@ class Discovery:
     retired or untrusted ones.
 
     :param admission: provides the trusted sites and their addresses
-    :param syncs: the peers; the initially configured ones are never changed
+    :param peers: the peers; the initially configured ones are never changed
     :param connect: creates the client for a site and address
     :param interval: seconds between record exchanges with a peer
     """
@@ -80,14 +80,14 @@ class Discovery:
         self,
         site: str,
         admission: Admission,
-        syncs: PeerSyncs,
+        peers: PeerTable,
         connect: Connect,
         interval: float,
     ):
-        self._fixed = {site, *syncs}
+        self._fixed = {site, *peers}
         self._callers: dict[str, _Called] = {}
         self._admission = admission
-        self._syncs = syncs
+        self._peers = peers
         self._connect = connect
         self._discovered: dict[str, Address] = {}
         self._interval = min(_POLL_SECONDS, 3 * interval)
@@ -170,10 +170,10 @@ class Discovery:
                 site,
                 self._discovered.pop(site),
             )
-            self._syncs.remove(site)
+            self._peers.remove(site)
         new = [site for site in selected if site not in self._discovered]
         free_slots = _UNTRIED - sum(
-            self._syncs[site].reachable is None for site in self._discovered
+            self._peers[site].reachable is None for site in self._discovered
         )
         for site in new[: max(0, free_slots)]:
             LOG.info(
@@ -183,14 +183,9 @@ class Discovery:
                 trusted[site],
             )
             self._discovered[site] = selected[site]
-            self._syncs.add(self._connect(site, selected[site]))
-            # Pull once even if it is not a gossip peer. The result frees the
-            # slot for the next site, and measures the round-trip time for peer
-            # selection.
-            self._syncs[site].pull_soon()
+            self._peers.add(self._connect(site, selected[site]))
         if removed or new:
             self._admission.expect(
-                (sync.peer.site, sync.peer.host)
-                for sync in self._syncs.values()
+                (peer.site, peer.client.host) for peer in self._peers.values()
             )
         return len(new) <= max(0, free_slots)

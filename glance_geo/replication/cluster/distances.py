@@ -16,7 +16,7 @@ from glance_geo.core.coordinates import Position, RTTSample
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.sync.peer_sync import PeerSync
+from glance_geo.replication.cluster.peers import PeerTable
 
 FIELD = 'position'
 # Interval between checks of this site's coordinates. It doubles up to 21
@@ -48,18 +48,15 @@ class Distances:
     :param site: name of this site
     :param records: record store that applies updates only while this node is
         its site's leader
-    :param syncs: the replication state of each peer site, whose ``estimate``
-        attribute receives the result
+    :param peers: the peers, whose ``estimated_rtt`` receives the result
     :ivar is_planned: returns True if placement needs the distances between
         other sites
     """
 
-    def __init__(
-        self, site: str, records: SiteRecords, syncs: Mapping[str, PeerSync]
-    ):
+    def __init__(self, site: str, records: SiteRecords, peers: PeerTable):
         self._site = site
         self._records = records
-        self._syncs = syncs
+        self._peers = peers
         self.is_planned: Callable[[], bool] = lambda: False
         self._pause = _FIRST_SECONDS
         self._jitter = random.random() * _JITTER_SECONDS
@@ -83,28 +80,28 @@ class Distances:
             self._checked_turn = self._turn()
             self._publish(positions)
         local = positions.get(self._site)
-        for site, sync in self._syncs.items():
+        for site, peer in self._peers.items():
             remote = positions.get(site)
-            sync.estimate = (
+            peer.estimated_rtt = (
                 None
                 if local is None or remote is None
                 else coordinates.distance(local, remote)
             )
 
     def _publish(self, positions: Mapping[str, Position]) -> None:
-        syncs = self._syncs.items()
+        peers = self._peers.items()
         if self._records.replication.stale_reason:
             return
         if not self.is_planned() and all(
-            sync.is_gossip_peer for _, sync in syncs
+            peer.is_gossip_peer for _, peer in peers
         ):
             return  # in a full mesh, every link is measured
         improved = coordinates.improve_position(
             positions.get(self._site),
             [
-                RTTSample(sync.peer.rtt, positions[site])
-                for site, sync in syncs
-                if sync.peer.rtt and site in positions
+                RTTSample(peer.client.rtt, positions[site])
+                for site, peer in peers
+                if peer.client.rtt and site in positions
             ],
             self._site,
         )

@@ -8,14 +8,17 @@ end up with a record that names itself. A site that has started a new
 incarnation therefore also asks a peer for the record.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+import time
+from collections.abc import Iterator
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records import validation
 from glance_geo.core.topology import Address, NodeName, incarnation_order
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync import ingest, membership
 
 
 class DuplicateSiteDetector:
@@ -23,17 +26,20 @@ class DuplicateSiteDetector:
     metadata backend.
 
     :param connect: creates the client for a site and address
-    :ivar answering: returns the peers that responded to their last request
     """
 
     def __init__(
-        self, records: SiteRecords, site: str, node: NodeName, connect: Connect
+        self,
+        records: SiteRecords,
+        peers: PeerTable,
+        node: NodeName,
+        connect: Connect,
     ):
         self._records = records
-        self._site = site
+        self._site = peers.site
+        self._peers = peers
         self._node = node
         self._connect = connect
-        self.answering: Callable[[], Iterable[PeerClient]] = tuple
 
     def check(self, own: Address | None) -> None:
         """Check that no other agent runs under this site's name.
@@ -76,8 +82,8 @@ class DuplicateSiteDetector:
             or incarnation_order(self._records.replication.incarnation) == 1
         ):
             return
-        peer = next(iter(self.answering()), None)
-        reported = None if peer is None else self._nodes_at(peer)
+        peer = next(iter(self._peers.responsive()), None)
+        reported = None if peer is None else self._nodes_at(peer.client)
         for name, address in (reported or {}).items():
             # The peer may report an address that leads to this node, so the
             # responder must confirm the address itself.
@@ -109,7 +115,9 @@ class DuplicateSiteDetector:
         except errors.GeoError:
             return None
         try:
-            record = ingest.read_one(answer, f'site/{self._site}')
+            with validation.requested_record(
+                answer, f'site/{self._site}', time.time_ns() // 1000
+            ) as record:
+                return membership.nodes_of(record, self._site)
         except errors.PeerMisbehaved:
             return {}
-        return membership.nodes_of(record, self._site)

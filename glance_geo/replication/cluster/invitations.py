@@ -14,10 +14,9 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.replication.cluster import admission
+from glance_geo.replication.cluster import admission, membership
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.sync import membership
 
 CALL = '/v1/join'
 """Request path at which an invited site fetches its keys."""

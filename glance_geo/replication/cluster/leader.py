@@ -7,9 +7,12 @@ The leader runs the tasks that a site needs only once.
 
 import functools
 from collections.abc import Callable, Mapping
+from typing import Any, cast
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records.record import Record
 from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
@@ -179,3 +182,71 @@ def check_certificate(
             f'own certificate with "glance-geo site init {own.site} --node '
             f'{node.partition("/")[2]}"'
         )
+
+
+class LeaderOnlyRecords:
+    """Record store wrapper that skips updates unless this node is the site's
+    leader.
+
+    Leadership is checked between reading and writing a record. If another
+    node, such as a new leader, changes the record in between, the backend
+    rejects the write and the check is repeated. A paused former leader
+    therefore never overwrites newer changes. A backend without conditional
+    writes keeps both versions, which are then merged.
+    """
+
+    def __init__(self, records: SiteRecords, is_leader: Callable[[], bool]):
+        self._records = records
+        self._is_leader = is_leader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._records, name)
+
+    def update(
+        self,
+        kind: str,
+        id: str,
+        change: Callable[[Any], Mapping[str, Any] | None],
+        **more: Any,
+    ) -> Any:
+        """Create or change a record, but only if this node is its site's
+        leader.
+
+        The update is an atomic read-modify-write. On any other node, nothing
+        is written.
+
+        :param kind: the record type, such as ``site`` or ``image``
+        :param change: receives the current record, or None, and returns the
+            field changes, or None to write nothing
+        :param more: further options, passed to the wrapped record store
+        :returns: the resulting record, or None if it does not exist
+        """
+        return self._records.update(
+            kind,
+            id,
+            lambda present: change(present) if self._is_leader() else None,
+            **more,
+        )
+
+    def compact_tombstone(self, record: Record, token: Any) -> bool:
+        """Shrink a tombstone to save space, if this node is its site's leader.
+
+        The tombstone is replaced by a compact marker that only stops the
+        deleted record from reappearing.
+
+        :param token: version token with which the tombstone was read, used to
+            detect a concurrent change
+        :returns: True if the tombstone was replaced
+        """
+        return self._is_leader() and self._records.gc.compact_tombstone(
+            record, token
+        )
+
+
+def leader_only(
+    records: SiteRecords, is_leader: Callable[[], bool]
+) -> SiteRecords:
+    """Wrap a record store so that updates apply only while ``is_leader()``
+    returns True.
+    """
+    return cast(SiteRecords, LeaderOnlyRecords(records, is_leader))

@@ -7,19 +7,22 @@ broken link is not mistaken for a failed site. Monitoring all sites would not
 scale to hundreds, so the remaining sites are probed only on demand.
 """
 
-import enum
+import collections
 import math
-import time
-from collections.abc import Collection, Mapping
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.records import fields
+from glance_geo.replication.cluster.peers import (
+    LivenessState,
+    Peer,
+    PeerTable,
+    SiteLiveness,
+)
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync.gossip import PeerSyncs
-from glance_geo.replication.sync.peer_sync import PeerSync
 
 CALL = '/v1/reach'
 # A site contacted within the first period is not probed again. A site that
@@ -43,94 +46,33 @@ _ASKED_MAXIMUM = 64
 _PROXY_PROBE_SECONDS = 5.0
 
 
-class LivenessState(enum.StrEnum):
-    """Liveness of a remote site.
-
-    An unresponsive site is SUSPECT rather than DOWN if it still sends requests
-    to this site, if another site reaches it, or if no other site could be
-    asked.
-    """
-
-    ALIVE = 'alive'
-    SUSPECT = 'suspect'
-    DOWN = 'down'
-
-
-class SiteLiveness(NamedTuple):
-    """The liveness of a remote site.
-
-    :ivar reached_by: another site that can reach it although this site cannot,
-        or None
-    """
-
-    state: LivenessState
-    reached_by: str | None = None
-
-
 class LivenessMonitor:
     """Determines which peers are alive, by direct probes and by asking other
     peers.
 
-    :param syncs: the per-site synchronizers, which send the direct probes
-    :ivar worker: periodically asks other peers about unreachable sites
+    :ivar task: periodically asks other peers about unreachable sites
     """
 
-    def __init__(self, syncs: PeerSyncs):
-        self._syncs = syncs
-        # Result of the indirect probes for each unreachable site.
-        self._confirmed: dict[str, SiteLiveness] = {}
+    def __init__(self, runtime: Runtime, peers: PeerTable):
+        self._runtime = runtime
+        self._clock = runtime.clock
+        self._peers = peers
         self._confirm_due = self._proxy_probe_due = -math.inf
         self._pause = _CONFIRM_SECONDS
         self.worker = Worker('probes', self._run)
 
     def _run(self) -> float:
-        unreachable = [
-            site
-            for site, sync in self._syncs.items()
-            if sync.reachable is False and not sync.retired
-        ]
-        now = time.monotonic()
-        if self._confirmed.keys() != {*unreachable}:
+        unreachable = {peer.site for peer in self._peers.unreachable()}
+        now = self._clock.monotonic()
+        if unreachable != {
+            site for site, peer in self._peers.items() if peer.indirect_result
+        }:
             self._confirm_due, self._pause = now, _WATCH_SECONDS
         if now >= self._confirm_due:
             self._confirm(unreachable)
             self._confirm_due = now + self._pause
             self._pause = min(2 * self._pause, _CONFIRM_SECONDS)
         return _WATCH_SECONDS
-
-    def status(self, sync: PeerSync) -> dict[str, Any]:
-        """Return a peer's cached liveness for the agent's status report.
-
-        :returns: ``state`` (``alive``, ``suspect`` or ``down``) and
-            ``reached_by`` (another site that reaches the peer although this
-            site cannot, or None). Both are None before the first contact.
-        """
-        liveness = None
-        if sync.reachable:
-            liveness = SiteLiveness(LivenessState.ALIVE)
-        elif sync.reachable is False:
-            liveness = self._unreachable_state(sync.peer.site)
-        return {
-            'state': None if liveness is None else liveness.state.value,
-            'reached_by': None if liveness is None else liveness.reached_by,
-        }
-
-    def reached_by(self, sync: PeerSync) -> str | None:
-        """Return another site that is known to reach an unreachable peer, or
-        None.
-        """
-        return self._unreachable_state(sync.peer.site).reached_by
-
-    def _unreachable_state(self, site: str) -> SiteLiveness:
-        liveness = self._confirmed.get(
-            site, SiteLiveness(LivenessState.SUSPECT)
-        )
-        if (
-            liveness.state is LivenessState.DOWN
-            and self._syncs.has_sent_request(site)
-        ):
-            return SiteLiveness(LivenessState.SUSPECT)
-        return liveness
 
     # -- probing ----------------------------------------------------------
     def refresh(self) -> dict[str, SiteLiveness]:
@@ -139,72 +81,61 @@ class LivenessMonitor:
 
         Blocks for several seconds if a peer does not respond.
         """
-        syncs = {
-            site: sync
-            for site, sync in self._syncs.items()
-            if not sync.retired
+        peers = [peer for peer in self._peers.values() if not peer.retired]
+        probed = self._probe_directly(peers)
+        unreachable = {
+            peer.site
+            for peer in peers
+            if not (
+                self._answers(peer) if peer.site in probed else peer.reachable
+            )
         }
-        tried = self._try(syncs)
-        unreachable = sorted(
-            site
-            for site, sync in syncs.items()
-            if not (_answers(sync) if site in tried else sync.reachable)
-        )
         self._confirm(unreachable)
         return {
-            site: self._unreachable_state(site)
-            if site in unreachable
+            peer.site: peer.indirect_liveness()
+            if peer.site in unreachable
             else SiteLiveness(LivenessState.ALIVE)
-            for site in syncs
+            for peer in peers
         }
 
-    @staticmethod
-    def _try(syncs: Mapping[str, PeerSync]) -> set[str]:
+    def _answers(self, peer: Peer) -> bool:
+        """Return True if a peer has responded recently."""
+        return bool(peer.reachable) and (
+            self._clock.monotonic() - peer.answered < _RECENT_SECONDS
+        )
+
+    def _probe_directly(self, peers: Iterable[Peer]) -> set[str]:
         """Probe the peers that were not just contacted, wait for the results,
         and return the probed sites.
         """
-        fresh = time.monotonic() - _FRESH_SECONDS
-        left = [site for site, sync in syncs.items() if sync.tried < fresh]
+        began = self._clock.monotonic()
+        fresh = began - _FRESH_SECONDS
+        left = collections.deque(peer for peer in peers if peer.tried < fresh)
         # Scale the deadline with the number of sites to probe.
-        deadline = time.monotonic() + _WAIT_SECONDS * math.ceil(
+        deadline = began + _WAIT_SECONDS * math.ceil(
             len(left) / (4 * _AT_ONCE)
         )
-        tried = set[str]()
-        waiting: list[str] = []
-        while (left or waiting) and time.monotonic() < deadline:
-            for site in left[: _AT_ONCE - len(waiting)]:
-                syncs[site].schedule_probe()
-                waiting.append(site)
-                tried.add(site)
-            left = [site for site in left if site not in tried]
-            time.sleep(_POLL_SECONDS)
-            waiting = [site for site in waiting if syncs[site].tried < fresh]
-        return tried
+        probed = set[str]()
+        waiting: list[Peer] = []
+        while (left or waiting) and self._clock.monotonic() < deadline:
+            while left and len(waiting) < _AT_ONCE:
+                peer = left.popleft()
+                peer.schedule_probe()
+                waiting.append(peer)
+                probed.add(peer.site)
+            self._clock.sleep(_POLL_SECONDS)
+            waiting = [peer for peer in waiting if peer.tried < fresh]
+        return probed
 
     def _confirm(self, unreachable: Collection[str]) -> None:
         """Update the state of unreachable sites by asking other peers."""
-        others = self._probe_indirectly(unreachable) if unreachable else {}
-        results = {}
-        for site in unreachable:
-            reaches = {
-                other: bool(reached[site])
-                for other, reached in others.items()
-                if site in reached
-            }
-            by = next(
-                (other for other, can_reach in reaches.items() if can_reach),
-                None,
+        reports = self._probe_indirectly(unreachable) if unreachable else {}
+        for site, peer in self._peers.items():
+            peer.indirect_result = (
+                _evaluate(site, reports, peer.indirect_result)
+                if site in unreachable
+                else None
             )
-            if by is not None:
-                results[site] = SiteLiveness(LivenessState.SUSPECT, by)
-            elif reaches:
-                results[site] = SiteLiveness(LivenessState.DOWN)
-            else:
-                results[site] = SiteLiveness(LivenessState.SUSPECT)
-                if others:
-                    # No peer had information, so keep the previous state.
-                    results[site] = self._confirmed.get(site, results[site])
-        self._confirmed = results
 
     def _probe_indirectly(
         self, unreachable: Collection[str]
@@ -214,19 +145,22 @@ class LivenessMonitor:
         """
         peers = sorted(
             (
-                sync.peer
-                for site, sync in self._syncs.items()
-                if sync.reachable and site not in unreachable
+                peer.client
+                for site, peer in self._peers.items()
+                if peer.reachable and site not in unreachable
             ),
-            key=lambda peer: peer.rtt or math.inf,
+            key=lambda client: client.rtt or math.inf,
         )
         # Ask both near and far peers, because the near ones may be on this
         # side of a partition. Rotate them, because no peer knows all sites.
         # Also ask the peers that reached a site last time, so that its state
         # does not flap.
         step = -(-len(peers) // _WITNESSES) or 1
-        turn = int(time.monotonic() / _WATCH_SECONDS) % step
-        reached_by = {result.reached_by for result in self._confirmed.values()}
+        turn = int(self._clock.monotonic() / _WATCH_SECONDS) % step
+        reached_by = {
+            peer.indirect_liveness().reached_by
+            for peer in self._peers.values()
+        }
         before = [peer for peer in peers if peer.site in reached_by]
         peers = [
             *peers[turn::step],
@@ -244,13 +178,12 @@ class LivenessMonitor:
             except errors.GeoError:
                 return None  # this peer may be down as well
 
-        with ThreadPoolExecutor(_WITNESSES) as pool:
-            responses = zip(peers, pool.map(ask, peers), strict=True)
-            return {
-                peer.site: result
-                for peer, result in responses
-                if isinstance(result, dict)
-            }
+        responses = self._runtime.map('probe', ask, peers, _WITNESSES)
+        return {
+            peer.site: response
+            for peer, response in zip(peers, responses, strict=True)
+            if isinstance(response, dict)
+        }
 
     # -- request handling -------------------------------------------------
     def handle_probe(self, document: Mapping[str, Any]) -> dict[str, Any]:
@@ -274,14 +207,14 @@ class LivenessMonitor:
             )
         reached, unknown = {}, []
         for site in sites:
-            sync = self._syncs.get(site)
-            if sync is None or sync.retired:
+            peer = self._peers.get(site)
+            if peer is None or peer.retired:
                 continue
-            if sync.reachable is False or _answers(sync):
-                reached[site] = bool(sync.reachable)
+            if peer.reachable is False or self._answers(peer):
+                reached[site] = bool(peer.reachable)
             else:
-                unknown.append(sync)
-        now = time.monotonic()
+                unknown.append(peer)
+        now = self._clock.monotonic()
         if unknown and now >= self._proxy_probe_due:
             self._proxy_probe_due = now + _PROXY_PROBE_SECONDS
             # Probe now, so that a repeated request gets a result.
@@ -289,8 +222,22 @@ class LivenessMonitor:
         return {'reached': reached}
 
 
-def _answers(sync: PeerSync) -> bool:
-    """Return True if a peer has responded recently."""
-    return bool(sync.reachable) and (
-        time.monotonic() - sync.answered < _RECENT_SECONDS
-    )
+def _evaluate(
+    site: str,
+    reports: Mapping[str, Mapping[str, Any]],
+    previous: SiteLiveness | None,
+) -> SiteLiveness:
+    """Decide whether an unreachable site is suspect or down.
+
+    :param reports: for each peer that responded, which sites it reaches
+    :param previous: the result of the previous indirect probe, if any
+    """
+    witnesses = [peer for peer, reached in reports.items() if site in reached]
+    for witness in witnesses:
+        if reports[witness][site]:
+            return SiteLiveness(LivenessState.SUSPECT, witness)
+    if witnesses:
+        return SiteLiveness(LivenessState.DOWN)
+    if reports and previous is not None:
+        return previous  # no peer had information
+    return SiteLiveness(LivenessState.SUSPECT)

@@ -11,7 +11,6 @@ from glance_geo.core.interfaces.nodes import Node, SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication import status
-from glance_geo.replication.cluster import leader_tasks
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.duplicate_identity import (
     DuplicateSiteDetector,
@@ -20,13 +19,14 @@ from glance_geo.replication.cluster.leader import (
     NodeHeartbeat,
     SingleNodeRegistry,
     check_certificate,
+    leader_only,
     own_nodes,
     with_node_failover,
 )
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.node_clients import Connect, NodeClients
-from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 
 
@@ -36,7 +36,7 @@ class PeerDirectory:
 
     :param site: name of this site
     :param node: name of this node
-    :param peers: clients for the sites in the ``peers`` option
+    :ivar peers: the other sites; initially those in the ``peers`` option
     :param address: returns this node's advertised address, or None
     :param connect: creates clients for other agents; None disables discovery
     :param shared: the site's node registry; None for a single-node site
@@ -57,20 +57,25 @@ class PeerDirectory:
         site: str,
         node: str,
         records: SiteRecords,
-        peers: Sequence[PeerClient],
+        peers: PeerTable,
         address: Callable[[], Address | None],
         connect: Connect | None,
         shared: SiteNodes | None,
         changed: Callable[[], None],
     ):
         self.site, self.node = site, NodeName(node)
-        named = [peer.site for peer in peers]
+        self.peers = peers
+        named = list(peers)
         self.admission = Admission(records, site, named)
-        self.admission.expect((peer.site, peer.host) for peer in peers)
-        for peer in peers:
-            peer.others = functools.partial(self.admission.reached, peer.site)
+        self.admission.expect(
+            (peer.site, peer.client.host) for peer in peers.values()
+        )
+        for peer in peers.values():
+            peer.client.others = functools.partial(
+                self.admission.reached, peer.site
+            )
         self.duplicate_detector = (
-            DuplicateSiteDetector(records, site, self.node, connect)
+            DuplicateSiteDetector(records, peers, self.node, connect)
             if shared is None and connect is not None
             else None
         )
@@ -94,9 +99,7 @@ class PeerDirectory:
             self.admission.nodes_of,
             self.connect,
         )
-        self.leader_records = leader_tasks.leader_only(
-            records, self.heartbeat.is_leader
-        )
+        self.leader_records = leader_only(records, self.heartbeat.is_leader)
         self.publisher = SiteRecordPublisher(
             site,
             node,

@@ -22,7 +22,7 @@ from glance_geo.core.replicas.lookup import (
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import pruned_key
 from glance_geo.core.user_messages import shorten
-from glance_geo.replication.sync.membership import nodes_at, retired
+from glance_geo.replication.cluster.membership import nodes_at, retired
 
 # Maximum number of images listed in an error message.
 _NAMED = 20

@@ -14,7 +14,7 @@ from typing import Any
 
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 FIELD = 'location_keys'
 

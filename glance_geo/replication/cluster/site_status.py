@@ -15,8 +15,7 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.replication.cluster import admission
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import admission, membership
 
 
 def release() -> str | None:

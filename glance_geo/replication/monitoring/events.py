@@ -12,9 +12,9 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts
 from glance_geo.core.replicas.model import Replica
+from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync.peer_sync import PeerSync
 
 MAX_EVENTS = 5000
 """Number of events that an agent retains."""
@@ -37,15 +37,13 @@ class Event(NamedTuple):
 class Events(ImageController):
     """Records recent image, replica and link events in memory. Thread-safe.
 
-    :param syncs: maps each peer site to the state of its metadata sync
+    :param peers: the other sites, with their reachability
     :param is_live: returns False while a starting agent replays existing
         records, which must not produce events
     """
 
-    def __init__(
-        self, syncs: Mapping[str, PeerSync], is_live: Callable[[], bool]
-    ):
-        self._syncs = syncs
+    def __init__(self, peers: Mapping[str, Peer], is_live: Callable[[], bool]):
+        self._peers = peers
         self._is_live = is_live
         self._lock = threading.Lock()
         self._events = collections.deque[Event]()
@@ -89,11 +87,11 @@ class Events(ImageController):
         return [('Checking which sites are reachable', self._check_links)]
 
     def _check_links(self) -> None:
-        for site, sync in list(self._syncs.items()):
-            if sync.reachable is False and site not in self._unreachable:
+        for site, peer in list(self._peers.items()):
+            if peer.reachable is False and site not in self._unreachable:
                 self._unreachable.add(site)
                 self._add('site.unreachable', None, site)
-            elif sync.reachable and site in self._unreachable:
+            elif peer.reachable and site in self._unreachable:
                 self._unreachable.discard(site)
                 self._add('site.reachable', None, site)
 

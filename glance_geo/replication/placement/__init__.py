@@ -10,4 +10,5 @@
 - ``orphans``: clears placement records of images that do not exist
 - ``drain``, ``handoff``, ``drain_progress``: copy a site's only replicas to
   other sites before the site is switched off
+- ``home``: transfers the right to upload an image's data
 """

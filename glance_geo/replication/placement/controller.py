@@ -35,13 +35,12 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.replication.cluster import distances
+from glance_geo.replication.cluster import distances, membership
 from glance_geo.replication.placement.exclusions import ExclusionList
 from glance_geo.replication.placement.planner_input import PlannerInput
 from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -78,7 +77,7 @@ class PlacementController(ImageController):
     def __init__(self, coordinator: Coordinator):
         self._coordinator = coordinator
         self._records = coordinator.records
-        self._syncs = coordinator.syncs
+        self._peers = coordinator.peers
         self._lock = threading.Lock()
         # Image ID -> home site, for images that need or needed a replica set.
         self._homes: dict[str, str | None] = {}
@@ -252,15 +251,15 @@ class PlacementController(ImageController):
             home
             for image, home in due.items()
             if home
-            and home in self._syncs
+            and home in self._peers
             and image not in self._decided
             and self._coordinator.coordinates(
                 image, None, sites - {home}, unreachable
             )
         }
         for home in late:
-            if not self._syncs[home].is_gossip_peer:
-                self._syncs[home].schedule_probe()
+            if not self._peers[home].is_gossip_peer:
+                self._peers[home].schedule_probe()
 
     def _plan(
         self, images: Iterable[ImageInfo], sites: Mapping[str, Record]
@@ -427,8 +426,8 @@ class PlacementController(ImageController):
             site: distances.position(record) for site, record in sites.items()
         }
         local_rtts = {
-            site: sync.distance or _UNKNOWN_SECONDS
-            for site, sync in self._syncs.items()
+            site: peer.distance or _UNKNOWN_SECONDS
+            for site, peer in self._peers.items()
         }
         local_rtts[self._coordinator.site] = 0.0
 

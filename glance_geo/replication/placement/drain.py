@@ -34,7 +34,8 @@ from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.stats import RateMeter
-from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.placement.drain_progress import DrainProgress
 from glance_geo.replication.placement.handoff import (
     HandoffBlocked,
@@ -47,8 +48,6 @@ from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.work_queue import backoff_delay
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync import membership
-from glance_geo.replication.sync.gossip import PeerSyncs
 
 LOG = logging.getLogger(__name__)
 
@@ -82,7 +81,7 @@ class DrainController:
     A background worker runs while the site is marked as draining, and reports
     when all image data and metadata are safe elsewhere.
 
-    :param syncs: metadata synchronization with each peer site
+    :param peers: the other sites, with their reachability
     :param nodes: clients for the individual nodes of multi-node sites
     :param on_write: called after this object has changed records
     :param on_retired: called after another site has retired this site
@@ -94,7 +93,7 @@ class DrainController:
         site: str,
         records: SiteRecords,
         store: ChunkCounts,
-        syncs: PeerSyncs,
+        peers: PeerTable,
         nodes: NodeClients,
         evictor: Evictor,
         on_write: Callable[[], None],
@@ -103,7 +102,7 @@ class DrainController:
         self._site = site
         self._records = records
         self._store = store
-        self._syncs = syncs
+        self._peers = peers
         self._nodes = nodes
         self._on_write = on_write
         self._on_retired = on_retired
@@ -111,7 +110,7 @@ class DrainController:
             site,
             records,
             store,
-            syncs,
+            peers,
             on_write,
             evictor.shards.acquire_leases,
         )
@@ -175,8 +174,8 @@ class DrainController:
         """
         local_vector = self._records.replication.vector()
         causes = []
-        for sync in self._handoff.nearest_targets():
-            peer = sync.peer
+        for target in self._handoff.nearest_targets():
+            peer = target.client
             try:
                 # already retired
                 with contextlib.suppress(errors.SiteRetired):
@@ -349,15 +348,15 @@ class DrainController:
         """Hand off the images in batches and record the result in
         ``state``.
         """
-        members = {*self._syncs.members()}
+        members = {*self._peers.members()}
         self._handoff.leaving = {
             record.id for record in sites if membership.leaving(record)
         }
         staying = members - {self._site, *self._handoff.leaving}
-        for sync in self._syncs.values():
+        for peer in self._peers.values():
             # A node that does not lead its site may never have called a peer.
-            if sync.reachable is None:
-                sync.schedule_probe()
+            if peer.reachable is None:
+                peer.schedule_probe()
         nodes = membership.nodes_at(
             record for record in sites if record.id in members
         )
@@ -424,9 +423,9 @@ class DrainController:
     def _reachable_nodes(self) -> dict[NodeName, PeerClient]:
         """Return the nodes of reachable, non-draining sites, nearest first."""
         return {
-            node: peer
-            for sync in self._handoff.nearest_targets()
-            for node, peer in self._nodes.for_site(sync.peer).items()
+            node: client
+            for peer in self._handoff.nearest_targets()
+            for node, client in self._nodes.for_site(peer.client).items()
         }
 
     def _read_reports(
@@ -481,17 +480,17 @@ class DrainController:
     def _find_synced_site(self) -> str | None:
         """Return a nearby site that has applied all local writes, or None."""
         local_vector = self._records.replication.vector()
-        for sync in self._handoff.nearest_targets()[:_SITES_QUERIED]:
+        for peer in self._handoff.nearest_targets()[:_SITES_QUERIED]:
             if self._records.replicates:
-                return sync.peer.site
+                return peer.site
             try:
                 peer_vector = validation.parse_vector(
-                    sync.peer.digest({}).get('vector')
+                    peer.client.digest({}).get('vector')
                 )
             except errors.GeoError:
                 continue
             if not retirement.incarnations_with_missing_writes(
                 self._site, local_vector, peer_vector
             ):
-                return sync.peer.site
+                return peer.site
         return None

@@ -29,10 +29,10 @@ from glance_geo.core.records.resolution import (
     resolved_values,
 )
 from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.replication.cluster.peers import Peer
+from glance_geo.replication.placement import home
 from glance_geo.replication.replicas.leases import LeaseRequest
 from glance_geo.replication.replicas.shards import read_shard_set
-from glance_geo.replication.sync import home
-from glance_geo.replication.sync.peer_sync import PeerSync
 
 LOG = logging.getLogger(__name__)
 
@@ -57,7 +57,7 @@ class HandoffPending(Exception):
 class ImageHandoff:
     """Moves images to other sites before this site is switched off.
 
-    :param syncs: site name -> metadata synchronization with that site
+    :param peers: the other sites, with their reachability
     :param on_write: called after this object has changed records
     :param request_shard_leases: for an image whose chunks are split across
         sites, asks each of those sites to commit to keeping its share; raises
@@ -71,14 +71,14 @@ class ImageHandoff:
         site: str,
         records: SiteRecords,
         store: ChunkCounts,
-        syncs: Mapping[str, PeerSync],
+        peers: Mapping[str, Peer],
         on_write: Callable[[], None],
         request_shard_leases: Callable[[ImageInfo, bytes, ReplicaSet], object],
     ):
         self._site = site
         self._records = records
         self._store = store
-        self._syncs = syncs
+        self._peers = peers
         self._on_write = on_write
         self._request_shard_leases = request_shard_leases
         # (Image ID, manifest) -> the replica set whose shards are all leased.
@@ -95,16 +95,16 @@ class ImageHandoff:
         """
         self._leased.clear()
 
-    def nearest_targets(self) -> list[PeerSync]:
+    def nearest_targets(self) -> list[Peer]:
         """Return the reachable sites that are not draining, nearest first."""
         leaving = self.leaving
         return sorted(
             (
-                sync
-                for site, sync in self._syncs.items()
-                if sync.reachable and not sync.retired and site not in leaving
+                peer
+                for site, peer in self._peers.items()
+                if peer.reachable and not peer.retired and site not in leaving
             ),
-            key=lambda sync: (sync.distance or math.inf, sync.peer.site),
+            key=lambda peer: (peer.distance or math.inf, peer.site),
         )
 
     def hand_off(
@@ -267,7 +267,7 @@ class ImageHandoff:
         if not targets:
             raise HandoffPending(_NO_REACHABLE_SITE)
         home.hand_over(
-            self._records, self._site, image_info.image, targets[0].peer.site
+            self._records, self._site, image_info.image, targets[0].site
         )
         self._on_write()
 
@@ -290,7 +290,7 @@ class ImageHandoff:
         )
         required = placement.required_at(members)
         full = self._full_sites(image_info.image, others, required)
-        near = [sync.peer.site for sync in self.nearest_targets()]
+        near = [peer.site for peer in self.nearest_targets()]
         if receiving := sorted((required - full).intersection(near)):
             raise HandoffPending(
                 f'being replicated to site {", ".join(receiving)}'

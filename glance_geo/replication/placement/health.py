@@ -22,7 +22,8 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.placement import policy
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas.model import Replica
-from glance_geo.replication.cluster.dead_sites import DeadSiteDetector
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.placement.under_replication import (
     Nodes,
     UnderReplication,
@@ -31,7 +32,6 @@ from glance_geo.replication.placement.under_replication import (
 from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 
@@ -68,13 +68,13 @@ class ReplicaHealthMonitor(ImageController):
     def __init__(
         self,
         coordinator: Coordinator,
-        detector: DeadSiteDetector,
+        peers: PeerTable,
         on_dead_sites_changed: Callable[[Collection[str]], None],
         exclude_site: Callable[[str, str], None],
     ):
         self._coordinator = coordinator
         self._records = coordinator.records
-        self._detector = detector
+        self._peers = peers
         self._on_dead_sites_changed = on_dead_sites_changed
         self._exclude_site = exclude_site
         # Image ID -> home site, for images that need replicas at several
@@ -131,7 +131,7 @@ class ReplicaHealthMonitor(ImageController):
         placement. Safe to call repeatedly.
         """
         nodes = self._nodes()
-        dead_sites = self._detector.refresh(nodes.keys())
+        dead_sites = self._peers.update_downtimes(nodes.keys())
         # Compare nodes too: a node can leave while its site remains.
         sites = (
             frozenset(itertools.chain.from_iterable(nodes.values())),
@@ -230,7 +230,7 @@ class ReplicaHealthMonitor(ImageController):
         self._idle = {
             site: self._idle.get(site, (now, now)) for site in missing_by_site
         }
-        timeout = self._detector.dead_after
+        timeout = self._peers.dead_after
         for site, images in missing_by_site.items():
             idle, unfinished = (now - since for since in self._idle[site])
             if not timeout or (
@@ -264,7 +264,7 @@ class ReplicaHealthMonitor(ImageController):
             self._records,
             image_info,
             self._nodes(),
-            self._detector.known(),
+            self._peers.dead_sites(),
             _now(),
         )
         return None if shortfall is None else shortfall.text()

@@ -15,10 +15,10 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import replica_set
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from glance_geo.core.placement.planner import PlannerImage
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas import lookup
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 
 class PlannerInput:

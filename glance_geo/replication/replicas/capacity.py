@@ -14,7 +14,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.capacity import Capacity, stored_size
 from glance_geo.core.replicas.lookup import read_reports
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 # Interval between estimates of reclaimable space. The evictable bytes change
 # only with garbage collection, and counting dead bytes scans all packs.

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Mapping
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import replica_set
 from glance_geo.core.records.record import Record
-from glance_geo.replication.sync import membership
-from glance_geo.replication.sync.peer_sync import PeerSync
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.peers import Peer
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,14 +26,14 @@ class Coordinator:
     :ivar site: name of the local site
     :ivar records: the record store, wrapped so that only the site's leader
         node can write
-    :ivar syncs: site name -> metadata synchronization with that site
+    :ivar peers: the other sites, with their reachability
     :ivar is_leader: returns True if this node is its site's leader
     :ivar on_write: called after this node has changed records
     """
 
     site: str
     records: SiteRecords
-    syncs: Mapping[str, PeerSync]
+    peers: Mapping[str, Peer]
     is_leader: Callable[[], bool]
     on_write: Callable[[], None]
 
@@ -60,8 +60,8 @@ class Coordinator:
         """
         return {
             site
-            for site, sync in self.syncs.items()
-            if site in sites and sync.reachable is False
+            for site, peer in self.peers.items()
+            if site in sites and peer.reachable is False
         }
 
     def coordinates(

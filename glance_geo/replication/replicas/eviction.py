@@ -33,6 +33,7 @@ from glance_geo.core.images.image_info import (
 from glance_geo.core.interfaces.chunks import LocalChunks, StoredReplica
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.shards import (
     ShardManager,
     check_replica_count,
@@ -44,7 +45,6 @@ from glance_geo.replication.replicas.verifier import (
     wait_for_verification,
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)

@@ -22,8 +22,8 @@ from glance_geo.core.replicas import report_compaction
 from glance_geo.core.replicas.lookup import report_from_page
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import incarnation_site
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.runtime.clock import Clock
-from glance_geo.replication.sync import membership
 
 # A page has several kilobytes and each write reaches all sites. So it is
 # rewritten only once this many reports have finished, or weekly. With 100

@@ -20,11 +20,11 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
 from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas.model import Replica
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)

@@ -30,6 +30,7 @@ from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.topology import NodeName
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.release import has_only_deletion_marker
 from glance_geo.replication.replicas.reporter import ReplicaReporter
@@ -37,7 +38,6 @@ from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.work_queue import WorkQueue
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.sync import membership
 
 LOG = logging.getLogger(__name__)
 

@@ -22,12 +22,12 @@ from glance_geo.core.replicas.model import (
     ReplicaState,
     decode_reports,
 )
+from glance_geo.replication.cluster.membership import NODES_MAXIMUM
+from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync.membership import NODES_MAXIMUM
-from glance_geo.replication.sync.peer_sync import PeerSync
 
 CALL = '/v1/progress'
 # Time to wait for responses. Later ones are shown in the next poll.
@@ -63,7 +63,7 @@ class ClusterProgress:
     Thread-safe.
 
     :param local_progress: the progress at this node
-    :param syncs: site name -> metadata synchronization, for reachability
+    :param peers: the other sites, with their reachability
     :param nodes: clients for the other nodes of this site
     :ivar missing: returns a description of an image's missing replicas, or
         None
@@ -74,13 +74,13 @@ class ClusterProgress:
         site: str,
         records: RecordReader,
         local_progress: LocalProgress,
-        syncs: Mapping[str, PeerSync],
+        peers: Mapping[str, Peer],
         nodes: NodeClients,
     ):
         self._site = site
         self._records = records
         self._local_progress = local_progress
-        self._syncs = syncs
+        self._peers = peers
         self._nodes = nodes
         self.missing: Callable[[str], str | None] = lambda image: None
         self._lock = threading.Lock()
@@ -110,13 +110,13 @@ class ClusterProgress:
         image = request['image']
         unreachable = {
             site
-            for site, sync in list(self._syncs.items())
-            if sync.reachable is False
+            for site, peer in list(self._peers.items())
+            if peer.reachable is False
         }
         peers = {
-            site: self._syncs[site].peer
+            site: self._peers[site].client
             for site in self._fetching(image)
-            if site in self._syncs and site not in unreachable
+            if site in self._peers and site not in unreachable
         }
         return {
             'reports': _encode_reports(
@@ -181,7 +181,7 @@ class ClusterProgress:
         for replica in replica_status.list_replicas(
             self._records,
             read_image_info(record),
-            replica_status.members(self._records, self._syncs),
+            replica_status.members(self._records, self._peers),
         ):
             progress = replica.progress
             if replica.site != self._site and (

@@ -15,7 +15,7 @@ from glance_geo.core.replicas import lookup, progress
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.replicas.progress import Progress
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.sync import membership
+from glance_geo.replication.cluster import membership
 
 
 @dataclasses.dataclass(frozen=True)

@@ -14,9 +14,9 @@ from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync.peer_sync import PeerSync
 
 # Cache time of a ranking. Reading hundreds of peers' reports takes 50 ms.
 _SECONDS = 2.0
@@ -48,7 +48,7 @@ class SourceFinder:
     calls.
 
     :param node: name of this node
-    :param syncs: site name -> metadata synchronization, for reachability
+    :param peers: the other sites, with their reachability
     :param nodes: clients for the individual nodes of multi-node sites
     :ivar is_full: returns True if the link to a site is saturated
     """
@@ -57,12 +57,12 @@ class SourceFinder:
         self,
         node: NodeName,
         records: RecordReader,
-        syncs: Mapping[str, PeerSync],
+        peers: Mapping[str, Peer],
         nodes: NodeClients,
     ):
         self._node = node
         self._records = records
-        self._syncs = syncs
+        self._peers = peers
         self._nodes = nodes
         self.is_full: Callable[[str], bool] = lambda site: False
         self._last: tuple[tuple[str, bytes], float, dict[NodeName, int]] = (
@@ -81,14 +81,14 @@ class SourceFinder:
                 peer.is_unresponsive,
                 peer.is_unresponsive,
             )
-        for sync in list(self._syncs.values()):
-            for name, peer in self._nodes.for_site(sync.peer).items():
-                if peer is sync.peer:
-                    is_suspect = sync.is_unresponsive
-                    is_down = sync.reachable is False
+        for remote in list(self._peers.values()):
+            for name, peer in self._nodes.for_site(remote.client).items():
+                if peer is remote.client:
+                    is_suspect = remote.is_unresponsive
+                    is_down = remote.reachable is False
                 else:
                     is_suspect = is_down = peer.is_unresponsive
-                distance = peer.rtt or sync.distance or 0.0
+                distance = peer.rtt or remote.distance or 0.0
                 yield _Node(name, peer, distance, False, is_suspect, is_down)
 
     def _read_reports(

@@ -212,3 +212,27 @@ class PeriodicTask:
                 self._schedule(self._debounce)
             elif delay is not None:
                 self._schedule(delay)
+
+
+class Signal:
+    """An event that wakes the tasks of components in higher layers.
+
+    A signal carries no data. A woken task reads the current state, so the
+    emitter never runs another component's logic.
+    """
+
+    def __init__(self) -> None:
+        self._subscribers: list[Callable[[], object]] = []
+
+    def subscribe(self, wake: Callable[[], object]) -> None:
+        """Call a function whenever the signal is emitted.
+
+        :param wake: only wakes a task or enqueues keys, such as
+            ``PeriodicTask.wake``; it runs in the emitter's thread
+        """
+        self._subscribers.append(wake)
+
+    def emit(self) -> None:
+        """Wake all subscribers, and return at once."""
+        for wake in self._subscribers:
+            wake()

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replication of metadata records between sites.
 
-- ``membership``: the sites whose records are replicated
 - ``gossip``, ``peer_sync``, ``notifications``: with which peers to sync, and
   when
 - ``pull``, ``paging``, ``ingest``: fetching, validating and merging records
@@ -13,7 +12,7 @@
   differences
 - ``index_check``: consistency of the local search index
 - ``bootstrap``: initializing a site from another site
-- ``home``: transferring the right to upload an image's data
+- ``leader_tasks``: the periodic work of a site's leader node
 - ``stability_rounds``: finding the writes that every site has applied
 - ``tombstone_gc``, ``record_compaction``: metadata garbage collection
 """

@@ -22,14 +22,10 @@ from glance_geo.core import errors, overlay, progress_context
 from glance_geo.core.failure_detector import GRACE_SECONDS
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.cluster.peers import Peer, PeerTable
 from glance_geo.replication.runtime.worker import Worker, WorkerFactory
 from glance_geo.replication.runtime.worker_pool import WorkerPool
-from glance_geo.replication.sync import (
-    claim_verification,
-    membership,
-    notifications,
-)
+from glance_geo.replication.sync import claim_verification, notifications
 from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
@@ -41,9 +37,6 @@ _DRAW_SECONDS = 600.0
 # notifications, and favours paths with few hops over paths with short links.
 # Changes found without a notification wait twice as long.
 _BATCH_SECONDS = 0.2
-# Sites that pulled within this many sync intervals receive change
-# notifications.
-_ASKED_INTERVALS = 3.0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -70,7 +63,6 @@ class PeerSyncs(Mapping[str, PeerSync]):
     Iteration uses a snapshot, so peers can be added and removed concurrently.
 
     :param changed: called when a peer delivered new records
-    :param reached: called when a peer becomes reachable
     :param worker: creates all workers; by default, exchanges use a thread pool
         and peer selection has its own thread, so that hanging peers cannot
         block it
@@ -83,27 +75,24 @@ class PeerSyncs(Mapping[str, PeerSync]):
 
     def __init__(
         self,
-        site: str,
         records: SiteRecords,
-        peers: Sequence[PeerClient],
+        peers: PeerTable,
         intervals: Intervals,
         changed: Callable[[], None],
-        reached: Callable[[], None],
         worker: WorkerFactory | None = None,
         is_leader: Callable[[], bool] = lambda: True,
         digests: DigestCache | None = None,
         attested: Attestations | None = None,
     ):
-        self._attested = attested or Attestations(site)
+        self._attested = attested or Attestations(peers.site)
         self._is_leader = is_leader
         self._digests = digests
-        self._site = site
+        self._site = peers.site
+        self._peers = peers
         self._records = records
         self._changed = changed
-        self._reached = reached
         self._intervals = intervals
         self._interval = intervals.sync
-        self._pulled_at: dict[str, float] = {}
         self._drawn = 0
         self._distances: dict[str, float | None] = {}
         # The inputs and the result of the last gossip peer selection.
@@ -116,30 +105,31 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._passing = self._exchanging('news', self._pass_on)
         self._choosing = (worker or Worker)('partners', self._choose)
         self._lock = threading.Lock()
-        self._runs = False
         # Copy-on-write: replaced, never modified.
-        self._syncs = {peer.site: self._sync_with(peer) for peer in peers}
+        self._syncs = {
+            site: self._sync_with(peer) for site, peer in peers.items()
+        }
+        peers.changed.subscribe(self._choosing.wake)
 
-    def _sync_with(self, peer: PeerClient) -> PeerSync:
+    def _sync_with(self, peer: Peer) -> PeerSync:
         return PeerSync(
             self._records,
             peer,
             self._intervals.sync,
             PeerMaintenance(
                 self._records,
-                peer,
+                peer.client,
                 self._intervals.tombstones,
                 self._intervals.audit,
                 self.ask,
                 self._digests,
             ),
             self._news,
-            self._reached,
+            self._peers.recovered.emit,
             self._exchanging,
             self._pending_pulls,
             self._is_leader,
             self._attested,
-            self._intervals.silence,
         )
 
     def __getitem__(self, site: str) -> PeerSync:
@@ -161,58 +151,55 @@ class PeerSyncs(Mapping[str, PeerSync]):
         # Select the gossip peers first, to avoid contacting hundreds of sites
         # at startup.
         self._choose()
+        for sync in self.values():
+            sync.start()
         self._choosing.start()
-        with self._lock:
-            self._runs = True
-            for sync in self.values():
-                sync.start()
 
     def stop(self) -> None:
-        self._choosing.stop(0)
+        self._choosing.stop()
         self._passing.stop(0)
-        with self._lock:
-            self._runs = False
         for sync in self.values():
             sync.stop()
         self._pool.stop()
 
-    def add(self, peer: PeerClient) -> None:
-        """Add a site that is not a peer yet. It is synced regularly only if it
-        is selected as a gossip peer.
-        """
-        sync = self._sync_with(peer)
-        sync.is_gossip_peer = False
-        with self._lock:
-            self._syncs = {**self._syncs, peer.site: sync}
-            if self._runs:
-                sync.start()
-        self._choosing.wake()
-
-    def remove(self, site: str) -> None:
-        """Remove a peer, and abort the requests to it that are in progress."""
-        with self._lock:
-            rest = dict(self._syncs)
-            removed = rest.pop(site)
-            self._syncs = rest
-        removed.peer.close()
-        removed.stop()
-        self._choosing.wake()
+    def _follow_peer_table(self) -> None:
+        """Start to sync with added peers, and stop with removed ones."""
+        syncs = {}
+        added = []
+        for site, peer in self._peers.items():
+            sync = self._syncs.get(site)
+            if sync is None or sync.peer is not peer:
+                sync = self._sync_with(peer)
+                added.append(sync)
+            syncs[site] = sync
+        if not added and len(syncs) == len(self._syncs):
+            return
+        previous, self._syncs = self._syncs, syncs
+        for site, sync in previous.items():
+            if syncs.get(site) is not sync:
+                sync.worker.stop(0)
+        for sync in added:
+            sync.start()
+            # Pull once even if it is not a gossip peer. Discovery waits for
+            # the result, which also measures the round-trip time.
+            sync.pull_soon()
 
     @property
     def workers(self) -> Sequence[Worker]:
         return [
             self._choosing,
-            *(sync.worker for sync in self.values() if sync.is_gossip_peer),
+            *(
+                sync.worker
+                for sync in self.values()
+                if sync.peer.is_gossip_peer
+            ),
         ]
 
     # -- gossip peer selection --------------------------------------------
     def _choose(self) -> float:
         """Select the peers with which this node syncs regularly."""
-        unreachable = {
-            site
-            for site, sync in self.items()
-            if sync.reachable is False and not sync.retired
-        }
+        self._follow_peer_table()
+        unreachable = self._peers.unreachable()
         chosen: Collection[str] = ()
         if self._is_leader():
             draw = int(time.time() // _DRAW_SECONDS)
@@ -220,17 +207,19 @@ class PeerSyncs(Mapping[str, PeerSync]):
                 # Keep the distances fixed between draws, so that jitter does
                 # not change the selection.
                 self._distances = {
-                    site: sync.distance for site, sync in self.items()
+                    site: sync.peer.distance for site, sync in self.items()
                 }
                 self._drawn = draw
             down = {
-                site for site in unreachable if not self.has_sent_request(site)
+                peer.site for peer in unreachable if not peer.has_sent_request
             }
             chosen = self._gossip_peers(down, draw)
-        self._probe_one([site for site in unreachable if site not in chosen])
+        self._probe_one(
+            [peer for peer in unreachable if peer.site not in chosen]
+        )
         for site, sync in self.items():
-            if sync.is_gossip_peer != (site in chosen):
-                sync.is_gossip_peer = site in chosen
+            if sync.peer.is_gossip_peer != (site in chosen):
+                sync.peer.is_gossip_peer = site in chosen
                 sync.worker.wake()
         return self._interval
 
@@ -248,30 +237,21 @@ class PeerSyncs(Mapping[str, PeerSync]):
             self._chosen = inputs, selected
         return self._chosen[1]
 
-    def _probe_one(self, unreachable: Collection[str]) -> None:
+    def _probe_one(self, unreachable: Collection[Peer]) -> None:
         """Probe one of the unreachable sites that are not gossip peers, in
         rotation, to notice when it recovers.
         """
         if unreachable:
             turn = int(time.monotonic() / self._interval) % len(unreachable)
-            self._syncs[sorted(unreachable)[turn]].schedule_probe()
+            sorted(unreachable, key=lambda peer: peer.site)[
+                turn
+            ].schedule_probe()
 
     def choose_soon(self) -> None:
         """Schedule a new selection of gossip peers, for example after the
         site's leader changed.
         """
         self._choosing.wake()
-
-    def has_sent_request(self, site: str) -> bool:
-        """Return True if a site has recently pulled records from this site.
-
-        Such a request shows that the site is alive. It counts as recent for
-        three times the interval between periodic pulls.
-        """
-        return (
-            time.monotonic() - self._pulled_at.get(site, -math.inf)
-            < _ASKED_INTERVALS * self._interval
-        )
 
     def asked(self, site: str, vector: Context) -> None:
         """Note that a site has just pulled metadata records from this site.
@@ -281,16 +261,16 @@ class PeerSyncs(Mapping[str, PeerSync]):
 
         :param vector: the version vector that the site sent with its request
         """
-        self._pulled_at[site] = time.monotonic()
-        if site in self:
-            self[site].shown = vector
+        if (sync := self.get(site)) is not None:
+            sync.peer.record_request()
+            sync.shown = vector
 
     def _audience(self) -> Iterator[PeerSync]:
         """Yield the peers that receive change notifications: gossip peers, and
         sites that pulled recently.
         """
-        for site, sync in self.items():
-            if sync.is_gossip_peer or self.has_sent_request(site):
+        for sync in self.values():
+            if sync.peer.is_gossip_peer or sync.peer.has_sent_request:
                 yield sync
 
     # -- change notifications ---------------------------------------------
@@ -367,35 +347,6 @@ class PeerSyncs(Mapping[str, PeerSync]):
                 results[site] = {'error': str(error)}
         return results
 
-    # -- sites ------------------------------------------------------------
-    def sites(self) -> list[str]:
-        """Return the sorted names of all known sites, including this site and
-        retired sites.
-        """
-        return sorted(
-            {record.id for record in self._records.list('site')}
-            | {*self, self._site}
-        )
-
-    def members(self) -> list[str]:
-        """Return the sorted names of all member sites, that is, the known
-        sites that are not retired.
-
-        :raises RecordCorrupt, RecordTooNew: a site record is unreadable, so
-            the membership is unknown
-        """
-        return membership.members(self._records, {*self, self._site})
-
-    def answering(self) -> list[PeerClient]:
-        """Return the clients of the peers that responded to their last
-        request.
-        """
-        return [
-            sync.peer
-            for sync in self.values()
-            if sync.reachable and not sync.is_unresponsive
-        ]
-
     def ask(self, site: str) -> LatestWrite | None:
         """Ask a site for the sequence number of its latest metadata write.
 
@@ -404,7 +355,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
 
         :returns: None if the site is unknown, retired or unresponsive
         """
-        sync = self.get(site)
-        if sync is None or sync.retired or sync.is_unresponsive:
+        peer = self._peers.get(site)
+        if peer is None or peer.retired or peer.is_unresponsive:
             return None
-        return claim_verification.ask(sync.peer, self._attested)
+        return claim_verification.ask(peer.client, self._attested)

@@ -4,9 +4,8 @@
 A write counts as seen only after it has been received and stored.
 """
 
-import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
@@ -26,63 +25,6 @@ from glance_geo.core.topology import incarnation_site, pruned_key
 # later.
 _WAITING_BYTES = 64 * 1024 * 1024
 _MAX_UNSENT = 10_000
-
-
-def validate(record: Record) -> None:
-    """Check that a record received from a peer is valid.
-
-    In particular, a site record must not revoke certificates more than a day
-    into the future.
-
-    :raises RecordInvalid: the record fails validation
-    """
-    validation.check_record(record)
-    validation.check_revocation(record, time.time_ns() // 1000)
-
-
-def read_one(encoded: bytes, key: str) -> Record:
-    """Decode and validate the single record that was requested from a peer.
-
-    :param key: the key that the record must have
-    :raises PeerMisbehaved: the record is unreadable, invalid or has another
-        key
-    """
-    with _blame_peer():
-        record = codec.decode(encoded)
-        if record.key != key:
-            raise errors.RecordInvalid(
-                f"the received record's key is not the requested key {key}"
-            )
-        validate(record)
-    return record
-
-
-def take_one(records: SiteRecords, encoded: bytes, key: str) -> bool:
-    """Validate the single record that was requested from a peer, and merge it
-    into the local store.
-
-    :returns: True if the local record changed
-    :raises PeerMisbehaved: the record is unreadable, invalid or has another
-        key
-    """
-    with _blame_peer():
-        return records.merge(read_one(encoded, key))
-
-
-@contextlib.contextmanager
-def _blame_peer() -> Iterator[None]:
-    """Convert errors about unreadable or invalid records to PeerMisbehaved."""
-    try:
-        yield
-    except (
-        errors.RecordCorrupt,
-        errors.RecordTooNew,
-        errors.RecordInvalid,
-    ) as error:
-        raise errors.PeerMisbehaved(
-            "the peer's response is not a valid copy of the requested "
-            f'record: {error}'
-        ) from error
 
 
 class RecordIngester:
@@ -147,7 +89,7 @@ class RecordIngester:
                 self._lacks(decoded)
                 return
             record = decoded
-            validate(record)
+            validation.check_received(record, time.time_ns() // 1000)
             self._check(record.seen)
             if self._should_defer(record):
                 self._wait(frame, record)

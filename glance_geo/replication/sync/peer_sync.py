@@ -9,13 +9,13 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.failure_detector import GRACE_SECONDS, FailureDetector
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.runtime.worker import Worker, WorkerFactory
-from glance_geo.replication.sync import membership, notifications
+from glance_geo.replication.sync import notifications
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.pull import pull
@@ -24,8 +24,6 @@ LOG = logging.getLogger(__name__)
 
 # Retry interval for a peer that is down.
 _DOWN_SECONDS = 2.0
-# Errors caused by the peer or the link to it.
-_PEER_ERRORS = (errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved)
 
 
 class PeerSync:
@@ -39,24 +37,14 @@ class PeerSync:
     :param pending_pulls: the writes being pulled from any of this node's peers
     :param is_leader: returns True if this node is its site's leader
     :param attested: cache of the sites' signed write numbers, or None
-    :param grace: seconds without a response before the peer counts as
-        unreachable
-    :ivar is_gossip_peer: True for a gossip peer, which is also pulled from
-        periodically
-    :ivar estimate: round-trip time in seconds from network coordinates, or
-        None
     :ivar shown: the version vector that the peer sent with its last pull
     :ivar was_notified: True if a notification triggered the last pull
-    :ivar reachable: whether the peer is usable, or None before the first
-        attempt; timeouts within ``grace`` do not change it
-    :ivar tried: monotonic time at which the last exchange ended
-    :ivar answered: monotonic time of the last successful exchange
     """
 
     def __init__(
         self,
         records: SiteRecords,
-        peer: PeerClient,
+        peer: Peer,
         interval: float,
         maintenance: PeerMaintenance,
         changed: Callable[['PeerSync'], None],
@@ -65,19 +53,12 @@ class PeerSync:
         pending_pulls: notifications.PendingPulls | None = None,
         is_leader: Callable[[], bool] = lambda: True,
         attested: Attestations | None = None,
-        grace: float = GRACE_SECONDS,
     ):
         self._attested = attested
         self._is_leader = is_leader
-        self.is_gossip_peer = True
-        self.estimate: float | None = None
         self.peer = peer
         self.maintenance = maintenance
-        self.retired = False
-        self.reachable: bool | None = None
-        self.error: str | None = None
-        self.tried = self.answered = self._pulled = -math.inf
-        self._failure_detector = FailureDetector(grace)
+        self._pulled = -math.inf
         self.records_received = 0
         self.shown: Context | None = None
         self.was_notified = False
@@ -87,17 +68,17 @@ class PeerSync:
         self._reached = reached
         self._incidents = logs.Incidents(LOG)
         self._pull_due = self._notify_due = True
-        self._probe_due = False
         self._pending_pulls = pending_pulls or notifications.PendingPulls()
         # The writes that the peer last announced, or None if unspecified.
         self._news: Context | None = None
         self._due = 0.0
         self.worker = worker(f'sync-{peer.site}', self._run)
+        peer.probe_scheduled.subscribe(self.worker.wake)
 
     def start(self) -> None:
         # Only gossip peers need an initial exchange. Other peers notify and
         # pull on their own schedule.
-        self._pull_due = self._notify_due = self.is_gossip_peer
+        self._pull_due = self._notify_due = self.peer.is_gossip_peer
         self.worker.start()
 
     def stop(self) -> None:
@@ -124,34 +105,13 @@ class PeerSync:
 
         :param news: version vector of the announced writes, or None if unknown
         """
-        if self.reachable and not self._failure_detector.is_doubtful:
+        if self.peer.reachable and not self.peer.is_doubtful:
             self.worker.may_hang = False
         self.pull_soon(news)
 
     def notify_soon(self) -> None:
         """Schedule a notification to the peer about new local writes."""
         self._notify_due = True
-        self.worker.wake()
-
-    @property
-    def distance(self) -> float | None:
-        """Round-trip time to the peer in seconds: measured if possible,
-        otherwise estimated, or None if unknown.
-        """
-        return self.estimate if self.peer.rtt is None else self.peer.rtt
-
-    @property
-    def is_unresponsive(self) -> bool:
-        """True if the peer is unreachable or missed its last response, so that
-        other peers should be tried first.
-        """
-        return self.reachable is False or self._failure_detector.is_doubtful
-
-    def schedule_probe(self) -> None:
-        """Schedule a probe that checks whether the peer responds, without
-        exchanging records.
-        """
-        self._probe_due = True
         self.worker.wake()
 
     def run_once(self) -> None:
@@ -162,8 +122,8 @@ class PeerSync:
 
         :raises SiteRetired: the peer or this site is retired
         """
-        self.retired = self._is_retired()
-        if self.retired:
+        self.peer.retired = self._is_retired()
+        if self.peer.retired:
             raise errors.SiteRetired(
                 f'site {self.peer.site} is retired; it must be admitted and '
                 'bootstrapped before it can rejoin'
@@ -172,7 +132,9 @@ class PeerSync:
             self._synchronize()
         except errors.SiteRetired:
             # The peer reports that this site is retired.
-            if membership.learn(self._records, self.peer.get_site_status()):
+            if membership.learn(
+                self._records, self.peer.client.get_site_status()
+            ):
                 self._changed(self)
             raise
 
@@ -185,13 +147,13 @@ class PeerSync:
             return False  # the peer may have a readable copy
 
     def _synchronize(self) -> None:
-        if self._probe_due and not (self._notify_due or self._pull_due):
-            self.peer.digest({'latest': True})
-        self._probe_due = False
+        if self.peer.probe_due and not (self._notify_due or self._pull_due):
+            self.peer.client.digest({'latest': True})
+        self.peer.probe_due = False
         if self._notify_due:
             self._notify_due = False
             try:
-                self.peer.notify(
+                self.peer.client.notify(
                     self._lacks(self._records.replication.vector())
                 )
             except errors.GeoError:
@@ -206,7 +168,7 @@ class PeerSync:
                     self.maintenance.audit(since=0.0)
                 changed = pull(
                     self._records,
-                    self.peer,
+                    self.peer.client,
                     ask=self.maintenance.ask,
                     attested=self._attested,
                 )
@@ -222,7 +184,7 @@ class PeerSync:
             self.was_notified = False
         # Stability rounds and audits run only between the leader and its
         # gossip peers.
-        if not (self.is_gossip_peer and self._is_leader()):
+        if not (self.peer.is_gossip_peer and self._is_leader()):
             return
         if self.maintenance.run_once():
             self._changed(self)
@@ -235,42 +197,24 @@ class PeerSync:
         Errors are not raised. They are recorded in the peer's reachability and
         last error.
         """
-        work = f'Sync with site {self.peer.site} ({self.peer.address})'
-        address, began = self.peer.address, time.monotonic()
+        peer = self.peer
+        address, began = peer.client.address, time.monotonic()
+        work = f'Sync with site {peer.site} ({address})'
         try:
             self.run_once()
-        except errors.GeoError as error:
-            self.error = str(error)
-            if isinstance(error, errors.Unreachable):
-                self._failure_detector.record_failure(
-                    address, began, time.monotonic()
-                )
-            elif isinstance(error, _PEER_ERRORS):
-                self._failure_detector.record_success()
-            if not self._failure_detector.is_doubtful:
-                if isinstance(error, _PEER_ERRORS):
-                    self.reachable = False
-                self._incidents.failed(work, error)
         except Exception as error:
-            self.error, self.reachable = repr(error), False
-            self._incidents.failed(work, error)
-        else:
-            self.error = None
-            self._incidents.succeeded(work)
-            was_unreachable = (
-                not self.reachable or self._failure_detector.is_doubtful
-            )
-            self._failure_detector.record_success()
-            self.reachable = True
-            self.answered = time.monotonic()
-            if was_unreachable:
-                self._reached()
-        self.tried = time.monotonic()
-        return self.error is None
+            peer.record_failure(error, address, began)
+            if not (peer.is_doubtful and isinstance(error, errors.GeoError)):
+                self._incidents.failed(work, error)
+            return False
+        self._incidents.succeeded(work)
+        if peer.record_success():
+            self._reached()
+        return True
 
     def _lacks(self, local_vector: Context) -> Context | None:
         return notifications.news(
-            local_vector, self.peer.vector, self.shown, self._news
+            local_vector, self.peer.client.vector, self.shown, self._news
         )
 
     def _coalesce_notifications(self) -> float:
@@ -293,13 +237,13 @@ class PeerSync:
         return 0.0 if self._notify_due else self._pending_pulls.pause(news)
 
     def _run(self) -> float | None:
-        if self.is_gossip_peer and time.monotonic() >= self._due:
+        if self.peer.is_gossip_peer and time.monotonic() >= self._due:
             self._pull_due, self._news = True, None
         if not (
-            self.is_gossip_peer
+            self.peer.is_gossip_peer
             or self._pull_due
             or self._notify_due
-            or self._probe_due
+            or self.peer.probe_due
         ):
             return None
         if self._pull_due or self._notify_due:
@@ -310,21 +254,23 @@ class PeerSync:
                 self._notify_due, pause = True, 0.0
             if pause:
                 return pause
-            if not (self._pull_due or self._notify_due or self._probe_due):
+            if not (self._pull_due or self._notify_due or self.peer.probe_due):
                 return self._rest()
         succeeded = self.attempt()
         # A peer that is rarely contacted may have failed unnoticed.
-        self.worker.may_hang = not (succeeded and self.is_gossip_peer)
-        is_doubtful = self._failure_detector.is_doubtful
+        self.worker.may_hang = not (succeeded and self.peer.is_gossip_peer)
+        is_doubtful = self.peer.is_doubtful
         self.worker.errors = (
-            {'pull': self.error} if self.error and not is_doubtful else {}
+            {'pull': self.peer.error}
+            if self.peer.error and not is_doubtful
+            else {}
         )
         if not succeeded or time.monotonic() >= self._due:
             self._due = time.monotonic() + self._interval
-        if not (self.is_gossip_peer or is_doubtful):
+        if not (self.peer.is_gossip_peer or is_doubtful):
             # The peer pulls on its own schedule, and sends notifications of
             # its changes.
-            self._pull_due = self._notify_due = self._probe_due = False
+            self._pull_due = self._notify_due = self.peer.probe_due = False
             return None
         if succeeded:
             return self._rest()
@@ -336,7 +282,7 @@ class PeerSync:
         """Return the seconds until the next periodic pull, or None if the peer
         is not a gossip peer.
         """
-        if not self.is_gossip_peer:
+        if not self.peer.is_gossip_peer:
             return None
         return max(0.0, self._due - time.monotonic())
 
@@ -350,12 +296,12 @@ class PeerSync:
             or if the metadata backend does its own replication
         """
         if self._records.replicates or not (
-            self.is_gossip_peer or self.is_unresponsive
+            self.peer.is_gossip_peer or self.peer.is_unresponsive
         ):
             return {}
-        if self.peer.vector is None and self.shown is None:
+        if self.peer.client.vector is None and self.shown is None:
             return {}
-        peer_vector = join(self.peer.vector or {}, self.shown or {})
+        peer_vector = join(self.peer.client.vector or {}, self.shown or {})
         return {
             'writes_to_send': vectors.count_writes_ahead(
                 local_vector, peer_vector
@@ -369,31 +315,14 @@ class PeerSync:
         """Return the peer's link state and replication counters for the agent
         status.
         """
-        peer = self.peer
         return {
-            'site': peer.site,
-            'address': peer.address,
-            'gossip_peer': self.is_gossip_peer,
-            'reachable': self.reachable,
-            'error': self.error or peer.last_error,
-            'rtt_ms': _ms(peer.rtt),
-            'estimated_rtt_ms': _ms(self.estimate),
-            'bytes_per_s': None if peer.rate is None else round(peer.rate),
-            'clock_ahead_seconds': peer.clock_ahead,
+            **self.peer.status(),
             'last_sync_seconds_ago': (
                 None
                 if self._pulled == -math.inf
                 else round(time.monotonic() - self._pulled, 1)
             ),
-            'certificate_days_left': peer.certificate_days_left,
-            'certificate_expiry_timestamp': peer.certificate_expiry_timestamp,
             'records_received': self.records_received,
-            'bytes_received': peer.bytes_received,
-            'retired': self.retired,
             'audits': self.maintenance.audits,
             'audit_repaired': self.maintenance.repaired,
         }
-
-
-def _ms(seconds: float | None) -> float | None:
-    return None if seconds is None else round(seconds * 1000, 1)

@@ -18,6 +18,7 @@ from typing import Any
 
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
+from glance_geo.core.records import validation
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.site_info import SiteInfo
@@ -29,7 +30,6 @@ from glance_geo.core.topology import (
 )
 from glance_geo.disk import ownership
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.sync.ingest import take_one
 
 LOG = logging.getLogger(__name__)
 
@@ -165,7 +165,10 @@ def learn(records: SiteRecords, encoded: bytes) -> bool:
     :raises PeerMisbehaved: the peer sent a different or invalid record
     """
     own = incarnation_site(records.replication.incarnation)
-    return take_one(records, encoded, f'site/{own}')
+    with validation.requested_record(
+        encoded, f'site/{own}', time.time_ns() // 1000
+    ) as record:
+        return records.merge(record)
 
 
 def retired_write_message(

@@ -4,16 +4,17 @@ accept the image's upload.
 """
 
 import logging
+import time
 from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync.ingest import take_one
 
 LOG = logging.getLogger(__name__)
 
@@ -77,6 +78,11 @@ def claim(
             f"the image's home site {home} is not a peer of site {site}"
         )
     try:
-        take_one(records, peer.claim_home(image_id), f'image/{image_id}')
+        with validation.requested_record(
+            peer.claim_home(image_id),
+            f'image/{image_id}',
+            time.time_ns() // 1000,
+        ) as claimed:
+            records.merge(claimed)
     except errors.Unreachable as error:
         raise errors.HomeUnreachable(str(error)) from error

@@ -8,83 +8,13 @@ The remaining work is safe on two nodes at once, because pulls and stability
 rounds only merge.
 """
 
-from collections.abc import Callable, Mapping
-from typing import Any, cast
+from collections.abc import Callable
 
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records.record import Record
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_keys import SiteKeys
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.sync import record_compaction, tombstone_gc
-from glance_geo.replication.sync.gossip import PeerSyncs
-
-
-class LeaderOnlyRecords:
-    """Record store wrapper that skips updates unless this node is the site's
-    leader.
-
-    Leadership is checked between reading and writing a record. If another
-    node, such as a new leader, changes the record in between, the backend
-    rejects the write and the check is repeated. A paused former leader
-    therefore never overwrites newer changes. A backend without conditional
-    writes keeps both versions, which are then merged.
-    """
-
-    def __init__(self, records: SiteRecords, is_leader: Callable[[], bool]):
-        self._records = records
-        self._is_leader = is_leader
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._records, name)
-
-    def update(
-        self,
-        kind: str,
-        id: str,
-        change: Callable[[Any], Mapping[str, Any] | None],
-        **more: Any,
-    ) -> Any:
-        """Create or change a record, but only if this node is its site's
-        leader.
-
-        The update is an atomic read-modify-write. On any other node, nothing
-        is written.
-
-        :param kind: the record type, such as ``site`` or ``image``
-        :param change: receives the current record, or None, and returns the
-            field changes, or None to write nothing
-        :param more: further options, passed to the wrapped record store
-        :returns: the resulting record, or None if it does not exist
-        """
-        return self._records.update(
-            kind,
-            id,
-            lambda present: change(present) if self._is_leader() else None,
-            **more,
-        )
-
-    def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Shrink a tombstone to save space, if this node is its site's leader.
-
-        The tombstone is replaced by a compact marker that only stops the
-        deleted record from reappearing.
-
-        :param token: version token with which the tombstone was read, used to
-            detect a concurrent change
-        :returns: True if the tombstone was replaced
-        """
-        return self._is_leader() and self._records.gc.compact_tombstone(
-            record, token
-        )
-
-
-def leader_only(
-    records: SiteRecords, is_leader: Callable[[], bool]
-) -> SiteRecords:
-    """Wrap a record store so that updates apply only while ``is_leader()``
-    returns True.
-    """
-    return cast(SiteRecords, LeaderOnlyRecords(records, is_leader))
 
 
 class LeaderTasks:
@@ -102,7 +32,7 @@ class LeaderTasks:
         self,
         site: str,
         records: SiteRecords,
-        syncs: PeerSyncs,
+        peers: PeerTable,
         publisher: SiteRecordPublisher,
         location_keys: SiteKeys,
         trash_days: float,
@@ -111,7 +41,7 @@ class LeaderTasks:
     ):
         self._site = site
         self._records = records
-        self._syncs = syncs
+        self._peers = peers
         self._publisher = publisher
         self._location_keys = location_keys
         self._trash_days = trash_days
@@ -148,16 +78,16 @@ class LeaderTasks:
         if self._records.replication.stale_reason:
             return
         record_compaction.prune_siblings(
-            self._records, self._site, self._syncs.members()
+            self._records, self._site, self._peers.members()
         )
         if self._records.replicates:
             return  # reads in progress at other sites are unknown
         tombstone_gc.collect(
             self._records,
-            self._syncs.members(),
+            self._peers.members(),
             self._trash_days,
             self._tombstone_stats,
         )
         record_compaction.collect_field_tombstones(
-            self._records, self._site, self._syncs.members()
+            self._records, self._site, self._peers.members()
         )

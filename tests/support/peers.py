@@ -1,0 +1,24 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Peer tables for tests of single components."""
+
+from unittest import mock
+
+from glance_geo.core.failure_detector import GRACE_SECONDS
+from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.runtime.clock import SystemClock
+
+
+def peer_table(site, records, others=(), clock=None):
+    """Return the peer table of a site.
+
+    :param others: clients, or the names of sites, which get mock clients
+    """
+    clients = [
+        mock.Mock(site=other, rtt=None, rate=None, is_unresponsive=False)
+        if isinstance(other, str)
+        else other
+        for other in others
+    ]
+    return PeerTable(
+        clock or SystemClock(), site, records, clients, GRACE_SECONDS, 10.0
+    )
