@@ -1,21 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Builds the metadata, node and chunk store sections of the agent's status."""
 
-from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core import decisions
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
 
 # Maximum number of entries reported for each long list.
 _MAX_LISTED = 100
-_STATES = {True: 'running', False: 'down', None: 'unknown'}
 
 
 def metadata_status(records: SiteRecords) -> dict[str, Any]:
@@ -52,20 +48,6 @@ def metadata_status(records: SiteRecords) -> dict[str, Any]:
             }
             for entry in records.quarantine.pending(_MAX_LISTED)
         ],
-    }
-
-
-def nodes_status(nodes: Mapping[NodeName, Node]) -> dict[str, Any]:
-    """Return the state and address of each node of this site, by node name.
-
-    The state is ``leader``, ``running``, ``down`` or ``unknown``.
-    """
-    return {
-        name: {
-            'state': 'leader' if node.is_leader else _STATES[node.runs],
-            'address': None if node.address is None else str(node.address),
-        }
-        for name, node in nodes.items()
     }
 
 

@@ -10,7 +10,6 @@ from typing import Any
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.replication import status
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.duplicate_identity import (
     DuplicateSiteDetector,
@@ -28,6 +27,8 @@ from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.node_clients import Connect, NodeClients
 from glance_geo.replication.runtime.worker import Worker
+
+_STATES = {True: 'running', False: 'down', None: 'unknown'}
 
 
 class PeerDirectory:
@@ -143,7 +144,21 @@ class PeerDirectory:
         ``glance-geo status``.
         """
         return {
-            'nodes': status.nodes_status(self._own_nodes()),
+            'nodes': _nodes_status(self._own_nodes()),
             'release': self.publisher.release,
             'trusted_sites': dict(self.admission.sites()),
         }
+
+
+def _nodes_status(nodes: Mapping[NodeName, Node]) -> dict[str, Any]:
+    """Return the state and address of each node of this site, by node name.
+
+    The state is ``leader``, ``running``, ``down`` or ``unknown``.
+    """
+    return {
+        name: {
+            'state': 'leader' if node.is_leader else _STATES[node.runs],
+            'address': None if node.address is None else str(node.address),
+        }
+        for name, node in nodes.items()
+    }
