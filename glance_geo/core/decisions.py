@@ -288,3 +288,13 @@ def decide(
         False to save a read if only the result's ``allowed`` matters.
     """
     return Placement(records, image_info, include_prefetch).at(site)
+
+
+def read_shard_set(
+    records: RecordReader, image_info: ImageInfo
+) -> ReplicaSet | None:
+    """Return the sites among which an image's chunks are split.
+
+    :returns: None if placement stores the image as complete replicas
+    """
+    return Placement(records, image_info, include_prefetch=False).spread

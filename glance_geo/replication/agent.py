@@ -45,7 +45,6 @@ from glance_geo.replication.replica_service import ReplicaService
 from glance_geo.replication.replicas import (
     leases,
     remote_progress,
-    shards,
     site_local_stores,
 )
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
@@ -182,7 +181,6 @@ class Agent:
             self._records,
             self._store,
             self._on_notification,
-            storage.evictor.grant_lease,
             self.contacts.admission,
             exchange.asked,
             exchange.joins,
@@ -192,9 +190,8 @@ class Agent:
                 ),
                 drain.CALL: exchange.leaves,
                 leases.CALL: functools.partial(
-                    leases.handle_request, storage.evictor.grant_leases
+                    leases.handle_request, storage.leases
                 ),
-                shards.CALL: storage.evictor.grant_shard_lease,
                 remote_progress.CALL: storage.cluster_progress.handle_request,
             },
             exchange.digests,

@@ -28,6 +28,11 @@ from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.leases import (
+    DrainLeases,
+    LeaseClient,
+    LeaseManager,
+)
 from glance_geo.replication.replicas.maintenance import (
     InterruptedDeletions,
     NodeFileCleaner,
@@ -79,7 +84,15 @@ class ReplicaService:
         self.ipfs = ipfs
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
-        self.evictor = Evictor(site, records, store, transfers.lease_grantors)
+        self.leases = LeaseManager(runtime, site, records, store)
+        self.evictor = Evictor(
+            runtime,
+            site,
+            records,
+            store,
+            self.leases,
+            transfers.lease_grantors,
+        )
         self.chunks = ChunkBackend(
             runtime,
             site,
@@ -170,7 +183,7 @@ class ReplicaService:
             store,
             contacts.peers,
             contacts.nodes,
-            self.evictor,
+            DrainLeases(LeaseClient(runtime, site), site),
             exchange.written,
             contacts.publisher.mark,
         )
@@ -189,7 +202,7 @@ class ReplicaService:
         self.drain.worker.stop()
         self.watcher.stop()
         self.ipfs.stop()
-        self.evictor.stop()
+        self.leases.stop()
 
     def ensure(
         self,

@@ -125,7 +125,6 @@ class Site:
             self._log,
             None,
             lambda site, news: None,
-            lambda *arguments: None,
             Admission(self._log, self.site, self._world.names),
             digests=self.digests,
         )

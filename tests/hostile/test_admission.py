@@ -30,6 +30,7 @@ from glance_geo.replication.sync.pull import pull
 from tests.hostile import malicious_clients
 from tests.support import manual_sync
 from tests.support.agents import IMAGE, wait
+from tests.support.lease_requests import request_lease
 from tests.support.manual_sync import (
     client,
     collect_tombstones,
@@ -48,7 +49,7 @@ DOCUMENTS = {
     '/v1/round': {'round': None},
     '/v1/states': {'keys': [f'image/{IMAGE}']},
     '/v1/home': {'image': IMAGE},
-    '/v1/keep': {'image': IMAGE, 'manifest': MANIFEST},
+    '/v1/leases': {'replicas': [[IMAGE, MANIFEST]]},
     CHUNKS: {'image': IMAGE, 'manifest': MANIFEST, 'names': [MANIFEST]},
 }
 
@@ -156,7 +157,7 @@ def test_p7_server_with_revoked_certificate_is_rejected(sites, thief):
     for ask in (
         peer.notify,
         peer.get_site_status,
-        lambda: peer.keep(IMAGE, MANIFEST),
+        lambda: request_lease(peer, IMAGE, MANIFEST),
         lambda: peer.claim_home(IMAGE),
         lambda: peer.digest({}),
     ):

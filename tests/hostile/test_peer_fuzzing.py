@@ -13,7 +13,6 @@ import logging
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
@@ -21,7 +20,7 @@ from glance_geo.core.replicas import progress
 from glance_geo.operations import images
 from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
+from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
 from glance_geo.replication.rpc import framing
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
@@ -119,6 +118,9 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
         ordinary.ADMIN, {'id': queued, 'status': 'queued'}
     )
 
+    client = LeaseClient(paris.agent.runtime, 'paris')
+    shard_set = ReplicaSet(('nantes',), 'so it is', 1, 0, 1)
+
     def by_name():
         with sync.peer.client.chunks(IMAGE, manifest, [manifest]) as frames:
             list(frames)
@@ -131,15 +133,12 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),
             by_name,
-            lambda: sync.peer.client.keep(IMAGE, manifest),
-            lambda: LeaseRequester().acquire(
-                [LeaseRequest(IMAGE, manifest, frozenset('n'))],
-                {'n': sync.peer.client},
+            lambda: client.acquire(
+                LeaseNeed(IMAGE, manifest), [sync.peer.client]
             ),
-            lambda: paris.agent.storage.evictor.shards.acquire_leases(
-                read_image_info(paris.records.get('image', IMAGE)),
-                manifest,
-                ReplicaSet(('nantes',), 'so it is', 1, 0, 1),
+            lambda: client.acquire(
+                LeaseNeed.for_shards(IMAGE, manifest, shard_set, 'paris'),
+                [sync.peer.client],
             ),
             lambda: membership.learn(
                 paris.records, sync.peer.client.get_site_status()

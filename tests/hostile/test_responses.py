@@ -14,6 +14,7 @@ from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.peer_client import PeerClient
 from tests.hostile import malicious_servers
 from tests.support.agents import IMAGE, wait
+from tests.support.lease_requests import request_lease
 
 pytestmark = pytest.mark.system
 
@@ -38,7 +39,7 @@ CALLS = {
     'digest': lambda peer: peer.digest({}),
     'round': lambda peer: peer.round(Round(1, 'rennes')),
     'chunks': lambda peer: consume(peer.chunks(IMAGE, NAME, [NAME])),
-    'keep': lambda peer: peer.keep(IMAGE, NAME),
+    'leases': lambda peer: request_lease(peer, IMAGE, NAME),
     'standing': lambda peer: peer.get_site_status(),
     'claim_home': lambda peer: peer.claim_home(IMAGE),
 }

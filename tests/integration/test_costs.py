@@ -36,6 +36,7 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import IndexDatabase
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
+from tests.support.lease_requests import grant_lease
 from tests.support.report_helpers import watch
 
 BIG = (
@@ -167,10 +168,7 @@ def frequent_operations(node, manifest):
     yield 'check', lambda: store.refs.queue_check(id, manifest, 'x')
     yield 'settle', lambda: chunk_backend._releaser.release(id)
     yield 'lease', lambda: store.lease([(id, manifest)], 'rennes')
-    yield (
-        'promise',
-        lambda: agent.storage.evictor.grant_lease('rennes', id, manifest),
-    )
+    yield ('promise', lambda: grant_lease(agent, 'rennes', id, manifest))
     yield (
         'set aside',
         lambda: store.damaged.quarantine(

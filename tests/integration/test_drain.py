@@ -16,7 +16,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import drain
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import drain as handing_on
-from glance_geo.replication.replicas import eviction, leases
+from glance_geo.replication.replicas import leases
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -26,6 +26,7 @@ from tests.support.agents import (
     read,
     wait,
 )
+from tests.support.lease_requests import request_lease
 from tests.support.report_helpers import reported_chunk_counts
 
 pytestmark = pytest.mark.system
@@ -115,8 +116,9 @@ def test_p8_a_draining_site_grants_no_leases(sites):
     assert has_complete_replica(rennes, manifest) or has_complete_replica(
         nantes, manifest
     )
-    with pytest.raises(errors.PeerRefused, match='is draining'):
-        rennes.agent.peers['paris'].keep(IMAGE, manifest)
+    assert 'is draining' in request_lease(
+        rennes.agent.peers['paris'], IMAGE, manifest
+    )
 
 
 def test_p8_a_leaving_site_hands_off_all_shards(sites, monkeypatch):
@@ -254,7 +256,7 @@ def test_a_drain_can_be_cancelled(sites):
     assert paris.agent.storage.drain.status() is None
     wait(lambda: not membership.leaving(rennes.records.get('site', 'paris')))
     assert has_complete_replica(paris, manifest)
-    rennes.agent.peers['paris'].keep(IMAGE, manifest)
+    assert request_lease(rennes.agent.peers['paris'], IMAGE, manifest) is True
 
 
 def test_p8_leases_are_granted_in_batches(sites, monkeypatch):
@@ -285,12 +287,12 @@ def test_p8_a_drain_waits_for_replica_verification(sites, monkeypatch):
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='sites', geo_sites='rennes')
     wait(lambda: has_complete_replica(rennes, manifest))
-    monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
-    verifier = rennes.agent.storage.evictor._verifier
-    reads_well, resume = verifier._verify, threading.Event()
+    monkeypatch.setattr(leases, 'WAIT_SECONDS', 0)
+    manager = rennes.agent.storage.leases
+    reads_well, resume = manager._is_intact, threading.Event()
     monkeypatch.setattr(
-        verifier,
-        '_verify',
+        manager,
+        '_is_intact',
         lambda *arguments: resume.wait(20) and reads_well(*arguments),
     )
     paris.agent.storage.drain.begin()

@@ -20,6 +20,7 @@ from tests.support.agents import (
     read,
     wait,
 )
+from tests.support.lease_requests import grant_lease
 from tests.support.placement_sites import chosen
 from tests.support.report_helpers import reported_chunk_counts
 
@@ -182,8 +183,9 @@ def test_p8_a_partial_replica_grants_no_lease(sites):
     read(rennes, manifest)
     read(nantes, manifest, start=0, length=4096)
     assert not has_complete_replica(nantes, manifest)
-    with pytest.raises(errors.PeerRefused, match='no complete replica'):
-        nantes.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
+    assert 'no complete replica' in grant_lease(
+        nantes.agent, 'rennes', IMAGE, manifest
+    )
 
 
 def test_concurrent_gc_runs_evict_no_more_than_one_run(sites):

@@ -13,7 +13,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.topology import node_name
 from glance_geo.operations import referenced_data
-from glance_geo.replication.replicas import eviction
+from glance_geo.replication.replicas import leases
 from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
@@ -24,6 +24,7 @@ from tests.support.agents import (
     read,
     wait,
 )
+from tests.support.lease_requests import grant_lease
 from tests.support.packs import flip
 from tests.support.report_helpers import reported_chunk_counts
 
@@ -151,35 +152,27 @@ def test_p8_no_lease_is_granted_on_index_rows_alone(sites, part):
         assert view.chunk_counts()[0] == view.chunk_counts()[1], (
             'the rows say nothing'
         )
-    with pytest.raises(errors.PeerRefused, match='no complete replica'):
-        paris.agent.storage.evictor.grant_lease('rennes', IMAGE, manifest)
+    assert 'no complete replica' in grant_lease(
+        paris.agent, 'rennes', IMAGE, manifest
+    )
     assert not paris.store.refs.leases()
 
 
 def test_p8_a_lease_is_granted_after_a_slow_verification(sites, monkeypatch):
     paris = sites[0]
     manifest = copied(sites)
-    monkeypatch.setattr(eviction, 'WAIT_SECONDS', 0)
-    evictor, resume = paris.agent.storage.evictor, threading.Event()
-    verifier = evictor._verifier
-    reads_well = verifier._verify
+    monkeypatch.setattr(leases, 'WAIT_SECONDS', 0)
+    manager, resume = paris.agent.storage.leases, threading.Event()
+    reads_well = manager._is_intact
     monkeypatch.setattr(
-        verifier,
-        '_verify',
+        manager,
+        '_is_intact',
         lambda *arguments: resume.wait(20) and reads_well(*arguments),
     )
-    with pytest.raises(errors.PeerRefused, match='still verifying'):
-        evictor.grant_lease('rennes', IMAGE, manifest)
+    assert grant_lease(paris.agent, 'rennes', IMAGE, manifest) is False
+    assert not paris.store.refs.leases()
     resume.set()
-    wait(
-        lambda: (
-            verifier._verifications
-            and all(
-                future.done() for future in verifier._verifications.values()
-            )
-        )
-    )
-    evictor.grant_lease('rennes', IMAGE, manifest)
+    wait(lambda: grant_lease(paris.agent, 'rennes', IMAGE, manifest) is True)
     assert paris.store.refs.leases()
 
 

@@ -50,7 +50,7 @@ def is_healthy_at(site):
 
 
 def trim_to_shard(site):
-    freed = site.agent.storage.evictor.shards.trim_to_shard(IMAGE)
+    freed = site.agent.storage.evictor.trim_to_shard(IMAGE)
     # Recount before garbage collection removes the chunks.
     site.agent.chunks.inventory.verify(IMAGE)
     site.agent.chunks.collector.collect(always=False)
@@ -120,7 +120,7 @@ def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     nantes.serving.stop()
     nantes.serving = None
     with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
-        paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
+        paris.agent.storage.evictor.trim_to_shard(IMAGE)
     nantes.serve(nantes.port)
     # The site reports a lost chunk the next time that it checks its shard.
     shard = decisions.decide(
@@ -133,10 +133,8 @@ def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     )
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
-    with pytest.raises(
-        errors.ImageDataUnavailable, match='no complete, verified shard'
-    ):
-        paris.agent.storage.evictor.shards.trim_to_shard(IMAGE)
+    with pytest.raises(errors.ImageDataUnavailable, match='no complete shard'):
+        paris.agent.storage.evictor.trim_to_shard(IMAGE)
     assert has_complete_replica(paris, manifest)
 
 

@@ -6,8 +6,8 @@ The evictors are real. Each fake store holds one image, and the fake links
 deliver a message when the scheduler selects them.
 """
 
+import contextlib
 import functools
-from concurrent.futures import Future
 
 import pytest
 from geolab import uploads
@@ -18,7 +18,9 @@ from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import every_order, step
 
@@ -27,19 +29,31 @@ MANIFEST = bytes(32)
 SITES = ('paris', 'lyon', 'rennes', 'nantes')
 
 
-class Later(Future):
-    """A future that is computed by the waiting thread."""
+class InlineRuntime(Runtime):
+    """A runtime without time, in which a task that waits runs the jobs."""
 
-    def __init__(self, work, *arguments):
-        super().__init__()
-        self._work = lambda: work(*arguments)
+    def __init__(self):
+        super().__init__(self, self, None)
+        self._jobs = []
 
-    def result(self, timeout=None):
-        if not self.done():
-            value = self._work()
-            if not self.done():  # another waiter may have finished first
-                self.set_result(value)
-        return super().result()
+    def monotonic(self):
+        return 0.0
+
+    def limit(self, concurrency):
+        return self
+
+    def spawn(self, name, job):
+        self._jobs.append(job)
+
+    def wait(self, event, timeout):
+        # A job stays listed while it runs, so that a second waiter runs it too
+        # and can finish first.
+        while not event.is_set():
+            job = self._jobs[-1]
+            job()
+            if job in self._jobs:
+                self._jobs.remove(job)
+        return True
 
 
 class Store(LocalChunks):
@@ -78,8 +92,11 @@ class Node:
         self.store = Store()
         self.world = world
         self.heard = []
-        self.evictor = Evictor(site, log, self.store, self.others)
-        self.evictor._verifier._reader.submit = Later
+        runtime = InlineRuntime()
+        self.leases = leases.LeaseManager(runtime, site, log, self.store)
+        self.evictor = Evictor(
+            runtime, site, log, self.store, self.leases, self.others
+        )
 
     def others(self, image, manifest):
         return [
@@ -103,17 +120,15 @@ class Link:
         self.site = far.site
         self._near, self._far = near, far
 
-    def keep(self, image, manifest):
+    def ask(self, path, request):
         if not self._near.heard:
             step()
-        try:
-            self._far.evictor.grant_lease(self._near.site, image, manifest)
-        except errors.PeerRefused:
-            self._near.heard.append(False)
-            step()  # the response is in flight
-            raise
-        self._near.heard.append(True)
-        step()
+        response = leases.handle_request(
+            self._far.leases, self._near.site, request
+        )
+        self._near.heard.append(response['results'][0] is True)
+        step()  # the response is in flight
+        return response
 
 
 class Records:
@@ -146,8 +161,8 @@ class World:
         return tuple(
             (
                 node.store.has,
-                len(node.evictor.shards._evicting),
-                len(node.evictor._verifier._verified_at),
+                len(node.leases._evictions),
+                len(node.leases._verified),
                 *node.heard,
             )
             for node in self.nodes.values()
@@ -225,12 +240,8 @@ def test_lease_granted_during_eviction_is_detected(log):
     """A self-check: without the lease rule, both replicas are lost."""
     uploads.record(log, 'paris', IMAGE, MANIFEST, 10)
 
-    class Forgetful(set):
-        def add(self, copy):
-            """Ignore the entry."""
-
     def forget(node):
-        node.evictor.shards._evicting = Forgetful()
+        node.leases.evicting = lambda key: contextlib.nullcontext()
 
     two = ('rennes', 'nantes')
     with pytest.raises(AssertionError):

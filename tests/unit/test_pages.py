@@ -269,7 +269,6 @@ def connect(site, new):
         site,
         None,
         lambda peer, news: None,
-        lambda *_: None,
         Admission(site, site.site, [new.site]),
     )
     paths = []

@@ -10,7 +10,7 @@ import functools
 
 from geolab import uploads
 
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
@@ -19,11 +19,15 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, sites_for_chunk
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.replicas import shards
+from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import every_order, step
-from tests.unit.test_eviction_interleavings import IMAGE, MANIFEST, Later
+from tests.unit.test_eviction_interleavings import (
+    IMAGE,
+    MANIFEST,
+    InlineRuntime,
+)
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -107,8 +111,11 @@ class Node:
         self.store = Store(chunks)
         self.world = world
         self.heard = []
-        self.evictor = Evictor(site, self.log, self.store, self.others)
-        self.evictor._verifier._reader.submit = Later
+        runtime = InlineRuntime()
+        self.leases = leases.LeaseManager(runtime, site, self.log, self.store)
+        self.evictor = Evictor(
+            runtime, site, self.log, self.store, self.leases, self.others
+        )
 
     def others(self, image, manifest):
         return [
@@ -120,20 +127,20 @@ class Node:
     def free(self):
         """Trim the image to the site's shard and garbage-collect the rest."""
         with contextlib.suppress(errors.ImageDataUnavailable):
-            self.evictor.shards.trim_to_shard(IMAGE)
+            self.evictor.trim_to_shard(IMAGE)
         step()
-        trimmed = dict(self.evictor.shards.trimmed)
+        trimmed = self.evictor.scheduled_trims()
         step()
         for shard in trimmed.values():
             self.store.chunks = set(filter(shard.has, self.store.chunks))
         step()
-        self.evictor.shards.mark_freed(trimmed)
+        self.evictor.finish_trims(trimmed)
 
     def hear(self):
         """Receive the later decision and fetch the shard that it assigns."""
         self.log.heard = 1
         step()
-        shard_set = shards.read_shard_set(self.log, self.world.bits)
+        shard_set = decisions.read_shard_set(self.log, self.world.bits)
         shard = Shard(self.site, shard_set.sites, shard_set.chunk_replicas)
         if self.site not in shard_set.sites:
             return
@@ -154,18 +161,12 @@ class Link:
         self._near, self._far = near, far
 
     def ask(self, path, request):
-        assert path == shards.CALL
         step()
-        try:
-            response = self._far.evictor.grant_shard_lease(
-                self._near.site, request
-            )
-        except errors.PeerRefused:
-            self._near.heard.append(False)
-            step()  # the response is in flight
-            raise
-        self._near.heard.append(True)
-        step()
+        response = leases.handle_request(
+            self._far.leases, self._near.site, request
+        )
+        self._near.heard.append(response['results'][0] is True)
+        step()  # the response is in flight
         return response
 
 
@@ -191,22 +192,22 @@ class World:
             (
                 frozenset(node.store.chunks),
                 node.log.heard,
-                len(node.evictor.shards._evicting),
-                frozenset(node.evictor.shards.trimmed.items()),
-                len(node.evictor._verifier._verified_at),
+                len(node.leases._evictions),
+                frozenset(node.leases.scheduled_trims().items()),
+                len(node.leases._verified),
                 *node.heard,
             )
             for node in self.nodes.values()
         )
 
 
-def decided(each, *decisions):
+def decided(each, *shard_sets):
     """Return one view of the records for each decision.
 
     :param each: number of sites that keep each chunk
     """
     views = []
-    for sites in decisions:
+    for sites in shard_sets:
         records = RecordStore(MemoryBackend(), 'paris')
         properties = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)

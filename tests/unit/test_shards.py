@@ -20,10 +20,14 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.handoff import ImageHandoff
-from glance_geo.replication.replicas import shards
+from glance_geo.replication.replicas import eviction, leases
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shard_interleavings as orders
-from tests.unit.test_eviction_interleavings import IMAGE, MANIFEST
+from tests.unit.test_eviction_interleavings import (
+    IMAGE,
+    MANIFEST,
+    InlineRuntime,
+)
 
 TWO = orders.BEFORE
 
@@ -81,14 +85,18 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
         Replica(IMAGE, site, f'{site}/{site}', '', 1, 3, shard_layout='old')
         for site in ('rennes', 'nantes')
     ]
-    handoff = ImageHandoff(
-        'paris', paris.log, None, {}, None, paris.evictor.shards.acquire_leases
+    handoff = ImageHandoff('paris', paris.log, None, {}, None)
+    needs = handoff.hand_off(cluster.bits, reports, {'rennes', 'nantes'})
+    held = leases.DrainLeases(
+        leases.LeaseClient(InlineRuntime(), 'paris'), 'paris'
     )
-    members = {'rennes', 'nantes'}
-    with pytest.raises(errors.ImageDataUnavailable, match='site rennes'):
-        handoff.hand_off(cluster.bits, reports, members)
+    peers = {
+        f'{link.site}/{link.site}': link
+        for link in paris.others(IMAGE, MANIFEST)
+    }
+    assert 'site rennes did not grant' in held.acquire(needs, peers)[IMAGE]
     rennes.hear()
-    assert handoff.hand_off(cluster.bits, reports, members) == []
+    assert held.acquire(needs, peers) == {}
     paris.store.chunks.clear()
     cluster.check()
 
@@ -116,10 +124,10 @@ def test_p8_nothing_is_freed_while_chunks_are_under_replicated(
             errors.ImageDataUnavailable, match='at 2 .* no room'
         )
     ):
-        shards.check_replica_count(
+        eviction.check_replica_count(
             image_info, ReplicaSet(TWO, 'no room', 2, 2, 1)
         )
-    shards.check_replica_count(
+    eviction.check_replica_count(
         image_info, ReplicaSet(orders.SITES, 'so it is', 2, 0, 2)
     )
 
@@ -128,7 +136,7 @@ def test_p8_nothing_is_freed_while_chunks_are_under_replicated(
 def test_shard_set_with_an_impossible_replica_count_is_ignored(each):
     cluster = world(TWO)
     (records, *_) = orders.decided(each, TWO)
-    assert shards.read_shard_set(records, cluster.bits) is None
+    assert decisions.read_shard_set(records, cluster.bits) is None
 
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])

@@ -131,7 +131,6 @@ class _Peer(PeerClient):
             node.records,
             node.store,
             lambda site, news: None,
-            lambda *_: None,
             Admission(node.records, self.site, [here]),
         )
 

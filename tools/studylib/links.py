@@ -63,7 +63,6 @@ def _run(folder: Path) -> dict[str, Any]:
             record_store,
             NullChunkStore(),
             lambda site, news: None,
-            lambda *promised: None,
             Admission(record_store, 'paris', ['nantes']),
         )
     )

@@ -180,7 +180,6 @@ class Node:
             self.records,
             NullChunkStore(),
             self._hinted,
-            lambda *arguments: None,
             admitted,
             lambda site, vector, address: self.syncs.asked(site, vector),
             attested=attested,

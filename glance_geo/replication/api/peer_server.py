@@ -35,7 +35,7 @@ from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.placement import drain, home
-from glance_geo.replication.replicas import leases, remote_progress, shards
+from glance_geo.replication.replicas import leases, remote_progress
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.http_client import DATE_HEADER, format_date
 from glance_geo.replication.rpc.limits import RejectionCounters
@@ -58,13 +58,11 @@ CHUNKS = framing.CHUNKS
 BODY_MAXIMA = {
     '/v1/hint': 1024,
     '/v1/home': 4096,
-    '/v1/keep': 4096,
     _SITE_RECORD_PATH: 1024,
     invitations.CALL: 1024,
     liveness.CALL: 64 * 1024,
     drain.CALL: framing.REQUEST_MAXIMUM,
-    leases.CALL: 16 * 1024,
-    shards.CALL: 64 * 1024,
+    leases.CALL: 80 * 1024,
     remote_progress.CALL: 1024,
     '/v1/digest': 4096,
     '/v1/ranges': 16 * 1024,
@@ -129,8 +127,6 @@ class PeerServer:
 
     :param on_notification: called with the caller's site and its new writes
         (None if unspecified) for each change notification
-    :param grant_lease: called with (site, image, manifest) to commit to
-        keeping a replica
     :param admission: decides which sites may call
     :param on_pull: called with the caller's site, version vector and
         advertised address when it pulls records
@@ -151,7 +147,6 @@ class PeerServer:
         records: SiteRecords,
         store: LocalChunks,
         on_notification: Callable[[str, Context | None], None],
-        grant_lease: Callable[[str, str, bytes], None],
         admission: Admission,
         on_pull: Callable[[str, Context, Address | None], None] = (
             lambda site, vector, address: None
@@ -176,7 +171,6 @@ class PeerServer:
         )
         self._sent_vectors = SentVectorCache()
         throttled = throttle.wrap if throttle else lambda call: call
-        self._grant_lease = grant_lease
         self._admission = admission
         self._joins = joins
         self._calls: dict[
@@ -191,7 +185,6 @@ class PeerServer:
             '/v1/ranges': self._ranges,
             '/v1/round': self._round,
             '/v1/states': self._states,
-            '/v1/keep': self._keep,
             _SITE_RECORD_PATH: self._site_record,
             **{
                 path: functools.partial(self._call_handler, handler)
@@ -400,12 +393,6 @@ class PeerServer:
             )
         if not fetch_only:
             membership.reinstate(self._records, peer)
-
-    def _keep(self, peer: str, message: dict[str, Any]) -> webob.Response:
-        image = messages.text(message, 'image')
-        manifest = messages.name(message, 'manifest')
-        self._grant_lease(peer, image, manifest)
-        return messages.packed({})
 
     def _site_record(
         self, peer: str, message: dict[str, Any]

@@ -2,7 +2,7 @@
 """Drains a site, so that it can be switched off without losing data.
 
 For each local replica, another site must grant a lease: a durable commitment
-to keep its own replica, as in ``replicas.eviction``. A draining site grants no
+to keep its own replica, as in ``replicas.leases``. A draining site grants no
 leases itself. If no other site stores or requires an image, one of them
 becomes the image's home site and therefore pulls it. A drain deletes nothing,
 so a site still has all its data if the drain is cancelled.
@@ -42,8 +42,7 @@ from glance_geo.replication.placement.handoff import (
     HandoffPending,
     ImageHandoff,
 )
-from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.replication.replicas.leases import LeaseRequest, LeaseRequester
+from glance_geo.replication.replicas.leases import DrainLeases, LeaseNeed
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.work_queue import backoff_delay
@@ -95,7 +94,7 @@ class DrainController:
         store: ChunkCounts,
         peers: PeerTable,
         nodes: NodeClients,
-        evictor: Evictor,
+        leases: DrainLeases,
         on_write: Callable[[], None],
         on_retired: Callable[[], None],
     ):
@@ -106,15 +105,8 @@ class DrainController:
         self._nodes = nodes
         self._on_write = on_write
         self._on_retired = on_retired
-        self._handoff = ImageHandoff(
-            site,
-            records,
-            store,
-            peers,
-            on_write,
-            evictor.shards.acquire_leases,
-        )
-        self._leases = LeaseRequester()
+        self._handoff = ImageHandoff(site, records, store, peers, on_write)
+        self._leases = leases
         self._meter = RateMeter(_RATE_SECONDS)
         self._all_due = 0.0
         self._idle_passes = 0
@@ -161,7 +153,6 @@ class DrainController:
         self._generation += 1
         self.progress = None
         self._leases.clear()
-        self._handoff.clear_leases()
         self.worker.wake()
 
     def leave(self) -> str:
@@ -196,6 +187,7 @@ class DrainController:
         record = self._records.get('site', self._site)
         if not membership.leaving(record):
             self.progress = None  # another node may have cancelled the drain
+            self._leases.clear()
             return None
         if membership.retired(record):
             return None
@@ -378,7 +370,7 @@ class DrainController:
         :param nodes: the nodes of all member sites
         :param staying: the member sites that are not draining
         """
-        lease_requests: dict[str, list[LeaseRequest]] = {}
+        lease_needs: dict[str, dict[LeaseNeed, frozenset[NodeName]]] = {}
 
         def hand_off(image_info: ImageInfo) -> None:
             if self.worker.stopping:
@@ -388,7 +380,7 @@ class DrainController:
                 return
             reports = self._read_reports(image_info, nodes)
             try:
-                lease_requests[image_info.image] = self._handoff.hand_off(
+                lease_needs[image_info.image] = self._handoff.hand_off(
                     image_info, reports, staying
                 )
             except HandoffBlocked as reason:
@@ -407,14 +399,14 @@ class DrainController:
             ]:
                 done.result()
         refused = self._leases.acquire(
-            [
-                request
-                for image_requests in lease_requests.values()
-                for request in image_requests
-            ],
+            {
+                need: sources
+                for needs in lease_needs.values()
+                for need, sources in needs.items()
+            },
             self._reachable_nodes(),
         )
-        for image in lease_requests:
+        for image in lease_needs:
             if image in refused:
                 state.mark_pending(image, refused[image], 0)
             else:

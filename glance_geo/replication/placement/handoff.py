@@ -19,7 +19,7 @@ from collections.abc import (
 )
 from typing import NoReturn
 
-from glance_geo.core.decisions import Placement
+from glance_geo.core.decisions import Placement, read_shard_set
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
@@ -29,10 +29,10 @@ from glance_geo.core.records.resolution import (
     resolved_values,
 )
 from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.placement import home
-from glance_geo.replication.replicas.leases import LeaseRequest
-from glance_geo.replication.replicas.shards import read_shard_set
+from glance_geo.replication.replicas.leases import LeaseNeed
 
 LOG = logging.getLogger(__name__)
 
@@ -59,9 +59,6 @@ class ImageHandoff:
 
     :param peers: the other sites, with their reachability
     :param on_write: called after this object has changed records
-    :param request_shard_leases: for an image whose chunks are split across
-        sites, asks each of those sites to commit to keeping its share; raises
-        ImageDataUnavailable if one refuses
     :ivar leaving: other sites that are about to be switched off, and so cannot
         be targets
     """
@@ -73,27 +70,15 @@ class ImageHandoff:
         store: ChunkCounts,
         peers: Mapping[str, Peer],
         on_write: Callable[[], None],
-        request_shard_leases: Callable[[ImageInfo, bytes, ReplicaSet], object],
     ):
         self._site = site
         self._records = records
         self._store = store
         self._peers = peers
         self._on_write = on_write
-        self._request_shard_leases = request_shard_leases
-        # (Image ID, manifest) -> the replica set whose shards are all leased.
-        self._leased: dict[tuple[str, bytes], ReplicaSet] = {}
         self.leaving: Collection[str] = ()
         # Image ID -> site -> monotonic time until which it is treated as full.
         self._full: dict[str, dict[str, float]] = {}
-
-    def clear_leases(self) -> None:
-        """Discard the cached leases of images that are split across sites.
-
-        The next handoff then asks those sites again to commit to keeping their
-        share of the chunks.
-        """
-        self._leased.clear()
 
     def nearest_targets(self) -> list[Peer]:
         """Return the reachable sites that are not draining, nearest first."""
@@ -112,7 +97,7 @@ class ImageHandoff:
         image_info: ImageInfo,
         reports: Sequence[Replica],
         members: Set[str],
-    ) -> list[LeaseRequest]:
+    ) -> dict[LeaseNeed, frozenset[NodeName]]:
         """Check that an image is stored at other sites, or start moving it
         there.
 
@@ -120,27 +105,26 @@ class ImageHandoff:
 
         :param reports: the replica reports of all member sites for the image
         :param members: the other member sites that are not draining
-        :returns: one lease request per complete local replica. The image is
-            safe once another node has granted each lease.
+        :returns: the leases after which the image is safe, each with the nodes
+            that can grant it
         :raises HandoffPending: the image is not safe yet; retry later
         :raises HandoffBlocked: an operator must act; the message says how
         """
         if not image_info.ready:
             self._transfer_home(image_info)
-            return []
+            return {}
         if image_info.has_http_location:
-            return []
+            return {}
         shard_set = read_shard_set(self._records, image_info)
         if shard_set is not None:
-            self._check_shards(image_info, shard_set, reports)
-            return []
+            return self._shard_leases(image_info, shard_set, reports)
         others = [
             report
             for report in reports
             if report.site in members and report.describes(image_info)
         ]
         complete = [report for report in others if report.is_complete]
-        lease_requests = []
+        lease_needs = {}
         for manifest in image_info.manifests:
             if not self._is_complete_locally(image_info, manifest, reports):
                 continue
@@ -151,9 +135,7 @@ class ImageHandoff:
             )
             if not nodes:
                 self._assign_target(image_info, others, members)
-            lease_requests.append(
-                LeaseRequest(image_info.image, manifest, nodes)
-            )
+            lease_needs[LeaseNeed(image_info.image, manifest)] = nodes
         if (
             complete
             and image_info.manifests
@@ -161,7 +143,7 @@ class ImageHandoff:
                 location.site in members for location in image_info.site_local
             )
         ):
-            return lease_requests
+            return lease_needs
         if not (image_info.locations or image_info.files):
             raise HandoffBlocked(
                 'the image is only in a site-local store of site '
@@ -177,7 +159,7 @@ class ImageHandoff:
         ):
             if complete_sites:
                 # That site is draining too, and hands the image off itself.
-                return lease_requests
+                return lease_needs
             raise HandoffBlocked(
                 'the local replica is incomplete, and no other site has a '
                 'complete one'
@@ -189,18 +171,17 @@ class ImageHandoff:
         ).required_at(members)
         if not required.intersection(report.site for report in complete):
             self._assign_target(image_info, others, members)
-        return lease_requests
+        return lease_needs
 
-    def _check_shards(
+    def _shard_leases(
         self,
         image_info: ImageInfo,
         shard_set: ReplicaSet,
         reports: Sequence[Replica],
-    ) -> None:
-        """Check that other sites store and have leased all shards of an image.
+    ) -> dict[LeaseNeed, frozenset[NodeName]]:
+        """Check that other sites store all shards; return the leases needed.
 
         :raises HandoffPending: shards are not assigned or replicated yet
-        :raises ImageDataUnavailable: a site did not grant a lease
         """
         if self._site in shard_set.sites:
             raise HandoffPending(
@@ -213,10 +194,15 @@ class ImageHandoff:
             )
         # A report may describe the previous replica set, or data that is about
         # to be evicted, so leases are needed as well.
-        for manifest in image_info.manifests:
-            if self._leased.get((image_info.image, manifest)) != shard_set:
-                self._request_shard_leases(image_info, manifest, shard_set)
-                self._leased[image_info.image, manifest] = shard_set
+        nodes = frozenset(
+            report.node for report in reports if report.is_healthy
+        )
+        return {
+            LeaseNeed.for_shards(
+                image_info.image, manifest, shard_set, self._site
+            ): nodes
+            for manifest in image_info.manifests
+        }
 
     def _is_complete_locally(
         self,

@@ -10,9 +10,8 @@
 - ``puller`` downloads required replicas, and ``fill`` completes partially read
   ones; ``capacity`` checks for space, and ``attempts`` tracks their state
 - ``sources`` and ``source_finder`` select the nodes to download from
-- ``release``, ``eviction``, ``shards`` and ``maintenance`` free space
-- ``leases`` requests commitments to keep replicas; ``verifier`` reads a
-  replica before a lease is granted
+- ``release``, ``eviction`` and ``maintenance`` free space
+- ``leases`` grants and requests commitments to keep replicas
 - ``inventory`` counts the local chunks, ``reporter`` writes replica reports,
   and ``index_pages`` compacts them
 - ``progress``, ``remote_progress`` and ``replica_status`` show where an image

@@ -1,18 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """Evicts replicas that placement does not require, without losing an image.
 
-A replica is evicted only under leases. Nodes with a complete replica, at as
-many other sites as the image requires, each commit durably to keep their
-replica until they obtain leases themselves. A node that is evicting a replica
-grants no lease for it. So if several nodes evict concurrently, enough of them
-keep the image. A disconnected node evicts nothing.
+A replica is evicted only under leases (see ``leases``) from as many other
+sites as the image requires. A disconnected node therefore evicts nothing.
+
+Of an image that is split across sites (``core.placement.shards``), a site
+keeps its shard, and caches other chunks while it has space. It trims the
+replica to its shard after all other sites have granted leases on theirs.
 """
 
 import contextlib
 import dataclasses
 import logging
 import threading
-import time
 from collections.abc import (
     Callable,
     Collection,
@@ -21,7 +21,8 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from typing import Any
+
+import cachetools
 
 from glance_geo import logs
 from glance_geo.core import decisions, errors
@@ -30,21 +31,24 @@ from glance_geo.core.images.image_info import (
     find_by_manifest,
     read_image_info,
 )
-from glance_geo.core.interfaces.chunks import LocalChunks, StoredReplica
+from glance_geo.core.interfaces.chunks import (
+    ChunkView,
+    LocalChunks,
+    StoredReplica,
+)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.shards import Shard, replicas_per_chunk
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas.shards import (
-    ShardManager,
-    check_replica_count,
-    read_shard_set,
+from glance_geo.replication.replicas.leases import (
+    Grantor,
+    LeaseClient,
+    LeaseManager,
+    LeaseNeed,
+    ReplicaKey,
 )
-from glance_geo.replication.replicas.verifier import (
-    WAIT_SECONDS,
-    ReplicaVerifier,
-    wait_for_verification,
-)
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -52,6 +56,11 @@ INCIDENTS = logs.Incidents(LOG)
 # A surplus replica of a multi-site image is evicted before replicas of
 # on-demand images, unless it was read within this period.
 _IN_USE_SECONDS = 86_400
+# How long unfreeable bytes are remembered. Other images that share the chunks
+# may be removed later.
+_UNFREEABLE_SECONDS = 3600.0
+_UNFREEABLE_ENTRIES = 10_000
+_POLL_SECONDS = 0.05
 
 
 @dataclasses.dataclass
@@ -72,16 +81,42 @@ def _task_name(image: str) -> str:
     return f'Eviction of image {image}'
 
 
-class Evictor:
-    """Evicts a node's replicas, and grants leases to other evicting nodes.
+def _surplus(view: ChunkView, shard: Shard) -> int:
+    """Return the stored bytes of the local chunks outside a shard."""
+    return view.chunk_counts()[2] - view.chunk_counts(shard.has)[2]
 
-    A lease is a durable commitment to keep a replica, so that another node can
-    safely delete its own.
+
+def check_replica_count(image_info: ImageInfo, shard_set: ReplicaSet) -> None:
+    """Check that an image split across sites has enough chunk replicas.
+
+    Each chunk must be assigned to as many sites as the image requests. There
+    can be fewer if the cluster has too few sites with free space. Sites must
+    then also keep the chunks that are not assigned to them.
+
+    :param shard_set: the sites that share the image's chunks, and the number
+        of replicas per chunk
+    :raises ImageDataUnavailable: each chunk is assigned to too few sites
+    """
+    requested = (
+        policy.parse_replica_count(image_info.properties.get('geo_replicas'))
+        or 1
+    )
+    named = {*policy.parse_list(image_info.properties.get('geo_sites'))}
+    # Sharding across two named sites means one replica of each chunk.
+    minimum = replicas_per_chunk(requested, len(named)) if named else requested
+    if shard_set.chunk_replicas < minimum:
+        raise errors.ImageDataUnavailable(
+            f'each chunk of image {image_info.image} needs replicas at '
+            f'{minimum} sites, but is assigned to only '
+            f'{shard_set.chunk_replicas}: {shard_set.reason}'
+        )
+
+
+class Evictor:
+    """Evicts a node's replicas, and trims sharded ones to this site's shard.
 
     :param order: returns the peers to ask for a lease on (image ID, manifest),
         best first
-    :ivar shards: handles eviction and leases for images whose chunks are split
-        across sites
     :ivar on_evicted: called with the image ID of each evicted replica
     :ivar retained: image ID -> why the last run could not evict its replica
     :ivar sharded: IDs of the images of which this site must keep only a subset
@@ -90,29 +125,41 @@ class Evictor:
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         records: RecordReader,
         store: LocalChunks,
-        order: Callable[[str, bytes], Sequence[PeerClient]],
+        leases: LeaseManager,
+        order: Callable[[str, bytes], Sequence[Grantor]],
     ):
+        self._clock = runtime.clock
         self._site = site
         self._records = records
         self._store = store
+        self._leases = leases
+        self._client = LeaseClient(runtime, site)
         self._order = order
-        self._lock = threading.Lock()
-        self._eviction_lock = threading.Lock()
-        self._verifier = ReplicaVerifier(store)
-        self.shards = ShardManager(
-            site, records, store, order, self._lock, self._verifier
+        self._turn = threading.Lock()
+        # The stored bytes outside a replica's shard that a trim did not free.
+        self._unfreeable = cachetools.TTLCache[ReplicaKey, int](
+            _UNFREEABLE_ENTRIES, _UNFREEABLE_SECONDS, self._clock.monotonic
         )
         self.stats = EvictionStats()
         self.retained: dict[str, str] = {}
         self.sharded: set[str] = set()
         self.on_evicted: Callable[[str], None] = lambda image: None
 
-    def stop(self) -> None:
-        """Stop the thread that verifies replicas for lease requests."""
-        self._verifier.stop()
+    @contextlib.contextmanager
+    def _taking_turns(self) -> Iterator[None]:
+        """Run one block at a time. A block includes lease requests, so others
+        wait for it on the clock, which a simulation can advance.
+        """
+        while not self._turn.acquire(blocking=False):
+            self._clock.sleep(_POLL_SECONDS)
+        try:
+            yield
+        finally:
+            self._turn.release()
 
     def track_shard(self, image_info: ImageInfo) -> None:
         """Record whether this site must keep only part of an image's chunks.
@@ -140,7 +187,7 @@ class Evictor:
 
         :param images: image IDs to consider; None considers all
         """
-        before = time.time() - _IN_USE_SECONDS
+        before = self._clock.time() - _IN_USE_SECONDS
         ranked = [
             (
                 replica.used >= before
@@ -205,7 +252,7 @@ class Evictor:
             Their partial replicas are evicted first if the store is full.
         """
         # Serialized, because concurrent runs would each free the full amount.
-        with self._eviction_lock:
+        with self._taking_turns():
             self.retained = self._free_space(images, unfit)
 
     def _free_space(
@@ -229,7 +276,7 @@ class Evictor:
             if excess <= 0:
                 break
             with self._recording_failure(image, retained):
-                excess -= self.shards.trim_to_shard(image)
+                excess -= self.trim_to_shard(image)
         for replica in [
             *self._partial_replicas(unfit if full else ()),
             *self.evictable(images),
@@ -261,9 +308,7 @@ class Evictor:
             replica, or too few other sites granted a lease
         """
         prefix = f'cannot evict image {image} from site {self._site}'
-        # If two evictions of one replica overlapped, the first to finish would
-        # let this node grant a lease on data that the second is deleting.
-        with self._eviction_lock:
+        with self._taking_turns():
             record = self._records.get('image', image)
             if record is None:
                 return 0
@@ -299,12 +344,15 @@ class Evictor:
         :raises ImageDataUnavailable: too few sites granted a lease; the
             replica is kept
         """
-        with self.shards.evicting((replica.image, replica.manifest)):
+        with self._leases.evicting((replica.image, replica.manifest)):
             view = self._store.view([replica.image], replica.manifest)
             present, total, size = view.chunk_counts()
             # A partial or damaged replica does not count towards the policy.
             is_complete = total > 0 and present == total
-            grantors = self._acquire_leases(replica, is_complete)
+            grantors = self._client.acquire(
+                self._lease_need(replica, is_complete),
+                self._order(replica.image, replica.manifest),
+            )
             self._store.drop_replica(replica.image, replica.manifest)
         INCIDENTS.ended(_task_name(replica.image))
         LOG.info(
@@ -320,13 +368,12 @@ class Evictor:
         self.on_evicted(replica.image)
         return size
 
-    def _acquire_leases(
+    def _lease_need(
         self, replica: StoredReplica, is_complete: bool
-    ) -> list[str]:
-        """Obtain the leases needed to evict a replica; return the granting
-        sites.
+    ) -> LeaseNeed:
+        """Return the leases that the eviction of a whole replica needs.
 
-        :raises ImageDataUnavailable: too few sites granted a lease
+        :raises ImageDataUnavailable: no leases can make the eviction safe
         """
         image_info = find_by_manifest(
             self._records.images_of(replica.image), replica.manifest
@@ -334,7 +381,7 @@ class Evictor:
         shard_set = (
             None
             if image_info is None
-            else read_shard_set(self._records, image_info)
+            else decisions.read_shard_set(self._records, image_info)
         )
         if image_info is not None and shard_set is not None:
             if self._site in shard_set.sites:
@@ -347,174 +394,86 @@ class Evictor:
                 )
             if decisions.decide(self._records, image_info, self._site).allowed:
                 check_replica_count(image_info, shard_set)
-            return self.shards.acquire_leases(
-                image_info, replica.manifest, shard_set
+            return LeaseNeed.for_shards(
+                image_info.image, replica.manifest, shard_set, self._site
             )
         if image_info is None or not is_complete:
-            return self._request_leases(replica, 1)
+            return LeaseNeed(replica.image, replica.manifest)
         minimum = decisions.Placement(
             self._records, image_info
         ).required_other_replicas(
             self._site, membership.members(self._records, ())
         )
-        return self._request_leases(replica, minimum)
+        return LeaseNeed(replica.image, replica.manifest, minimum)
 
-    def _request_leases(
-        self, replica: StoredReplica, minimum: int
-    ) -> list[str]:
-        """Obtain leases from ``minimum`` different sites and return their
-        names.
+    # -- shards -----------------------------------------------------------
+    def trim_to_shard(self, image: str) -> int:
+        """Evict the chunks of an image that are not assigned to this site.
 
-        :raises ImageDataUnavailable: fewer sites granted a lease
+        Applies only to an image that is split across sites, each of which
+        keeps a subset of the chunks (its shard).
+
+        :returns: stored bytes that the next garbage collection frees
+        :raises ImageDataUnavailable: another site did not commit to keep its
+            shard, or chunks would have too few replicas
         """
-        causes, grantors = [], set[str]()
-        for peer in self._order(replica.image, replica.manifest):
-            if peer.site in grantors:
-                continue  # another node of that site granted a lease
-            try:
-                peer.keep(replica.image, replica.manifest)
-            except (
-                errors.Unreachable,
-                errors.PeerRefused,
-                errors.PeerMisbehaved,
-            ) as error:
-                causes.append(str(error))
+        freed = 0
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
+        shard_set = (
+            None
+            if image_info is None
+            else decisions.read_shard_set(self._records, image_info)
+        )
+        if (
+            image_info is None
+            or shard_set is None
+            or self._site not in shard_set.sites
+        ):
+            return 0
+        shard = Shard(self._site, shard_set.sites, shard_set.chunk_replicas)
+        for manifest in image_info.manifests:
+            stored_id = self._store.find_image_id(image_info.names, manifest)
+            view = self._store.view(image_info.names, manifest)
+            surplus = _surplus(view, shard)
+            if stored_id is None:
                 continue
-            grantors.add(peer.site)
-            if len(grantors) >= minimum:
-                return sorted(grantors)
-        prefix = (
-            f'{minimum} other sites must keep a replica, but only '
-            f'{", ".join(sorted(grantors))} granted a lease: '
-            if grantors
-            else 'no other site granted a lease to keep a replica: '
-        )
-        raise errors.ImageDataUnavailable(
-            prefix + ('; '.join(causes) or 'no other site is configured')
-        )
+            key = stored_id, manifest
+            surplus -= self._unfreeable.get(key, 0)
+            if surplus <= 0:
+                continue
+            check_replica_count(image_info, shard_set)
+            with self._leases.evicting(key):
+                self._client.acquire(
+                    LeaseNeed.for_shards(
+                        image_info.image, manifest, shard_set, self._site
+                    ),
+                    self._order(image_info.image, manifest),
+                )
+                self._leases.schedule_trim(key, shard)
+                self._store.mark_partial(stored_id, manifest)
+            freed += surplus
+        return freed
 
-    def _is_draining(self) -> bool:
-        """Return True if this site is being drained, and grants no leases.
-
-        The site's record is read for each request, because the drain may have
-        been started at another node.
+    def scheduled_trims(self) -> dict[ReplicaKey, Shard]:
+        """Return the only shard that garbage collection must keep of each
+        trimmed replica.
         """
-        return membership.leaving(self._records.get('site', self._site))
+        return self._leases.scheduled_trims()
 
-    def grant_lease(self, site: str, image: str, manifest: bytes) -> None:
-        """Commit durably to keep a local replica, so that ``site`` can evict
-        its own.
+    def finish_trims(self, trims: Mapping[ReplicaKey, Shard]) -> None:
+        """Record that garbage collection has reduced replicas to their shards.
 
-        :raises PeerRefused: the replica is incomplete, is being evicted or is
-            still being verified, or this site is draining
+        Chunks that other local images share remain, and are not counted as
+        evictable for the next hour.
+
+        :param trims: the result of ``scheduled_trims`` before the collection
         """
-        (answer,) = self.grant_leases(site, [(image, manifest)])
-        if answer is not True:
-            raise errors.PeerRefused(
-                answer
-                or f'site {self._site} is still verifying its replica of '
-                f'image {image}: try again later'
-            )
-
-    def grant_shard_lease(
-        self, site: str, request: Mapping[str, Any]
-    ) -> dict[str, Any]:
-        """Commit durably to keep this site's share of an image's chunks.
-
-        For an image that is split across sites, the requesting ``site`` needs
-        this lease before it evicts chunks outside its own share (its shard).
-
-        :param request: ``image``, ``manifest``, the ``sites`` that share the
-            image, and the replicas per chunk in ``each``
-        :returns: ``{'kept': True}``
-        :raises PeerRefused: this site is draining, or cannot keep the shard
-        :raises PeerMisbehaved: the request is malformed
-        """
-        if self._is_draining():
-            raise errors.PeerRefused(
-                f'site {self._site} cannot commit to keeping its part of the '
-                'image, because the site is draining and grants no leases'
-            )
-        return self.shards.grant_lease(site, request)
-
-    def grant_leases(
-        self, site: str, replicas: Sequence[tuple[str, bytes]]
-    ) -> list[bool | str]:
-        """Commit durably to keep several local replicas, as ``site`` requests.
-
-        Each replica is read and verified before its lease is granted.
-
-        :param replicas: (image ID, manifest) pairs
-        :returns: one result per replica: True if granted, False if
-            verification is still running and the caller should retry, or the
-            reason for a refusal
-        """
-        if self._is_draining():
-            return [
-                f'site {self._site} is draining and grants no leases'
-            ] * len(replicas)
-        deadline = time.monotonic() + WAIT_SECONDS
-        stored_ids = [
-            self._names(image, manifest) for image, manifest in replicas
-        ]
-        verifications = [
-            self._verifier.begin(names, manifest)
-            for names, (_, manifest) in zip(stored_ids, replicas, strict=True)
-        ]
-        verified = [
-            wait_for_verification(verification, deadline)
-            for verification in verifications
-        ]
-        answers: list[bool | str] = []
-        granted = []
-        # Hold the lock while writing the leases, so that an eviction that
-        # starts later must first obtain its own leases.
-        with self._lock:
-            for is_verified, names, (image, manifest) in zip(
-                verified, stored_ids, replicas, strict=True
-            ):
-                stored_id = self._store.find_image_id(names, manifest)
-                if is_verified is None:
-                    answers.append(False)
-                elif (
-                    stored_id is None
-                    or not is_verified
-                    or not self._is_complete(stored_id, manifest)
-                ):
-                    answers.append(
-                        f'site {self._site} has no complete replica of image '
-                        f'{image}'
-                    )
-                elif self.shards.is_evicting((stored_id, manifest)):
-                    answers.append(
-                        f'site {self._site} is evicting its own replica of '
-                        f'image {image}'
-                    )
-                else:
-                    answers.append(True)
-                    granted.append((stored_id, manifest))
-            if granted:
-                self._store.lease(granted, site)
-        return answers
-
-    def _names(self, image: str, manifest: bytes) -> frozenset[str]:
-        """Return the image IDs under which an image's data may be stored
-        locally.
-        """
-        try:
-            image_info = find_by_manifest(
-                self._records.images_of(image), manifest
-            )
-        except (errors.RecordCorrupt, errors.RecordTooNew):
-            image_info = (
-                None  # data under the image's own ID can still be leased
-            )
-        return frozenset([image]) if image_info is None else image_info.names
-
-    def _is_complete(self, stored_id: str, manifest: bytes) -> bool:
-        if self._store.cached_count(stored_id, manifest):
-            return True
-        present, total, _ = self._store.view(
-            [stored_id], manifest
-        ).chunk_counts()
-        return present == total > 0
+        if not trims:
+            return
+        with self._taking_turns():
+            for (stored_id, manifest), shard in trims.items():
+                self._unfreeable[stored_id, manifest] = _surplus(
+                    self._store.view([stored_id], manifest), shard
+                )
+        self._leases.finish_trims(trims)

@@ -1,222 +1,643 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests leases from other nodes for many replicas at once.
+"""The lease protocol, which protects the last replicas of an image.
 
-A lease is a node's durable commitment to keep its replica. A draining site
-needs one for every replica that it stores.
+A lease is a node's commitment to keep a replica, or its shard of one, until
+the node has obtained leases for that data itself. A node needs leases before
+it evicts data, and before its site is switched off. Three rules make this safe
+without a coordinator and without synchronized clocks:
+
+1. A node grants a lease only on data that is complete and was verified.
+2. From before its first lease request until the data is deleted, a node grants
+   no lease on the replica that it evicts.
+3. A draining site grants no leases.
+
+Nodes that evict concurrently therefore cannot rely on each other. See
+``doc/decisions/0062-one-lease-protocol.rst``.
 """
 
 import collections
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+import contextlib
+import dataclasses
+import functools
+import logging
+import threading
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, Any, NamedTuple, Protocol
+
+import cachetools
+import msgspec
 
 from glance_geo.core import errors
+from glance_geo.core.images.image_info import find_by_manifest
+from glance_geo.core.images.manifest import NAME_BYTES, all_chunks
+from glance_geo.core.interfaces.chunks import LocalChunks
+from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.shards import Shard
+from glance_geo.core.records import fields
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.runtime.runtime import Runtime
 
-CALL = '/v1/promises'
+LOG = logging.getLogger(__name__)
+
+CALL = '/v1/leases'
 """RPC path for requesting a batch of leases."""
 MAX_BATCH_SIZE = 128
 """Maximum number of replicas in one request."""
+WAIT_SECONDS = 3.0
+"""How long a lease request waits for the verification of its replicas."""
+
+# A lease is granted only on data that was verified within this period.
+_VERIFIED_SECONDS = 600.0
+# Maximum number of queued verifications, and of remembered results.
+_MAX_VERIFICATIONS = 1000
 # Number of nodes that are contacted concurrently.
 _CONCURRENCY = 8
-_TEXT_MAXIMUM = 1024
-_ID_MAXIMUM, _NAME_BYTES = 64, 32
+_MAX_REASON_LENGTH = 1024
 
-_ReplicaKey = tuple[str, bytes]
-"""(image ID, manifest)"""
-_Answers = Sequence[bool | str]
-"""Per replica: True if granted, False to retry after verification, or the
-reason for a refusal.
+ReplicaKey = tuple[str, bytes]
+"""(image ID under which the data is stored, manifest hash)"""
+
+LeaseResult = bool | str
+"""True if the lease was granted, False if the node is still verifying its
+replica, or the reason for a refusal.
 """
 
 
-class LeaseRequest(NamedTuple):
-    """A request that another node commit to keeping an image's replica.
+class ShardLayout(msgspec.Struct, frozen=True, array_like=True):
+    """The division of an image's chunks among sites.
 
-    The commitment (a lease) makes it safe to give up the local replica. A
-    lease from one node is enough.
+    :ivar replicas: number of sites that store each chunk
+    """
 
-    :ivar nodes: the nodes that have a complete replica and can grant the lease
+    sites: Annotated[tuple[str, ...], msgspec.Meta(max_length=256)]
+    replicas: int
+
+    def __post_init__(self) -> None:
+        if not all(map(fields.is_name, self.sites)):
+            raise ValueError('a site name is invalid')
+        if not 0 < self.replicas <= len(self.sites):
+            raise ValueError('the number of replicas is out of range')
+
+
+class LeaseRequest(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Asks a node to keep its replicas of some images.
+
+    :ivar replicas: (image ID, manifest hash) of each replica
+    :ivar shard: if set, the node keeps only its site's shard of each replica
+    """
+
+    replicas: Annotated[
+        tuple[
+            tuple[
+                Annotated[str, msgspec.Meta(min_length=1, max_length=64)],
+                Annotated[
+                    bytes,
+                    msgspec.Meta(min_length=NAME_BYTES, max_length=NAME_BYTES),
+                ],
+            ],
+            ...,
+        ],
+        msgspec.Meta(max_length=MAX_BATCH_SIZE),
+    ]
+    shard: ShardLayout | None = None
+
+
+class LeaseResponse(msgspec.Struct, frozen=True):
+    """The result for each replica of a ``LeaseRequest``, in the same order."""
+
+    results: Annotated[
+        tuple[LeaseResult, ...], msgspec.Meta(max_length=MAX_BATCH_SIZE)
+    ]
+
+
+# -- granting leases ----------------------------------------------------------
+class _Subject(NamedTuple):
+    """The data on which a lease is requested.
+
+    :ivar names: the image IDs under which the replica may be stored
+    :ivar shard: the chunks to keep; None for all
+    """
+
+    names: frozenset[str]
+    manifest: bytes
+    shard: Shard | None
+
+
+@dataclasses.dataclass
+class _Verification:
+    """A background read of a replica that checks the hash of every chunk."""
+
+    finished: threading.Event = dataclasses.field(
+        default_factory=threading.Event
+    )
+    is_intact: bool = False
+
+
+class LeaseManager:
+    """Grants leases on this node's replicas. Thread-safe.
+
+    Granting a lease and starting an eviction are mutually exclusive. Code that
+    deletes the data of a live image must request its own leases, and delete
+    the data, inside ``evicting``.
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        site: str,
+        records: RecordReader,
+        store: LocalChunks,
+    ):
+        self._clock = runtime.clock
+        self._site = site
+        self._records = records
+        self._store = store
+        self._lock = threading.Lock()
+        # Counted, because an eviction that ends must not allow a lease on data
+        # that an overlapping eviction is about to delete.
+        self._evictions = collections.Counter[ReplicaKey]()
+        self._trims: dict[ReplicaKey, Shard] = {}
+        # One verification at a time leaves the disk to the reads of users.
+        self._verifier = runtime.limit(1)
+        self._verifying: dict[_Subject, _Verification] = {}
+        self._verified = cachetools.TTLCache[_Subject, _Verification](
+            _MAX_VERIFICATIONS, _VERIFIED_SECONDS, self._clock.monotonic
+        )
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Skip the verifications that have not started yet."""
+        self._stopped = True
+
+    @contextlib.contextmanager
+    def evicting(self, key: ReplicaKey) -> Iterator[None]:
+        """Refuse all leases on a replica until the block ends."""
+        with self._lock:
+            self._evictions[key] += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._evictions[key] -= 1
+                if not self._evictions[key]:
+                    del self._evictions[key]
+
+    def schedule_trim(self, key: ReplicaKey, shard: Shard) -> None:
+        """Let garbage collection reduce a replica to a shard.
+
+        Call this inside ``evicting``. Leases on the replica remain refused
+        until ``finish_trims``.
+        """
+        with self._lock:
+            self._trims[key] = shard
+
+    def scheduled_trims(self) -> dict[ReplicaKey, Shard]:
+        """Return the shard to keep of each replica that must be trimmed."""
+        with self._lock:
+            return dict(self._trims)
+
+    def finish_trims(self, trims: Mapping[ReplicaKey, Shard]) -> None:
+        """Allow leases again on replicas that garbage collection has trimmed.
+
+        :param trims: the result of ``scheduled_trims`` before the collection
+        """
+        with self._lock:
+            for key, shard in trims.items():
+                # A trim that was scheduled since waits for the next run.
+                if self._trims.get(key) is shard:
+                    del self._trims[key]
+
+    def grant(self, caller: str, request: LeaseRequest) -> LeaseResponse:
+        """Verify the requested replicas, and commit durably to keep them.
+
+        Waits up to ``WAIT_SECONDS`` for the verification, which continues in
+        the background afterwards. Idempotent.
+
+        :param caller: name of the requesting site
+        """
+        if not self._is_draining():
+            results = self._verify_and_grant(caller, request)
+            # A drain that began meanwhile may have passed over a replica that
+            # was not complete yet.
+            if not self._is_draining():
+                return LeaseResponse(results)
+        refusal = f'site {self._site} is draining and grants no leases'
+        return LeaseResponse((refusal,) * len(request.replicas))
+
+    def _is_draining(self) -> bool:
+        # Not cached, because another node may have started the drain.
+        return membership.leaving(self._records.get('site', self._site))
+
+    def _verify_and_grant(
+        self, caller: str, request: LeaseRequest
+    ) -> tuple[LeaseResult, ...]:
+        deadline = self._clock.monotonic() + WAIT_SECONDS
+        shard = (
+            None
+            if request.shard is None
+            else Shard(self._site, request.shard.sites, request.shard.replicas)
+        )
+        subjects = [
+            _Subject(self._stored_names(image, manifest), manifest, shard)
+            for image, manifest in request.replicas
+        ]
+        verifications = list(map(self._start_verification, subjects))
+        for verification in verifications:
+            self._clock.wait(
+                verification.finished,
+                max(0.0, deadline - self._clock.monotonic()),
+            )
+        results: list[LeaseResult] = []
+        granted = []
+        # An eviction that starts after the checks must obtain its own leases.
+        with self._lock:
+            for (image, manifest), subject, verification in zip(
+                request.replicas, subjects, verifications, strict=True
+            ):
+                stored_id = self._store.find_image_id(subject.names, manifest)
+                if not verification.finished.is_set():
+                    results.append(False)
+                elif self._is_evicting(subject):
+                    results.append(
+                        f'site {self._site} is evicting its own replica of '
+                        f'image {image}'
+                    )
+                elif (
+                    stored_id is not None
+                    and verification.is_intact
+                    and self._is_complete(stored_id, subject)
+                ):
+                    results.append(True)
+                    granted.append((stored_id, manifest))
+                else:
+                    results.append(
+                        f'site {self._site} has no complete '
+                        f'{"shard" if shard else "replica"} of image {image}'
+                    )
+            if granted:
+                self._store.lease(granted, caller)
+        return tuple(results)
+
+    def _stored_names(self, image: str, manifest: bytes) -> frozenset[str]:
+        """Return the image IDs under which an image's data may be stored."""
+        try:
+            image_info = find_by_manifest(
+                self._records.images_of(image), manifest
+            )
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            image_info = None
+        # Data under the image's own ID can be leased without a record.
+        return frozenset([image]) if image_info is None else image_info.names
+
+    def _is_evicting(self, subject: _Subject) -> bool:
+        keys = [(name, subject.manifest) for name in subject.names]
+        return any(
+            key in self._evictions or key in self._trims for key in keys
+        )
+
+    def _is_complete(self, stored_id: str, subject: _Subject) -> bool:
+        """Check the index, because chunks can go after their verification."""
+        names, manifest, shard = subject
+        if shard is not None:
+            counts = self._store.view(names, manifest).chunk_counts(shard.has)
+        else:
+            counts = (
+                self._store.cached_count(stored_id, manifest)
+                or self._store.view([stored_id], manifest).chunk_counts()
+            )
+        present, total, _ = counts
+        return present == total > 0
+
+    def _start_verification(self, subject: _Subject) -> _Verification:
+        """Return a recent or running verification, or else a new one.
+
+        The result never finishes if too many verifications are queued.
+        """
+        with self._lock:
+            known = self._verifying.get(subject) or self._verified.get(subject)
+            if known is not None:
+                return known
+            verification = _Verification()
+            if len(self._verifying) >= _MAX_VERIFICATIONS:
+                return verification
+            self._verifying[subject] = verification
+        self._verifier.spawn(
+            'verify', functools.partial(self._verify, subject, verification)
+        )
+        return verification
+
+    def _verify(self, subject: _Subject, verification: _Verification) -> None:
+        if self._stopped:
+            return
+        try:
+            verification.is_intact = self._is_intact(subject)
+        except errors.GeoError as error:
+            LOG.warning(
+                'Image %s: cannot verify the local replica for a lease: %s',
+                min(subject.names),
+                error,
+            )
+        finally:
+            with self._lock:
+                self._verifying.pop(subject, None)
+                # A replica that failed is verified again, as it may be
+                # repaired or completed at any time.
+                if verification.is_intact:
+                    self._verified[subject] = verification
+            verification.finished.set()
+
+    def _is_intact(self, subject: _Subject) -> bool:
+        names, manifest, shard = subject
+        if self._store.find_image_id(names, manifest) is None:
+            return False
+        return self._store.view(names, manifest).verify(
+            all_chunks if shard is None else shard.has
+        )
+
+
+def handle_request(
+    manager: LeaseManager, caller: str, message: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Decode a ``LeaseRequest``, and return the encodable response.
+
+    :raises PeerMisbehaved: the request is malformed
+    """
+    try:
+        request = msgspec.convert(message, LeaseRequest, builtin_types=[bytes])
+    except msgspec.ValidationError as error:
+        raise errors.PeerMisbehaved(
+            f'the lease request is malformed: {error}'
+        ) from error
+    return msgspec.structs.asdict(manager.grant(caller, request))
+
+
+# -- requesting leases --------------------------------------------------------
+class Grantor(Protocol):
+    """The RPC client of a node that can be asked for leases."""
+
+    @property
+    def site(self) -> str:
+        """The name of the node's site."""
+
+    def ask(self, path: str, message: dict[str, Any]) -> dict[str, Any]:
+        """Send a request, and return the response."""
+
+
+@dataclasses.dataclass(frozen=True)
+class LeaseNeed:
+    """The leases that are needed before a local replica can be given up.
+
+    :ivar minimum: number of different sites that must grant a lease
+    :ivar shard_set: if set, the leases are on the shards of its sites
     """
 
     image: str
     manifest: bytes
-    nodes: frozenset[str]
+    minimum: int = 1
+    shard_set: ReplicaSet | None = None
+
+    @classmethod
+    def for_shards(
+        cls, image: str, manifest: bytes, shard_set: ReplicaSet, site: str
+    ) -> 'LeaseNeed':
+        """Return the need for a lease on every shard but that of ``site``."""
+        return cls(
+            image, manifest, len({*shard_set.sites} - {site}), shard_set
+        )
 
 
-def handle_request(
-    grant: Callable[[str, Sequence[_ReplicaKey]], _Answers],
-    caller: str,
-    request: Mapping[str, Any],
-) -> dict[str, Any]:
-    """Validate and answer another site's request to keep a batch of replicas.
+@dataclasses.dataclass
+class LeaseOutcome:
+    """The responses to the lease requests for one replica.
 
-    :param grant: grants the leases; called with the caller's site and a list
-        of (image ID, manifest)
-    :param caller: name of the requesting site
-    :returns: ``{'answers': [...]}`` with the results of ``grant``
-    :raises PeerMisbehaved: the request is malformed
+    :ivar grantors: the node that granted a lease, by site
+    :ivar refusals: (site, reason) for each request that obtained no lease
     """
-    replicas = request.get('copies')
-    if (
-        not isinstance(replicas, list)
-        or len(replicas) > MAX_BATCH_SIZE
-        or not all(map(_is_replica_key, replicas))
-    ):
-        raise errors.PeerMisbehaved(
-            'invalid lease request: the field "copies" is missing or malformed'
+
+    need: LeaseNeed
+    grantors: dict[str, Grantor] = dataclasses.field(default_factory=dict)
+    refusals: list[tuple[str, str]] = dataclasses.field(default_factory=list)
+
+    @property
+    def is_sufficient(self) -> bool:
+        """Whether enough sites have granted a lease."""
+        return len(self.grantors) >= self.need.minimum
+
+    def describe_failure(self, site: str) -> str:
+        """Return why the leases are not sufficient.
+
+        :param site: the requesting site
+        """
+        need = self.need
+        if need.shard_set is not None:
+            missing = min({*need.shard_set.sites} - {site, *self.grantors})
+            reason = dict(self.refusals).get(
+                missing, 'the site cannot be reached'
+            )
+            return (
+                f'site {missing} did not grant a lease on its shard of image '
+                f'{need.image}: {reason}'
+            )
+        summary = (
+            f'{need.minimum} other sites must keep a replica, but only '
+            f'{", ".join(sorted(self.grantors))} granted a lease'
+            if self.grantors
+            else 'no other site granted a lease to keep a replica'
         )
-    return {
-        'answers': grant(
-            caller, [(image, manifest) for image, manifest in replicas]
-        )
-    }
+        reasons = '; '.join(reason for _, reason in self.refusals)
+        return f'{summary}: {reasons or "no other site is configured"}'
 
 
-def _is_replica_key(value: object) -> bool:
-    return (
-        isinstance(value, list)
-        and len(value) == 2
-        and isinstance(value[0], str)
-        and 0 < len(value[0]) <= _ID_MAXIMUM
-        and isinstance(value[1], bytes)
-        and len(value[1]) == _NAME_BYTES
+class LeaseClient:
+    """Requests leases from other nodes, in batches. Keeps no state."""
+
+    def __init__(self, runtime: Runtime, site: str):
+        self._runtime = runtime
+        self._site = site
+
+    def acquire(
+        self, need: LeaseNeed, candidates: Sequence[Grantor]
+    ) -> list[str]:
+        """Obtain the leases for one replica; return the granting sites.
+
+        :param candidates: the nodes to ask, best first
+        :raises ImageDataUnavailable: too few sites granted a lease
+        """
+        (outcome,) = self.acquire_all({need: candidates}, can_wait=False)
+        if not outcome.is_sufficient:
+            raise errors.ImageDataUnavailable(
+                outcome.describe_failure(self._site)
+            )
+        return sorted(outcome.grantors)
+
+    def acquire_all(
+        self, candidates: Mapping[LeaseNeed, Sequence[Grantor]], can_wait: bool
+    ) -> list[LeaseOutcome]:
+        """Request leases until each need is met or has no candidates left.
+
+        Each round asks one further node for each replica, and combines the
+        replicas that go to the same node.
+
+        :param candidates: the nodes to ask for each replica, best first
+        :param can_wait: if a node is still verifying a complete replica, leave
+            the need for a later call, so that no second node reads its replica
+        :returns: the outcomes, in the order of ``candidates``
+        """
+        outcomes = {need: LeaseOutcome(need) for need in candidates}
+        untried = {need: iter(nodes) for need, nodes in candidates.items()}
+        while batches := self._next_round(untried, outcomes):
+            responses = self._runtime.map(
+                'leases',
+                lambda batch: _request_leases(*batch),
+                batches.items(),
+                _CONCURRENCY,
+            )
+            for node, results in zip(batches, responses, strict=True):
+                for need, result in results.items():
+                    _record_result(outcomes[need], node, result)
+                    if result is False and can_wait and not need.shard_set:
+                        del untried[need]
+        return list(outcomes.values())
+
+    def _next_round(
+        self,
+        untried: Mapping[LeaseNeed, Iterator[Grantor]],
+        outcomes: Mapping[LeaseNeed, LeaseOutcome],
+    ) -> dict[Grantor, list[LeaseNeed]]:
+        """Take the next useful candidate of each need that is not met."""
+        batches = collections.defaultdict(list)
+        for need, nodes in untried.items():
+            if outcomes[need].is_sufficient:
+                continue
+            for node in nodes:
+                if node.site not in outcomes[need].grantors and (
+                    need.shard_set is None
+                    or node.site in {*need.shard_set.sites} - {self._site}
+                ):
+                    batches[node].append(need)
+                    break
+        return batches
+
+
+def _record_result(
+    outcome: LeaseOutcome, node: Grantor, result: LeaseResult
+) -> None:
+    if result is True:
+        outcome.grantors[node.site] = node
+        return
+    reason = (
+        f'site {node.site} is still verifying its replica'
+        if result is False
+        else result[:_MAX_REASON_LENGTH]
+    )
+    outcome.refusals.append((node.site, reason))
+
+
+def _request_leases(
+    node: Grantor, needs: Sequence[LeaseNeed]
+) -> dict[LeaseNeed, LeaseResult]:
+    """Request leases from one node; return a result for every need.
+
+    No further request is sent after an error, or once the node is busy
+    verifying. The remaining needs then have that result too.
+    """
+    results: dict[LeaseNeed, LeaseResult] = {}
+    remainder: LeaseResult = False
+    for layout, batch in _split_into_requests(needs):
+        request = LeaseRequest(
+            tuple((need.image, need.manifest) for need in batch), layout
+        )
+        try:
+            response = _send(node, request)
+        except errors.GeoError as error:
+            remainder = str(error)
+            break
+        results.update(zip(batch, response.results, strict=True))
+        if False in response.results:
+            break
+    return {need: results.get(need, remainder) for need in needs}
+
+
+def _split_into_requests(
+    needs: Iterable[LeaseNeed],
+) -> Iterator[tuple[ShardLayout | None, list[LeaseNeed]]]:
+    by_layout = collections.defaultdict(list)
+    for need in needs:
+        layout = (
+            None
+            if need.shard_set is None
+            else ShardLayout(
+                need.shard_set.sites, need.shard_set.chunk_replicas
+            )
+        )
+        by_layout[layout].append(need)
+    for layout, group in by_layout.items():
+        for start in range(0, len(group), MAX_BATCH_SIZE):
+            yield layout, group[start : start + MAX_BATCH_SIZE]
+
+
+def _send(node: Grantor, request: LeaseRequest) -> LeaseResponse:
+    answer = node.ask(
+        CALL, msgspec.to_builtins(request, builtin_types=[bytes])
+    )
+    with contextlib.suppress(msgspec.ValidationError):
+        response = msgspec.convert(answer, LeaseResponse)
+        if len(response.results) == len(request.replicas):
+            return response
+    raise errors.PeerMisbehaved(
+        f'site {node.site} sent a malformed response to a lease request'
     )
 
 
-def _request_batch(
-    peer: PeerClient, replicas: Sequence[LeaseRequest]
-) -> _Answers:
-    """Send one lease request to a node. Errors of the peer client
-    propagate.
-    """
-    answers = peer.ask(
-        CALL,
-        {
-            'copies': [
-                [replica.image, replica.manifest] for replica in replicas
-            ]
-        },
-    ).get('answers')
-    if (
-        not isinstance(answers, list)
-        or len(answers) != len(replicas)
-        or not all(isinstance(result, bool | str) for result in answers)
-    ):
-        raise errors.PeerMisbehaved(
-            f'{peer.label} sent a malformed response to the lease request '
-            f'{CALL}'
-        )
-    return [
-        result[:_TEXT_MAXIMUM] if isinstance(result, str) else result
-        for result in answers
-    ]
+class DrainLeases:
+    """Remembers the leases of a draining site between passes over its images.
 
-
-def _request_all(
-    peer: PeerClient, replicas: Sequence[LeaseRequest]
-) -> _Answers:
-    """Request leases from a node in batches, and return one result for each.
-
-    Stops once the node is busy verifying; the remaining results are False.
-    """
-    answers: list[bool | str] = []
-    for start in range(0, len(replicas), MAX_BATCH_SIZE):
-        batch = replicas[start : start + MAX_BATCH_SIZE]
-        try:
-            answers += _request_batch(peer, batch)
-        except errors.GeoError as error:
-            return [*answers, *[str(error)] * (len(replicas) - len(answers))]
-        if False in answers:
-            break
-    return [*answers, *[False] * (len(replicas) - len(answers))]
-
-
-class LeaseRequester:
-    """Obtains and caches other nodes' commitments (leases) to keep
-    replicas.
+    A lease is requested again if its grantor no longer reports the data.
     """
 
-    def __init__(self) -> None:
-        self._grantors: dict[_ReplicaKey, str] = {}
+    def __init__(self, client: LeaseClient, site: str):
+        self._client = client
+        self._site = site
+        self._grantors: dict[LeaseNeed, tuple[NodeName, ...]] = {}
 
     def clear(self) -> None:
-        """Discard the cached leases, so that all of them are requested
-        again.
-        """
-        self._grantors.clear()
-
-    def _has_lease(self, replica: LeaseRequest) -> bool:
-        """Return True if a node that still has the replica granted a lease on
-        it.
-        """
-        return (
-            self._grantors.get((replica.image, replica.manifest))
-            in replica.nodes
-        )
+        """Discard the leases, which are valid only while the site drains."""
+        # A new dictionary, so that a pass in progress cannot add its leases.
+        self._grantors = {}
 
     def acquire(
         self,
-        replicas: Iterable[LeaseRequest],
-        peers: Mapping[NodeName, PeerClient],
+        sources: Mapping[LeaseNeed, Collection[NodeName]],
+        peers: Mapping[NodeName, Grantor],
     ) -> dict[str, str]:
-        """Obtain a lease on each replica from one of the nodes that store it.
+        """Obtain the leases that the site does not have yet.
 
-        A lease is the node's commitment to keep the replica. Cached leases are
-        not requested again.
-
+        :param sources: for each need, the nodes that report the data
         :param peers: the reachable nodes, best first
-        :returns: image ID -> reason, for images that have no lease yet
+        :returns: image ID -> reason, for the images that still lack a lease
         """
-        causes: dict[LeaseRequest, list[str]] = {
-            replica: [] for replica in replicas if not self._has_lease(replica)
+        grantors = self._grantors
+        candidates = {
+            need: [peer for name, peer in peers.items() if name in nodes]
+            for need, nodes in sources.items()
+            if need not in grantors
+            or not all(name in nodes for name in grantors[need])
         }
-        # The nodes that remain to be tried for each replica.
-        untried = {
-            replica: [node for node in peers if node in replica.nodes]
-            for replica in causes
-        }
-        with ThreadPoolExecutor(_CONCURRENCY, 'leases') as pool:
-            while batches := _next_batches(untried):
-                answers = pool.map(
-                    _request_all,
-                    map(peers.__getitem__, batches),
-                    batches.values(),
+        names = {peer: name for name, peer in peers.items()}
+        reasons = {}
+        for outcome in self._client.acquire_all(candidates, can_wait=True):
+            need = outcome.need
+            if outcome.is_sufficient:
+                grantors[need] = tuple(
+                    names[peer] for peer in outcome.grantors.values()
                 )
-                for (node, batch), results in zip(
-                    batches.items(), answers, strict=True
-                ):
-                    for replica, outcome in zip(batch, results, strict=True):
-                        if outcome is True:
-                            self._grantors[replica.image, replica.manifest] = (
-                                node
-                            )
-                            del causes[replica]
-                        else:
-                            causes[replica].append(
-                                outcome
-                                or f'node {node} is still verifying its '
-                                'replica'
-                            )
-                        if isinstance(outcome, bool):
-                            untried[replica] = []
-        return {
-            replica.image: '; '.join(outcome)
-            or f'node {", ".join(sorted(replica.nodes))} has a replica, but '
-            'cannot be reached'
-            for replica, outcome in causes.items()
-        }
-
-
-def _next_batches(
-    untried: Mapping[LeaseRequest, list[NodeName]],
-) -> dict[NodeName, list[LeaseRequest]]:
-    """Pop the next node for each replica; return node -> replicas to
-    request.
-    """
-    batches = collections.defaultdict(list)
-    for replica, nodes in untried.items():
-        if nodes:
-            batches[nodes.pop(0)].append(replica)
-    return dict(batches)
+            elif candidates[need] or need.shard_set:
+                reasons[need.image] = outcome.describe_failure(self._site)
+            else:
+                reasons[need.image] = (
+                    f'node {", ".join(sorted(sources[need]))} has a replica, '
+                    'but cannot be reached'
+                )
+        return reasons

@@ -173,8 +173,7 @@ class ChunkGarbageCollector:
         # Run to refresh the statistics, which include the evictable bytes.
         always |= self._evictable_changed
         self._evictable_changed = False
-        shards = self._evictor.shards
-        trimmed = dict(shards.trimmed)
+        trimmed = self._evictor.scheduled_trims()
         try:
             # An open write session protects every chunk written since it
             # began, including those of a replica that was just evicted. A full
@@ -194,7 +193,7 @@ class ChunkGarbageCollector:
             # These replicas may have been counted while they were complete.
             for image, _ in trimmed:
                 self._recount(image)
-            shards.mark_freed(trimmed)
+            self._evictor.finish_trims(trimmed)
         self._evict_unreadable(result.blocked)
         damage = self._store.damage_count()
         if always or damage < 0 or damage != self._damage:

@@ -367,14 +367,6 @@ class PeerClient(PeerHTTPClient):
                 self.rate = previous + (rate - previous) * seconds / total
                 self._measured_seconds = total
 
-    def keep(self, image: str, manifest: bytes) -> None:
-        """Request a lease: the peer's commitment to keep its replica of an
-        image for a time.
-
-        :raises PeerRefused: the peer does not grant the lease
-        """
-        self.ask('/v1/keep', {'image': image, 'manifest': manifest})
-
     def get_site_status(self) -> bytes:
         """Return the peer's copy of this site's membership record, encoded.
 
