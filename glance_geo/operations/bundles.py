@@ -30,7 +30,7 @@ from glance_geo.operations import bundle_files, missing_data, stores
 from glance_geo.operations.bundle_files import Bundle, ChunkFile
 from glance_geo.operations.missing_data import MissingChunks
 from glance_geo.operations.site_inventory import SiteInventory
-from glance_geo.replication.api.peer_server import encode_for_peer
+from glance_geo.replication.api.record_handlers import encode_for_peer
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.signing import Signer
 from glance_geo.store.chunks.check import StoreProblem

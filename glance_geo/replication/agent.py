@@ -19,6 +19,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
+from glance_geo.replication.api.chunk_handlers import ChunkHandlers
 from glance_geo.replication.api.listeners import (
     LIMITS,
     LocalNotificationListener,
@@ -30,8 +31,8 @@ from glance_geo.replication.api.listeners import (
 )
 from glance_geo.replication.api.local_server import LocalActions, LocalServer
 from glance_geo.replication.api.peer_server import PeerServer
-from glance_geo.replication.api.throttled_response import ResponseThrottle
-from glance_geo.replication.cluster import liveness, site_keys
+from glance_geo.replication.api.record_handlers import RecordHandlers
+from glance_geo.replication.cluster import site_keys
 from glance_geo.replication.cluster.certificate_expiry import (
     CertificateMonitor,
 )
@@ -40,15 +41,12 @@ from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.placement import drain, home
+from glance_geo.replication.placement import home
 from glance_geo.replication.replica_service import ReplicaService
-from glance_geo.replication.replicas import (
-    leases,
-    remote_progress,
-    site_local_stores,
-)
+from glance_geo.replication.replicas import leases, site_local_stores
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local_client import (
     notification_path,
@@ -163,6 +161,21 @@ class Agent:
             self._run_maintenance,
             initial_delay=intervals.tombstones,
         )
+        self.record_handlers = RecordHandlers(
+            site,
+            records,
+            self.sync_service.digests,
+            self.sync_service.attested,
+            self,
+        )
+        self.chunk_handlers = ChunkHandlers(
+            runtime,
+            site,
+            records,
+            store,
+            self.transfers.fetcher.seeding_logs,
+            self.transfers.traffic.outgoing,
+        )
         self.peer_server = self._peer_server()
         self.actions = self._actions()
         self.local_server = self._local_server()
@@ -176,28 +189,35 @@ class Agent:
         agents.
         """
         exchange, storage = self.sync_service, self.storage
+
         return PeerServer(
-            self.site,
-            self._records,
-            self._store,
-            self._on_notification,
+            self.runtime.clock,
             self.contacts.admission,
-            exchange.asked,
-            exchange.joins,
-            {
-                liveness.CALL: lambda caller, request: (
-                    exchange.liveness.handle_probe(request)
+            [
+                *self.record_handlers.endpoints(),
+                *self.chunk_handlers.endpoints(),
+                messages.JOIN.bind(lambda caller, _: exchange.joins(caller)),
+                messages.PROBE.bind(
+                    lambda _, request: exchange.liveness.handle_probe(request)
                 ),
-                drain.CALL: exchange.leaves,
-                leases.CALL: functools.partial(
-                    leases.handle_request, storage.leases
+                messages.LEAVE.bind(
+                    lambda caller, request: exchange.leaves(
+                        caller.site, request
+                    )
                 ),
-                remote_progress.CALL: storage.cluster_progress.handle_request,
-            },
-            exchange.digests,
-            exchange.attested,
-            ResponseThrottle(self.site, self.transfers.traffic.outgoing),
-            self.transfers.fetcher.seeding_logs,
+                messages.PROGRESS.bind(
+                    lambda caller, request: (
+                        storage.cluster_progress.handle_request(
+                            caller.site, request
+                        )
+                    )
+                ),
+                messages.LEASES.bind(
+                    lambda caller, request: leases.handle_request(
+                        storage.leases, caller.site, request
+                    )
+                ),
+            ],
         )
 
     def _actions(self) -> LocalActions:
@@ -405,7 +425,13 @@ class Agent:
         # Take over the downloads that were assigned to a stopped node.
         self.chunks.retry_now()
 
-    def _on_notification(self, site: str, news: Context | None) -> None:
+    def on_pull(
+        self, site: str, vector: Context, address: Address | None
+    ) -> None:
+        """Note the state of a site that pulls records."""
+        self.sync_service.asked(site, vector, address)
+
+    def on_notification(self, site: str, news: Context | None) -> None:
         """Handle a change notification from another node.
 
         A notification from another site triggers a pull. One from this site
@@ -449,7 +475,7 @@ class Agent:
             **self.storage.status(),
             **self.monitor.status(),
             'rejected_requests': self.peer_server.rejections.state(),
-            'chunks_sent': self.peer_server.chunks_sent,
+            'chunks_sent': self.chunk_handlers.sent,
             'servers': {
                 name: serving.state()
                 for name, serving in list(self._servers.items())

@@ -18,8 +18,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.chunker import MAXIMUM
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.transfer import bitmaps
-from glance_geo.replication.api import messages
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.store.chunks.directory import RESERVE
 from tests.faults.real_sites import UPLOAD_RESERVE, delete
 from tests.faults.transfer_sites import HELPER, ORIGIN, READERS
@@ -51,7 +50,7 @@ class _Rogue:
         self._server._calls.update(
             {
                 path: functools.partial(self._answer, self._honest[path])
-                for path in framing.DATA_PATHS
+                for path in (messages.CHUNKS.path, messages.PARTS.path)
             }
         )
         return self
@@ -61,14 +60,14 @@ class _Rogue:
         self.over.set()
 
     def _answer(self, honest, caller, document):
-        if self._image not in (None, document['image']):
+        if self._image not in (None, document.image):
             return honest(caller, document)
         self.asked += 1
-        places = document.get('places') or {}
+        places = getattr(document, 'places', None) or {}
         count = (
             bitmaps.count(places)
-            or len(document.get('names', ()))
-            or document['most'] + 2
+            or len(getattr(document, 'names', ()))
+            or document.most + 2
         )
         # Claim to have every requested chunk.
         swarm_info = {
@@ -77,9 +76,11 @@ class _Rogue:
                 (f'{HELPER}/{HELPER}', part, bitmaps.ALL) for part in places
             ],
         }
-        return messages.streamed(
-            self._frames(self, count),
-            framing.pack(swarm_info) if places else b'',
+        return messages.FrameStream(
+            framing.frames(
+                self._frames(self, count),
+                framing.pack(swarm_info) if places else b'',
+            )
         )
 
 

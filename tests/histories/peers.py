@@ -14,7 +14,7 @@ import webob
 
 from glance_geo.core import errors
 from glance_geo.replication.pki import certificates
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
@@ -131,7 +131,7 @@ class InProcessPeer(PeerClient):
         if not self._linked():
             raise errors.Unreachable(f'{self.site} is cut off')
         request = webob.Request.blank(
-            path, method='POST', body=framing.pack(document)
+            path, method='POST', body=messages.encode(document)
         )
         request.environ[PEER_ENVIRON] = self._shows(self._here)
         answer = FakeResponse(

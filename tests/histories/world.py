@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from benchlib.inprocess import record_server
 from glance.context import RequestContext
 from oslo_utils import timeutils
 
@@ -30,9 +31,7 @@ from glance_geo.db.backends import memory
 from glance_geo.db.backends.sqlite.backend import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
-from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.cluster import membership, retirement
-from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.placement import home
 from glance_geo.replication.replicas import site_local_stores
 from glance_geo.replication.sync import (
@@ -120,13 +119,8 @@ class Site:
             if self.site == self._world.names[0]
             else DigestCache(self._log)
         )
-        self.server = PeerServer(
-            self.site,
-            self._log,
-            None,
-            lambda site, news: None,
-            Admission(self._log, self.site, self._world.names),
-            digests=self.digests,
+        self.server = record_server(
+            self.site, self._log, self._world.names, self.digests
         )
         # Announce the site as an agent does. A site that must catch up first
         # retries later.

@@ -21,9 +21,8 @@ from glance_geo.core.records.record import (
     write,
 )
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.api.peer_server import BODY_MAXIMA, CHUNKS
 from glance_geo.replication.cluster import admission, membership, retirement
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
@@ -50,7 +49,11 @@ DOCUMENTS = {
     '/v1/states': {'keys': [f'image/{IMAGE}']},
     '/v1/home': {'image': IMAGE},
     '/v1/leases': {'replicas': [[IMAGE, MANIFEST]]},
-    CHUNKS: {'image': IMAGE, 'manifest': MANIFEST, 'names': [MANIFEST]},
+    messages.CHUNKS.path: {
+        'image': IMAGE,
+        'manifest': MANIFEST,
+        'names': [MANIFEST],
+    },
 }
 
 
@@ -60,7 +63,7 @@ def accepted_paths(at, key):
     """
     peer = key.client(at.name, at.port)
     paths = set()
-    for path in BODY_MAXIMA:
+    for path in messages.PEER_ROUTES:
         for begins in ({}, {'bootstrap': True}, {'bootstrap': framing.FETCH}):
             answer = peer._http.post(
                 path,

@@ -40,10 +40,10 @@ def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
         asked.append(manifest)
         return (FRAMES[what] for _ in chunks)
 
-    encoder = paris.agent.peer_server._chunk_handlers._delta_encoder
+    encoder = paris.agent.chunk_handlers._delta_encoder
     monkeypatch.setattr(encoder, 'frames', lie)
     # Delay nantes, or it could send everything before paris is asked.
-    honest = nantes.agent.peer_server._chunk_handlers._delta_encoder
+    honest = nantes.agent.chunk_handlers._delta_encoder
 
     def later(*given, tell=honest.frames):
         wait(lambda: asked)

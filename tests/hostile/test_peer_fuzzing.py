@@ -18,10 +18,9 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import progress
 from glance_geo.operations import images
-from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.agents import IMAGE, data_of, read
@@ -60,7 +59,7 @@ def mutated_requests(heard):
         for asked, _ in heard.values()
         for name, part in asked.items()
     }
-    for path in BODY_MAXIMA:
+    for path in messages.PEER_ROUTES:
         asked = [
             document
             for (its, *_), (document, _) in heard.items()
@@ -164,7 +163,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
         for (path, *_), (_, honest) in nantes.heard.items()
         for description, make in members.answers(honest)
     ]
-    assert {path for path, *_ in cases} == BODY_MAXIMA.keys() - {
+    assert {path for path, *_ in cases} == messages.PEER_ROUTES.keys() - {
         '/v1/hint',  # the response is ignored
         '/v1/join',
         '/v1/leave',

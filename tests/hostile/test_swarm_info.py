@@ -6,7 +6,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, parse_root
 from glance_geo.core.transfer import bitmaps
-from glance_geo.replication.rpc import chunk_positions, framing
+from glance_geo.replication.rpc import framing, peer_client
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
     TableCache,
@@ -16,7 +16,7 @@ GIVEN = ['paris/paris', 4096, 1]
 
 
 def parse_sent(*given):
-    return chunk_positions.parse_swarm_info(
+    return peer_client.parse_swarm_info(
         framing.pack({'given': list(given), 'seen': 1})
     )
 

@@ -38,9 +38,9 @@ def test_a_remote_image_is_read_and_cached(sites, monkeypatch):
     manifest = paris.create(data)
     wait(lambda: rennes.records.get('image', IMAGE))
     assert read(rennes, manifest) == data
-    sent = paris.agent.peer_server.chunks_sent
+    sent = paris.agent.chunk_handlers.sent
     assert read(rennes, manifest) == data
-    assert paris.agent.peer_server.chunks_sent == sent
+    assert paris.agent.chunk_handlers.sent == sent
     wait(
         lambda: any(
             resolved_values(r)['holding']['site'] == 'rennes'
@@ -61,7 +61,7 @@ def test_p5_a_range_read_fetches_only_its_chunks(sites, monkeypatch):
         read(rennes, manifest, start=20_000_000, length=100_000)
         == data[20_000_000:20_100_000]
     )
-    assert paris.agent.peer_server.chunks_sent < 12
+    assert paris.agent.chunk_handlers.sent < 12
 
 
 def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
@@ -83,7 +83,7 @@ def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
         thread.join()
     assert results == [True] * 6
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert paris.agent.peer_server.chunks_sent == total
+    assert paris.agent.chunk_handlers.sent == total
 
 
 def test_a_replica_serves_other_sites_when_the_home_is_down(sites):

@@ -67,7 +67,7 @@ def test_p5_imported_data_is_not_sent_when_the_link_recovers(sites, tmp_path):
         )
     )
     assert has_complete_replica(rennes, manifest)
-    assert not paris.agent.peer_server.chunks_sent
+    assert not paris.agent.chunk_handlers.sent
     assert not rennes.agent.transfers.fetcher.chunks_received
     assert is_listed(rennes, OTHER)
 
@@ -157,7 +157,7 @@ def test_p5_an_import_ends_a_pending_pull(sites, tmp_path):
     wait(lambda: knows_replica(paris, 'rennes', IMAGE))
     ask('/resume', {'kind': 'site', 'name': ''})
     wait(lambda: not rennes.agent.chunks.puller.attempts.states())
-    assert not paris.agent.peer_server.chunks_sent
+    assert not paris.agent.chunk_handlers.sent
 
 
 def test_any_site_can_bundle_images_that_it_can_fetch(

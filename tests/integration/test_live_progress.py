@@ -276,7 +276,7 @@ def test_p7_invalid_progress_from_a_peer_is_not_shown(slow, monkeypatch):
             **rennes.agent.peer_server._calls,
             asking.CALL: lambda peer, document: (
                 requests.append(peer),
-                rennes.agent.peer_server._pack({'reports': next(bad_reports)}),
+                {'reports': next(bad_reports)},
             )[1],
         },
     )

@@ -132,7 +132,7 @@ def test_p5_pass_through_readers_share_one_transfer(pair, monkeypatch):
         thread.join()
     assert results == [True] * 5
     assert (
-        paris.agent.peer_server.chunks_sent
+        paris.agent.chunk_handlers.sent
         == paris.store.view([IMAGE], manifest).chunk_counts()[1]
     )
 

@@ -121,7 +121,7 @@ def test_p5_an_image_is_transferred_to_a_site_once(make, monkeypatch):
         60,
     )
     total = a.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert rennes.agent.peer_server.chunks_sent <= total + 1
+    assert rennes.agent.chunk_handlers.sent <= total + 1
 
 
 def test_p5_nodes_of_the_same_site_are_preferred_as_sources(make, monkeypatch):
@@ -132,10 +132,10 @@ def test_p5_nodes_of_the_same_site_are_preferred_as_sources(make, monkeypatch):
     manifest = rennes.create(data)
     wait(lambda: a.records.get('image', IMAGE))
     assert read(a, manifest) == data
-    sent = rennes.agent.peer_server.chunks_sent
+    sent = rennes.agent.chunk_handlers.sent
     wait(lambda: b.agent.contacts.nodes.same_site())
     assert read(b, manifest) == data
-    assert rennes.agent.peer_server.chunks_sent == sent
+    assert rennes.agent.chunk_handlers.sent == sent
 
 
 def test_p9_each_node_of_a_site_is_shown(make, monkeypatch):

@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer import schedule
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.transfer import writer
 from glance_geo.replication.transfer.transfer import Transfer
 from glance_geo.store.chunks.view import LocalChunkView
@@ -48,13 +48,13 @@ def block_all_but_first_request(site, monkeypatch):
     :returns: an event that releases the other requests
     """
     release, calls = threading.Event(), site.agent.peer_server._calls
-    answer = calls[framing.PARTS]
+    answer = calls[messages.PARTS.path]
 
     def slow(caller, document):
-        assert 'start' in document or release.wait(30)
+        assert document.start is not None or release.wait(30)
         return answer(caller, document)
 
-    monkeypatch.setitem(calls, framing.PARTS, slow)
+    monkeypatch.setitem(calls, messages.PARTS.path, slow)
     return release
 
 
@@ -171,7 +171,7 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
         thread.join()
     assert results == {0: data, 5_000_000: data[5_000_000:]}
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert paris.agent.peer_server.chunks_sent == total
+    assert paris.agent.chunk_handlers.sent == total
     # A chunk can be read a moment before it is counted.
     wait(lambda: rennes.agent.transfers.fetcher.chunks_received == total)
 
@@ -206,7 +206,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     )
     assert read(rennes, manifest) == data
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert paris.agent.peer_server.chunks_sent == total
+    assert paris.agent.chunk_handlers.sent == total
 
 
 def test_read_ahead_does_not_recheck_local_chunks(sites, monkeypatch):
@@ -291,14 +291,14 @@ def test_p6_a_read_does_not_wait_for_a_background_pull(sites, monkeypatch):
     wait_for_metadata(manifest, rennes)
     release, asked = threading.Event(), threading.Event()
     calls = paris.agent.peer_server._calls
-    answer = calls[framing.CHUNKS]
+    answer = calls[messages.CHUNKS.path]
 
     def slow(caller, document):
         asked.set()
         assert release.wait(30)
         return answer(caller, document)
 
-    monkeypatch.setitem(calls, framing.CHUNKS, slow)
+    monkeypatch.setitem(calls, messages.CHUNKS.path, slow)
     pull = threading.Thread(
         target=rennes.agent.transfers.fetcher.pull, args=(IMAGE, manifest)
     )
@@ -340,7 +340,7 @@ def test_p5_many_sites_fetch_from_the_origin_about_once(tmp_path, authority):
         assert results == [True] * 4
         total = origin.store.view([IMAGE], manifest).chunk_counts()[1]
         # Without sharing between readers, the origin would send it four times.
-        assert origin.agent.peer_server.chunks_sent <= 2 * total
+        assert origin.agent.chunk_handlers.sent <= 2 * total
     finally:
         for site in all_sites:
             site.stop()

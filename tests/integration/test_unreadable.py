@@ -23,7 +23,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration import copy
 from glance_geo.db.records.local_state import load_round
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.api import peer_server
+from glance_geo.replication.api import record_handlers
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import (
     anti_entropy,
@@ -281,7 +281,7 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
     monkeypatch.setattr(framing, 'RECORD_MAXIMUM', 2000)
     sent = [
         codec.decode_frame(frame)
-        for frame in peer_server.encode_for_peer(
+        for frame in record_handlers.encode_for_peer(
             paris.replication.newer(rennes.replication.vector()),
             rennes.replication.vector(),
         )

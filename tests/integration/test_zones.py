@@ -89,10 +89,8 @@ def test_p7_narrower_zones_stop_a_running_response(zoned, monkeypatch):
     monkeypatch.setattr(chunk_handlers, '_CHECK_SECONDS', 0.0)
     paris = zoned[0]
     manifest = paris.create(data_of(300_000))
-    handlers = paris.agent.peer_server._chunk_handlers
-    request = handlers._authorize(
-        'nantes', {'image': IMAGE, 'manifest': manifest}
-    )
+    handlers = paris.agent.chunk_handlers
+    request = handlers._authorize('nantes', IMAGE, manifest)
     chunks = handlers._load(
         request, [manifest] * 3 * chunk_handlers._LOAD_BATCH
     )

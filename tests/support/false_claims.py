@@ -12,7 +12,7 @@ def inject_records(liar, *frames, vector=lambda honest: honest):
 
     The site then always sends complete vectors, never deltas.
     """
-    sent_vectors = liar.agent.peer_server._sent_vectors
+    sent_vectors = liar.agent.record_handlers._sent_vectors
     decode_request = type(sent_vectors).decode_request
     sent_vectors.decode_request = lambda document: (
         decode_request(sent_vectors, document)[0],

@@ -5,8 +5,7 @@ is asked for them.
 
 import pytest
 
-from glance_geo.replication.api.peer_server import BODY_MAXIMA
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.sync import notifications
 
 A, B = 'paris.0123456789ab', 'nantes.0123456789ab'
@@ -37,7 +36,7 @@ def test_p4_notification_omits_a_long_list_of_writes():
 def test_p4_notification_with_long_names_fits_the_size_limit():
     vector = {f'{"x" * 255}.{number:012x}': 1 for number in range(3)}
     news = notifications.news(vector, {})
-    assert len(framing.pack({'news': news})) <= BODY_MAXIMA['/v1/hint']
+    assert len(framing.pack({'news': news})) <= messages.NOTIFY.max_bytes
     assert (
         notifications.news({**vector, A: 1, f'{"y" * 255}.{0:012x}': 1}, {})
         is None

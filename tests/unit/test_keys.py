@@ -58,7 +58,7 @@ def test_ca_lists_the_issued_certificates(ca_dir):
     ]
     assert rows[0]['addresses'] == ['10.0.0.1', 'a.example']
     with pytest.raises(errors.ConfigurationInvalid, match='ca init'):
-        run(keys.KeysList, '--ca-dir', str(ca.parent))
+        run(keys.KeysList, '--ca-dir', str(ca_dir.parent))
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import tempfile
 import time
 
 import pytest
+from benchlib.inprocess import record_server
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import includes
@@ -17,8 +18,6 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.api.peer_server import PeerServer
-from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull as pull_records
@@ -264,13 +263,7 @@ def test_p7_paging_terminates_for_a_dot_in_many_records():
 
 def connect(site, new):
     """Return the requested paths and a client for a site's server."""
-    server = PeerServer(
-        site.site,
-        site,
-        None,
-        lambda peer, news: None,
-        Admission(site, site.site, [new.site]),
-    )
+    server = record_server(site.site, site, [new.site])
     paths = []
     return paths, peers.InProcessPeer(
         new.site,

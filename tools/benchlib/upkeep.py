@@ -22,6 +22,7 @@ from typing import Any
 import webob
 from geolab import synthetic, uploads
 
+from benchlib.inprocess import record_server
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
@@ -29,9 +30,7 @@ from glance_geo.core.topology import node_name
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.api.peer_server import PeerServer
-from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 from glance_geo.replication.settings import AgentSettings
@@ -126,18 +125,12 @@ class _Peer(PeerClient):
         self.longest, self.requests = 0.0, 0
         self.cut, self.frames = None, 0
         self._here = here
-        self._server = PeerServer(
-            self.site,
-            node.records,
-            node.store,
-            lambda site, news: None,
-            Admission(node.records, self.site, [here]),
-        )
+        self._server = record_server(self.site, node.records, [here])
 
     @contextlib.contextmanager
     def _request(self, path, document):
         request = webob.Request.blank(
-            path, method='POST', body=framing.pack(document)
+            path, method='POST', body=messages.encode(document)
         )
         request.environ[PEER_ENVIRON] = {
             'subjectAltName': (

@@ -10,15 +10,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from benchlib.inprocess import record_server
+
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.api.peer_server import PeerServer
-from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.store.chunks.null_store import NullChunkStore
 from studylib.relay import Crossed, Relay
 
 _ROUNDS = 20
@@ -57,15 +56,7 @@ def _run(folder: Path) -> dict[str, Any]:
         files = [str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')]
         credentials[name] = Credentials(name, *files)
     record_store = RecordStore(MemoryBackend(), 'paris')
-    bodies = _Bodies(
-        PeerServer(
-            'paris',
-            record_store,
-            NullChunkStore(),
-            lambda site, news: None,
-            Admission(record_store, 'paris', ['nantes']),
-        )
-    )
+    bodies = _Bodies(record_server('paris', record_store, ['nantes']))
     serving = serve_peers(
         bodies, ('127.0.0.1', 0), credentials['paris'].server, 5.0
     )

@@ -15,6 +15,7 @@ from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.replication.api.peer_server import PeerServer
+from glance_geo.replication.api.record_handlers import RecordHandlers
 from glance_geo.replication.cluster import admission, site_keys
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.leader import (
@@ -35,8 +36,7 @@ from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
 from glance_geo.replication.sync.tombstone_gc import TombstoneStats
-from glance_geo.store.chunks.null_store import NullChunkStore
-from studylib.clock import Clock, Process, SimulatedPool
+from studylib.clock import AgentClock, Clock, Process, SimulatedPool
 from studylib.layers import LayeredBackend
 from studylib.network import Network, SimulatedClient, nodes_of
 from studylib.records import SimulatedRecords
@@ -175,14 +175,11 @@ class Node:
         self._has_begun = False
         self._feed = pool.worker('feed', self._follow_feed)
         self._fed = 0
+        self._handlers = RecordHandlers(
+            site, self.records, None, attested, self
+        )
         self._server = PeerServer(
-            site,
-            self.records,
-            NullChunkStore(),
-            self._hinted,
-            admitted,
-            lambda site, vector, address: self.syncs.asked(site, vector),
-            attested=attested,
+            AgentClock(clock), admitted, self._handlers.endpoints()
         )
 
     def _client(self, site: str, address: Address) -> PeerClient:
@@ -198,7 +195,7 @@ class Node:
         stability round of its gossip peers.
         """
         self.presence.join()
-        self._server._sent_vectors.remember(vector)
+        self._handlers._sent_vectors.remember(vector)
         for site, sync in self.syncs.items():
             sync.peer.client.rtt = 2 * self._network.latency(self.site, site)
         self.syncs._choose()
@@ -211,7 +208,7 @@ class Node:
         """Prepare the digests for audits, as agents do after startup."""
         digests = DigestCache(self.records)
         digests.prepare()
-        self._server._digests = digests
+        self._handlers._digests = digests
         for sync in self.syncs.values():
             sync.maintenance._digests = digests
 
@@ -289,7 +286,12 @@ class Node:
         if self.records.has_change_feed:
             self._beside.notify_soon()
 
-    def _hinted(self, site: str, news: Context | None) -> None:
+    def on_pull(
+        self, site: str, vector: Context, address: Address | None
+    ) -> None:
+        self.syncs.asked(site, vector)
+
+    def on_notification(self, site: str, news: Context | None) -> None:
         if site == self.site:
             self.syncs.written()
         else:

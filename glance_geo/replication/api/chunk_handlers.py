@@ -11,30 +11,39 @@ same rules.
 import contextlib
 import functools
 import itertools
-import time
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple
-
-import webob
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple, TypeVar
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images import chunker
 from glance_geo.core.images.image_info import ImageInfo, find_by_manifest
 from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.topology import site_of
+from glance_geo.core.topology import node_name, site_of
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.api import messages
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.replication.api.delta_encoder import DeltaEncoder
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.rpc.messages import (
+    ChunksRequest,
+    FrameStream,
+    ImageDataRequest,
+    PartsRequest,
+    PeerEndpoint,
+    SeedingLogPage,
+    SwarmSize,
+)
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
     TableCache,
 )
 from glance_geo.replication.transfer.manifest_members import ManifestMembers
+from glance_geo.replication.transfer.rate_limiter import RateLimiter
 from glance_geo.replication.transfer.seeding_logs import SeedingLogs
 
 # Number of chunks read from the store at a time while streaming.
@@ -43,6 +52,7 @@ _LOAD_BATCH = 16
 # checked again at this interval.
 _CHECK_SECONDS = 1.0
 
+_Request = TypeVar('_Request', bound=ImageDataRequest)
 _PositionedName = tuple[int, int, bytes | None]
 """(part, bit mask, name) of one chunk. The name is None if the manifest
 segment that lists the chunk is not stored locally.
@@ -71,15 +81,65 @@ class _ChunkRequest(NamedTuple):
         frames: Iterator[bytes],
         chunks: int,
         last: bytes | Callable[[], bytes] = b'',
-    ) -> webob.Response:
+    ) -> FrameStream:
         """Return a streaming response that contains the given chunks.
 
         :param chunks: approximate number of chunks, used to tune compression
         :param last: the trailer frame, or a function that returns it
         """
-        return messages.streamed(
-            self.encode(frames), last, self.level, chunks * chunker.AVERAGE
+        return FrameStream(
+            framing.frames(
+                self.encode(frames), last, self.level, chunks * chunker.AVERAGE
+            )
         )
+
+
+class _RateLimitedBody:
+    """A response body that acquires bandwidth from a rate limiter.
+
+    The server polls ``wait`` without occupying a thread, and does not count
+    the delay against the client.
+
+    :param check: raises TransferPaused if an operator has paused the transfer
+    """
+
+    def __init__(
+        self,
+        body: Iterable[bytes],
+        limiter: RateLimiter,
+        site: str,
+        priority: Priority,
+        check: Callable[[], None],
+    ):
+        self._body = body
+        self._limiter = limiter
+        self._check = check
+        self._ticket = limiter.create_ticket(site, priority)
+        self._granted = 0
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._body)
+
+    def wait(self, length: int) -> float:
+        self._check()
+        while self._granted < length:
+            more, seconds = self._limiter.try_acquire(
+                self._ticket, length - self._granted
+            )
+            if not more:
+                self._limiter.record_wait(self._ticket, seconds)
+                return seconds
+            self._granted += more
+        self._limiter.record_bytes(self._ticket, length, length)
+        self._granted -= length
+        return 0.0
+
+    def close(self) -> None:
+        self._limiter.record_bytes(self._ticket, 0, self._granted)
+        self._limiter.release(self._ticket)
+        close = getattr(self._body, 'close', None)
+        if close is not None:
+            close()
 
 
 class ChunkHandlers:
@@ -88,39 +148,90 @@ class ChunkHandlers:
     :param site: name of this site
     :param seeding_logs: track which chunks were sent to which node, so that
         nodes that download the same image can fetch them from each other
+    :param limiter: the bandwidth limit and the operator's pauses for chunks
+        that are sent to other sites
     :ivar sent: total number of chunks sent
     """
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         records: RecordReader,
         store: ChunkReader,
         seeding_logs: SeedingLogs,
+        limiter: RateLimiter,
     ):
+        self._clock = runtime.clock
+        self._limiter = limiter
         self._site = site
         self._records = records
         self._store = store
         self._members = ManifestMembers()
         self._tables = TableCache()
         self._seeding_logs = seeding_logs
-        self._delta_encoder = DeltaEncoder()
+        self._delta_encoder = DeltaEncoder(runtime)
         self.sent = 0
 
-    def serve_by_name(
-        self, peer: str, message: dict[str, Any]
-    ) -> webob.Response:
+    def endpoints(self) -> list[PeerEndpoint]:
+        """Return the rows for the server's route table."""
+        return [
+            messages.CHUNKS.bind(
+                functools.partial(self._throttled, self._serve_by_name)
+            ),
+            messages.PARTS.bind(
+                functools.partial(self._throttled, self._serve_by_position)
+            ),
+        ]
+
+    def _throttled(
+        self,
+        serve: Callable[[str, _Request], FrameStream],
+        caller: Certificate,
+        message: _Request,
+    ) -> FrameStream:
+        """Serve a request within the bandwidth limit, from which the nodes of
+        this site are exempt.
+
+        :raises PeerRefused: an operator has paused the transfer
+        """
+        node = node_name(caller.site, caller.node)
+        if caller.site == self._site:
+            return serve(node, message)
+
+        def check() -> None:
+            self._limiter.pauses.check(caller.site, message.image)
+
+        try:
+            check()
+        except errors.TransferPaused as error:
+            raise errors.PeerRefused(f'{error} at the sending site') from error
+        return FrameStream(
+            _RateLimitedBody(
+                serve(node, message).pieces,
+                self._limiter,
+                caller.site,
+                message.priority,
+                check,
+            )
+        )
+
+    def _serve_by_name(
+        self, caller: str, message: ChunksRequest
+    ) -> FrameStream:
         """Handle ``/v1/chunks``: stream the chunks that a peer requests by
         name (hash).
 
         A chunk that is missing, or is not in the image's manifest, is sent as
         an empty frame.
 
-        :param peer: name of the requesting site
+        :param caller: name of the requesting node
         :raises PeerRefused: the image is unknown, or the site may not store it
         """
-        names = messages.names(message, 'names')
-        request = self._authorize(peer, message)
+        names = message.names
+        request = self._authorize(
+            site_of(caller), message.image, message.manifest, message.level
+        )
         unlisted = set(
             self._members.find_unlisted(request.view, request.manifest, names)
         )
@@ -129,9 +240,9 @@ class ChunkHandlers:
             len(names),
         )
 
-    def serve_by_position(
-        self, caller: str, message: dict[str, Any]
-    ) -> webob.Response:
+    def _serve_by_position(
+        self, caller: str, message: PartsRequest
+    ) -> FrameStream:
         """Handle ``/v1/parts``: stream chunks selected by their position in
         the manifest.
 
@@ -143,41 +254,40 @@ class ChunkHandlers:
         :raises PeerRefused: the image is unknown, or the caller's site may not
             store it
         """
-        request = self._authorize(site_of(caller), message)
+        request = self._authorize(
+            site_of(caller), message.image, message.manifest, message.level
+        )
         tables = ManifestIndex(lambda: request.view, self._tables)
-        if 'bases' in message:
+        if message.bases is not None:
             request = request._replace(
                 encode=functools.partial(
                     self._delta_encoder.frames,
                     request.manifest,
                     tables,
-                    self._bases(site_of(caller), message),
-                    Priority.from_wire(message.get('purpose'))
-                    <= Priority.READ,
+                    self._bases(site_of(caller), message.bases),
+                    message.priority <= Priority.READ,
                 )
             )
-        if 'start' in message:
+        if message.start is not None:
             names = [request.manifest]
             with contextlib.suppress(errors.ChunkMissing):
                 names += tables.first_request_names(
-                    messages.number(message, 'start'),
-                    messages.number(message, 'stop'),
-                    messages.number(message, 'most'),
+                    message.start, message.stop, message.most
                 )
             with self._seeding_logs.open(request.manifest) as seeding_log:
-                others = seeding_log.register_request(caller, time.monotonic())
+                others = seeding_log.register_request(
+                    caller, self._clock.monotonic()
+                )
             return request.response(
                 self._load(request, names),
                 len(names),
-                framing.pack({'others': others}),
+                messages.encode(SwarmSize(others)),
             )
         requested = _names_at(
             tables,
-            bitmaps.validate_positions(
-                message.get('places'), messages.NAMES_MAXIMUM
-            ),
+            bitmaps.validate_positions(message.places, MAX_REQUEST_CHUNKS),
         )
-        if 'seen' not in message:
+        if message.seen is None:
             return request.response(
                 self._load(request, [name for _, _, name in requested]),
                 len(requested),
@@ -189,17 +299,17 @@ class ChunkHandlers:
         caller: str,
         request: _ChunkRequest,
         requested: Sequence[_PositionedName],
-        message: dict[str, Any],
-    ) -> webob.Response:
+        message: PartsRequest,
+    ) -> FrameStream:
         """Send chunks, and report which other nodes have already received
         some.
 
         If the request has a ``without`` list of nodes that the caller cannot
         use, chunks that were sent to any other node are not sent again.
         """
-        without = messages.texts(message, 'without')
-        seen = messages.number(message, 'seen')
-        limit = messages.number(message, 'most')
+        without = set(message.without or ())
+        seen = message.seen or 0
+        limit = message.most
         available: ChunkBitmaps = {}
         placement = decisions.Placement(
             self._records, request.image_info, include_prefetch=False
@@ -217,24 +327,24 @@ class ChunkHandlers:
             )
             allocated, elsewhere = (
                 seeding_log.allocate(
-                    caller, available, limit, without, time.monotonic()
+                    caller, available, limit, without, self._clock.monotonic()
                 )
-                if 'without' in message
+                if message.without is not None
                 else (bitmaps.first_positions(available.items(), limit), [])
             )
 
         def trailer() -> bytes:
             with self._seeding_logs.open(request.manifest) as seeding_log:
                 new_entries, position = seeding_log.entries_since(caller, seen)
-            return framing.pack(
-                {
-                    'seen': position,
-                    'given': [
+            return messages.encode(
+                SeedingLogPage(
+                    position,
+                    [
                         entry
                         for entry in (*elsewhere, *new_entries)
                         if entry.node not in without
                     ],
-                }
+                )
             )
 
         return request.response(
@@ -277,13 +387,13 @@ class ChunkHandlers:
         """Yield the data of each chunk, or b'' if it is missing or not
         permitted.
         """
-        next_check = time.monotonic() + _CHECK_SECONDS
+        next_check = self._clock.monotonic() + _CHECK_SECONDS
         for start in range(0, len(names), _LOAD_BATCH):
-            if time.monotonic() >= next_check:
+            if self._clock.monotonic() >= next_check:
                 if not self._is_still_allowed(request):
                     yield from itertools.repeat(b'', len(names) - start)
                     return
-                next_check = time.monotonic() + _CHECK_SECONDS
+                next_check = self._clock.monotonic() + _CHECK_SECONDS
             batch = names[start : start + _LOAD_BATCH]
             requested = [name for name in batch if name is not None]
             loaded, _ = request.view.load(requested) if requested else ({}, [])
@@ -305,7 +415,7 @@ class ChunkHandlers:
         )
 
     def _bases(
-        self, site: str, message: dict[str, Any]
+        self, site: str, offered: Sequence[tuple[str, bytes]]
     ) -> dict[int, LocalDeltaBase]:
         """Return the delta bases in a request that the site is allowed to
         store.
@@ -313,26 +423,26 @@ class ChunkHandlers:
         The keys are the positions of the bases in the request.
         """
         bases = {}
-        for position, base in enumerate(messages.bases(message)):
+        for position, (image, manifest) in enumerate(offered):
             with contextlib.suppress(errors.PeerRefused):
-                base_request = self._authorize(site, base)
+                base_request = self._authorize(site, image, manifest)
                 bases[position] = LocalDeltaBase(
-                    base['image'],
-                    base_request.manifest,
-                    base_request.view,
-                    self._tables,
+                    image, manifest, base_request.view, self._tables
                 )
         return bases
 
-    def _authorize(self, site: str, message: dict[str, Any]) -> _ChunkRequest:
-        """Parse a request, and check that the site may store the requested
-        image.
+    def _authorize(
+        self,
+        site: str,
+        image: str,
+        manifest: bytes,
+        level: int = framing.LEVEL,
+    ) -> _ChunkRequest:
+        """Check that a site may store the image that it requests.
 
         :raises PeerRefused: the manifest is unknown, or the placement policy
             forbids it
         """
-        image = messages.text(message, 'image')
-        manifest = messages.name(message, 'manifest')
         image_info = find_by_manifest(self._records.images_of(image), manifest)
         if image_info is None:
             raise errors.PeerRefused(
@@ -347,11 +457,7 @@ class ChunkHandlers:
                 f'the image may not be copied to site {site}: '
                 f'{decision.reason}'
             )
-        level = message.get('level')
-        if (
-            not isinstance(level, int)
-            or not 1 <= level <= framing.LEVEL_MAXIMUM
-        ):
+        if not 1 <= level <= framing.LEVEL_MAXIMUM:
             level = framing.LEVEL
         view = self._store.view(image_info.names | {image}, manifest)
         return _ChunkRequest(site, image, manifest, image_info, view, level)

@@ -4,14 +4,13 @@ has.
 
 Similar chunks are looked up in an index of the requester's images (the delta
 bases). Chunks that also occur in the requested image are not indexed. The
-index is built in a background thread, and is used while still incomplete.
+index is built in the background, and is used while still incomplete.
 """
 
 import contextlib
 import itertools
 import logging
 import threading
-import time
 from collections.abc import Iterator, Mapping, Sequence
 
 from glance_geo.core import errors
@@ -19,6 +18,7 @@ from glance_geo.core.images import deltas
 from glance_geo.core.images.deltas import SimilarityIndex
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
@@ -58,10 +58,10 @@ class _Index:
     :ivar last_used: monotonic time of the last use
     """
 
-    def __init__(self) -> None:
+    def __init__(self, now: float):
         self.chunks = SimilarityIndex[_Position](0)
         self.built = threading.Event()
-        self.last_used = time.monotonic()
+        self.last_used = now
         self.wait_until = self.last_used + _BUILD_WAIT_SECONDS
 
     def fill(
@@ -127,7 +127,9 @@ class DeltaEncoder:
     Thread-safe.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, runtime: Runtime):
+        self._clock = runtime.clock
+        self._scheduler = runtime.scheduler
         self._lock = threading.Lock()
         self._indexes: dict[tuple[bytes, frozenset[bytes]], _Index] = {}
 
@@ -156,7 +158,10 @@ class DeltaEncoder:
         """
         index = self._index(manifest, target, list(bases.values()))
         if index is not None and not is_read:
-            index.built.wait(index.wait_until - time.monotonic())
+            self._clock.wait(
+                index.built,
+                max(0.0, index.wait_until - self._clock.monotonic()),
+            )
         numbers = {
             base.manifest: base_number for base_number, base in bases.items()
         }
@@ -175,7 +180,7 @@ class DeltaEncoder:
         The result is None if there are no bases, or too many indexes exist.
         """
         key = manifest, frozenset(base.manifest for base in bases)
-        now = time.monotonic()
+        now = self._clock.monotonic()
         with self._lock:
             index = self._indexes.get(key)
             if index is not None:
@@ -191,13 +196,10 @@ class DeltaEncoder:
                     del self._indexes[cached_key]
             if not bases or len(self._indexes) >= _INDEXES:
                 return None
-            index = self._indexes[key] = _Index()
-        threading.Thread(
-            target=_fill,
-            args=(index, target, bases),
-            name='differences',
-            daemon=True,
-        ).start()
+            index = self._indexes[key] = _Index(now)
+        self._scheduler.spawn(
+            'delta-index', lambda: _fill(index, target, bases)
+        )
         return index
 
 

@@ -17,12 +17,12 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.disk import ownership
-from glance_geo.replication.api.peer_server import BODY_MAXIMA
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.tls import TLS
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.messages import PEER_ROUTES, PeerPool
 from glance_geo.replication.rpc.server import HTTPServer, RequestRoute, Service
 
 LOG = logging.getLogger(__name__)
@@ -141,10 +141,11 @@ def serve_peers(
         listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b'bbr')
 
     def route(path: str) -> RequestRoute | None:
-        if path not in BODY_MAXIMA:
+        if (declared := PEER_ROUTES.get(path)) is None:
             return None
         return RequestRoute(
-            data if path in framing.DATA_PATHS else metadata, BODY_MAXIMA[path]
+            data if declared.pool is PeerPool.DATA else metadata,
+            declared.max_bytes,
         )
 
     return RunningServer(

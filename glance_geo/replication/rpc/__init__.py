@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The protocol between agents, with its HTTP clients and server.
 
-- ``framing``, ``chunk_positions``: wire formats
+- ``messages``: the requests, responses and routes between agents
+- ``framing``: MessagePack, and compressed streams of records and chunks
 - ``vector_cache``: sends version vectors as deltas
 - ``peer_client``, ``node_clients``: send requests to other nodes
 - ``local_client``: sends requests to the agent of the same node

@@ -18,7 +18,7 @@ import functools
 import itertools
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgpack
 import zstandard
@@ -27,8 +27,6 @@ from glance_geo.core import errors
 from glance_geo.core.images import deltas
 from glance_geo.core.transfer.requests import DeltaBase
 
-CHUNKS, PARTS = DATA_PATHS = '/v1/chunks', '/v1/parts'
-"""The request paths that transfer chunks."""
 REQUEST_MAXIMUM = 4 * 1024 * 1024
 RECORD_MAXIMUM = 16 * 1024 * 1024
 PAGE = 2000
@@ -47,7 +45,7 @@ _READ = 256 * 1024
 # Most responses are short or empty. Compressing them in one call, with a known
 # length, takes an eighth of the time.
 _SHORT = 16 * 1024
-FETCH = 'fetch'
+FETCH: Final = 'fetch'
 """The ``bootstrap`` value of a site that downloads records before it
 reinitializes.
 """

@@ -27,9 +27,10 @@ from glance_geo.replication.pki.tls import (
     is_certificate_error,
     is_expiry_error,
 )
-from glance_geo.replication.rpc import framing, transport
+from glance_geo.replication.rpc import framing, messages, transport
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
+from glance_geo.replication.rpc.messages import PEER_ROUTES, PeerPool
 
 LOG = logging.getLogger(__name__)
 
@@ -171,13 +172,17 @@ class PeerHTTPClient:
     @contextmanager
     def _request(self, path: str, message: Any) -> Iterator[httpx.Response]:
         started_at = time.monotonic()
-        http = self._data_http if path in framing.DATA_PATHS else self._http
+        http = (
+            self._data_http
+            if PEER_ROUTES[path].pool is PeerPool.DATA
+            else self._http
+        )
         address = self.address
         try:
             with (
                 self._timers.limit_request(self._pace, self._timeout),
                 http.stream(
-                    'POST', path, content=framing.pack(message)
+                    'POST', path, content=messages.encode(message)
                 ) as response,
             ):
                 self._timers.begin_body(self._pace)

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
+import msgspec
+
 from glance_geo.core import errors
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
@@ -18,10 +20,11 @@ from glance_geo.core.transfer.requests import (
     DeltaBase,
     FirstRequest,
     PositionedNames,
+    SwarmInfo,
 )
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import TLS
-from glance_geo.replication.rpc import chunk_positions, framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.framing import DeltaFrameReader
 from glance_geo.replication.rpc.http_client import (
     DEFAULT_RATE_POLICY,
@@ -29,12 +32,39 @@ from glance_geo.replication.rpc.http_client import (
     PeerHTTPClient,
 )
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
+from glance_geo.replication.rpc.messages import (
+    ChunksRequest,
+    Empty,
+    ImageRequest,
+    Notification,
+    PartsRequest,
+    PeerRoute,
+    Request,
+    Response,
+    RoundMessage,
+    SeedingLogPage,
+    StatesRequest,
+    SwarmSize,
+)
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 
 # Factor by which each new rate sample reduces the weight of earlier ones.
 _RATE_DECAY = 0.7
 # Smaller transfers (in bytes) are too short to measure the link's rate.
 _MEASURABLE = 256 * 1024
+
+
+def parse_swarm_info(trailer: bytes) -> SwarmInfo:
+    """Decode the final frame of a response to a request by position.
+
+    :raises PeerMisbehaved: the frame is not a valid ``SeedingLogPage``
+    """
+    page = messages.decode(
+        trailer,
+        SeedingLogPage,
+        "the peer's list of chunks sent to other nodes",
+    )
+    return SwarmInfo(page.given, page.seen)
 
 
 class PeerClient(PeerHTTPClient):
@@ -77,7 +107,7 @@ class PeerClient(PeerHTTPClient):
             check for itself
         """
         with self._request(
-            '/v1/hint', {'news': news} if news else {}
+            messages.NOTIFY.path, Notification(news or None)
         ) as response:
             # Read to the end, or the connection cannot be reused.
             self._body(response, TEXT_MAXIMUM)
@@ -111,24 +141,14 @@ class PeerClient(PeerHTTPClient):
         with contextlib.ExitStack() as stack:
             try:
                 frames = stack.enter_context(
-                    self._records(
-                        {
-                            **self._peer_vector.request_fields(vector),
-                            **extra_fields,
-                        }
-                    )
+                    self._records(vector, extra_fields)
                 )
             except errors.VectorNotCached:
                 if self._peer_vector.vector is None:
                     raise
                 self._peer_vector.vector = None
                 frames = stack.enter_context(
-                    self._records(
-                        {
-                            **self._peer_vector.request_fields(vector),
-                            **extra_fields,
-                        }
-                    )
+                    self._records(vector, extra_fields)
                 )
             yield frames
             if frames.last is not None:
@@ -142,11 +162,13 @@ class PeerClient(PeerHTTPClient):
                 )
 
     def _records(
-        self, message: dict[str, Any]
+        self, vector: Context, options: Mapping[str, Any]
     ) -> AbstractContextManager[framing.FrameReader]:
         return self._frames(
-            '/v1/records',
-            message,
+            messages.RECORDS.path,
+            msgspec.structs.replace(
+                self._peer_vector.request(vector), **options
+            ),
             framing.RECORD_MAXIMUM,
             framing.RECORD_SKIP_LIMIT,
             framing.FRAMES_MAXIMUM,
@@ -158,8 +180,8 @@ class PeerClient(PeerHTTPClient):
         records.
         """
         with self._frames(
-            '/v1/states',
-            {'keys': list(keys)},
+            messages.STATES.path,
+            StatesRequest(list(keys)),
             framing.RECORD_MAXIMUM,
             framing.RECORD_SKIP_LIMIT,
         ) as frames:
@@ -180,7 +202,7 @@ class PeerClient(PeerHTTPClient):
         :returns: the unvalidated response; ``anti_entropy.answer`` defines all
             fields
         """
-        return self.ask('/v1/digest', message)
+        return self.call(messages.DIGEST, message)
 
     def ranges(self, sums: Mapping[str, bytes]) -> object:
         """Ask the peer which groups of records differ, for anti-entropy.
@@ -193,7 +215,7 @@ class PeerClient(PeerHTTPClient):
         :returns: the peer's unvalidated description of the child nodes that
             differ, or None if it has not scanned its records yet
         """
-        return self.ask('/v1/ranges', {'ranges': dict(sums)}).get('ranges')
+        return self.call(messages.RANGES, {'ranges': dict(sums)}).get('ranges')
 
     def round(self, local_round: Round | None) -> Round | None:
         """Send the local state of the current stability round, and return the
@@ -209,24 +231,35 @@ class PeerClient(PeerHTTPClient):
         except errors.VectorNotCached:
             base = {}
             response = self._round(local_round, base)
-        peer_round = response.get('round')
+        peer_round = response.round
         return (
             None
             if peer_round is None
             else stability_rounds.from_document(peer_round, base)
         )
 
-    def _round(
-        self, local_round: Round | None, base: Context
-    ) -> dict[str, Any]:
-        return self.ask(
-            '/v1/round',
-            {
-                'base': vectors.digest(base) if base else None,
-                'round': None
+    def _round(self, local_round: Round | None, base: Context) -> RoundMessage:
+        return self.call(
+            messages.ROUND,
+            RoundMessage(
+                None
                 if local_round is None
                 else stability_rounds.to_document(local_round, base),
-            },
+                vectors.digest(base) if base else None,
+            ),
+        )
+
+    def call(
+        self, route: PeerRoute[Request, Response], request: Request
+    ) -> Response:
+        """Send a request, and return the peer's checked response message.
+
+        :raises PeerMisbehaved: the response does not match its class
+        """
+        with self._request(route.path, request) as response:
+            body = self._body(response)
+        return messages.decode(
+            body, route.response, f"the peer's response to {route.path}"
         )
 
     def ask(self, path: str, message: dict[str, Any]) -> dict[str, Any]:
@@ -235,16 +268,10 @@ class PeerClient(PeerHTTPClient):
 
         :raises PeerMisbehaved: the response is not a MessagePack map
         """
-        with self._request(path, message) as response:
-            result = framing.unpack(
-                self._body(response), framing.RECORD_MAXIMUM
-            )
-        if not isinstance(result, dict):
-            raise errors.PeerMisbehaved(
-                f"the peer's response to the request {path} is malformed: "
-                'it is not a MessagePack map'
-            )
-        return result
+        response: dict[str, Any] = self.call(
+            messages.PEER_ROUTES[path], message
+        )
+        return response
 
     @contextmanager
     def chunks(
@@ -264,29 +291,35 @@ class PeerClient(PeerHTTPClient):
             remaining chunks without delta bases
         """
         bases: Sequence[DeltaBase] = ()
-        request: dict[str, Any] = {
-            'image': image,
-            'manifest': manifest,
-            'purpose': int(priority),
-        }
+        request: ChunksRequest | PartsRequest
+        level = framing.level_for(self.rate)
         if isinstance(names, PositionedNames):
-            if not names.once:
-                # The peer is downloading the image too and serves several
-                # nodes, so limit its compression effort.
-                request['level'] = min(
-                    framing.LEVEL, framing.level_for(self.rate)
-                )
             if (self.rate or math.inf) < framing.DELTA_RATE_THRESHOLD:
                 bases = names.bases()
-            path, selection = (
-                framing.PARTS,
-                chunk_positions.encode_selection(names, bases),
+            request = PartsRequest(
+                image=image,
+                manifest=manifest,
+                purpose=priority.value,
+                # Without ``once``, the peer is downloading the image too and
+                # serves several nodes, so limit its compression effort.
+                level=level if names.once else min(framing.LEVEL, level),
+                places=dict(names.positions),
+                most=names.limit,
+                seen=names.seen,
+                without=sorted(names.excluded_nodes)
+                if names.once and names.seen is not None
+                else None,
+                bases=[(base.image, base.manifest) for base in bases] or None,
             )
         else:
-            path, selection = framing.CHUNKS, {'names': list(names)}
-        with self._request_chunks(
-            path, {**request, **selection}, len(names)
-        ) as frames:
+            request = ChunksRequest(
+                image=image,
+                manifest=manifest,
+                purpose=priority.value,
+                level=level,
+                names=list(names),
+            )
+        with self._request_chunks(request, len(names)) as frames:
             yield DeltaFrameReader(frames, bases) if bases else frames
             if frames.last is not None and frames.count < len(names):
                 raise errors.PeerMisbehaved(
@@ -294,9 +327,7 @@ class PeerClient(PeerHTTPClient):
                     f'{len(names)} were requested'
                 )
             if isinstance(names, PositionedNames) and frames.last:
-                names.on_swarm_info(
-                    chunk_positions.parse_swarm_info(frames.last)
-                )
+                names.on_swarm_info(parse_swarm_info(frames.last))
 
     @contextmanager
     def first_request(
@@ -312,39 +343,41 @@ class PeerClient(PeerHTTPClient):
             number of chunks to send
         """
         with self._request_chunks(
-            framing.PARTS,
-            {
-                'image': request.image,
-                'manifest': request.manifest,
-                'start': request.start,
-                'stop': request.stop,
-                'most': request.limit,
-                'purpose': int(request.priority),
-            },
+            PartsRequest(
+                image=request.image,
+                manifest=request.manifest,
+                purpose=request.priority.value,
+                level=framing.level_for(self.rate),
+                start=request.start,
+                stop=request.stop,
+                most=request.limit,
+            ),
             request.limit + 2,
         ) as frames:
             yield frames
             if frames.last:
                 request.on_swarm_size(
-                    chunk_positions.parse_swarm_size(frames.last)
+                    messages.decode(
+                        frames.last,
+                        SwarmSize,
+                        "the peer's count of other downloading nodes",
+                    ).others
                 )
 
     @contextmanager
     def _request_chunks(
-        self, path: str, message: dict[str, Any], max_frames: int
+        self, request: ChunksRequest | PartsRequest, max_frames: int
     ) -> Iterator[framing.FrameReader]:
-        with self._frames(
-            path,
-            {'level': framing.level_for(self.rate), **message},
-            framing.BLOB_MAXIMUM,
-        ) as frames:
+        by_name = isinstance(request, ChunksRequest)
+        path = messages.CHUNKS.path if by_name else messages.PARTS.path
+        with self._frames(path, request, framing.BLOB_MAXIMUM) as frames:
             frames.max_frames = max_frames
             started_at, before = time.monotonic(), self.bytes_received
             yield frames
             self._measure(
                 self.bytes_received - before,
                 time.monotonic() - started_at,
-                'bases' in message,
+                isinstance(request, PartsRequest) and bool(request.bases),
             )
 
     def _measure(
@@ -372,7 +405,7 @@ class PeerClient(PeerHTTPClient):
 
         The peer responds even if this site has been retired.
         """
-        with self._request('/v1/standing', {}) as response:
+        with self._request(messages.SITE_RECORD.path, Empty()) as response:
             return self._body(response)
 
     def claim_home(self, image: str) -> bytes:
@@ -382,5 +415,7 @@ class PeerClient(PeerHTTPClient):
 
         :returns: the encoded image record
         """
-        with self._request('/v1/home', {'image': image}) as response:
+        with self._request(
+            messages.CLAIM_HOME.path, ImageRequest(image)
+        ) as response:
             return self._body(response)

@@ -8,16 +8,16 @@ therefore sends the digest of that vector, and only the entries that differ.
 """
 
 import threading
-from collections import OrderedDict
-from typing import Any
+
+import cachetools
 
 from glance_geo.core import errors
 from glance_geo.core.records import validation, vectors
 from glance_geo.core.records.record import Context
+from glance_geo.replication.rpc.messages import RecordsRequest
 
 # Number of recently sent vectors that the server caches, for all callers.
 _MAX_CACHED = 64
-_DIGEST_BYTES = 16
 
 
 class PeerVectorCache:
@@ -34,20 +34,22 @@ class PeerVectorCache:
         self.vector: Context | None = None
         self._digested: tuple[Context | None, bytes] = (None, b'')
 
-    def request_fields(self, vector: Context) -> dict[str, Any]:
-        """Return the request fields that encode the local version vector.
+    def request(self, vector: Context) -> RecordsRequest:
+        """Return a request for the records that are newer than a vector.
 
         The vector is sent as a delta against the peer's cached vector if there
         is one, or else in full.
         """
         base = self.vector
         if base is None:
-            return {'vector': vector, 'differences': True}
+            return RecordsRequest(vector, differences=True)
         before, digest = self._digested
         if before != base:
             digest = vectors.digest(base)
             self._digested = base, digest
-        return {'base': digest, 'changed': vectors.difference(vector, base)}
+        return RecordsRequest(
+            base=digest, changed=vectors.difference(vector, base)
+        )
 
 
 class SentVectorCache:
@@ -60,23 +62,20 @@ class SentVectorCache:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._vectors: OrderedDict[bytes, Context] = OrderedDict()
+        self._vectors = cachetools.FIFOCache[bytes, Context](_MAX_CACHED)
+        self._latest: Context | None = None
 
     def remember(self, vector: Context) -> None:
         """Cache a version vector that is being sent to a peer, evicting the
         oldest if full.
         """
-        with self._lock:
-            if vector == next(reversed(self._vectors.values()), None):
-                return  # the common case
+        if vector == self._latest:
+            return  # the common case
         name = vectors.digest(vector)
         with self._lock:
-            self._vectors[name] = vector
-            self._vectors.move_to_end(name)
-            while len(self._vectors) > _MAX_CACHED:
-                self._vectors.popitem(last=False)
+            self._vectors[name] = self._latest = vector
 
-    def decode_request(self, message: dict[str, Any]) -> tuple[Context, bool]:
+    def decode_request(self, request: RecordsRequest) -> tuple[Context, bool]:
         """Decode the caller's version vector from a request for records.
 
         :returns: the vector, and whether the caller supports delta-encoded
@@ -85,31 +84,23 @@ class SentVectorCache:
             caller must send the full vector
         :raises PeerMisbehaved: the request is malformed
         """
-        base = message.get('base')
+        base = request.base
         if base is None:
             return (
-                validation.parse_vector(message.get('vector')),
-                message.get('differences') is True,
+                validation.parse_vector(request.vector),
+                request.differences,
             )
         return (
-            validation.parse_vector_delta(
-                self.recall(base), message.get('changed')
-            ),
+            validation.parse_vector_delta(self.recall(base), request.changed),
             True,
         )
 
-    def recall(self, digest: object) -> Context:
+    def recall(self, digest: bytes) -> Context:
         """Return the cached version vector that has the given digest.
 
         :raises VectorNotCached: the vector is not cached, so the caller must
             send it in full
-        :raises PeerMisbehaved: the digest is malformed
         """
-        if not isinstance(digest, bytes) or len(digest) != _DIGEST_BYTES:
-            raise errors.PeerMisbehaved(
-                'the request field base is malformed: expected a digest of '
-                f'{_DIGEST_BYTES} bytes'
-            )
         with self._lock:
             vector = self._vectors.get(digest)
         if vector is None:

@@ -1,0 +1,263 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Handles requests from other nodes for metadata records."""
+
+import itertools
+import logging
+from collections.abc import Iterable, Iterator
+from typing import Protocol
+
+import webob
+import webob.dec
+import webob.exc
+from msgspec import UNSET
+
+from glance_geo import logs
+from glance_geo.core import errors, topology
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records import codec, stability_rounds, validation
+from glance_geo.core.records.pages import RecordPage
+from glance_geo.core.records.record import Context, Record, Unreadable
+from glance_geo.core.topology import Address
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.placement import home
+from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.rpc.messages import (
+    Document,
+    Empty,
+    FrameStream,
+    ImageRequest,
+    Notification,
+    PeerEndpoint,
+    RecordsRequest,
+    RoundMessage,
+    StatesRequest,
+)
+from glance_geo.replication.rpc.vector_cache import SentVectorCache
+from glance_geo.replication.sync import anti_entropy, merkle_ranges
+from glance_geo.replication.sync.attestations import Attestations, LatestWrite
+from glance_geo.replication.sync.digest_cache import DigestCache
+
+INCIDENTS = logs.Incidents(logging.getLogger(__name__))
+
+
+def encode_for_peer(
+    records: Iterable[Record | Unreadable], peer_vector: dict[str, int]
+) -> Iterator[bytes]:
+    """Serialize metadata records for replication to a peer.
+
+    A record that is too large to send is logged and replaced by ``Unreadable``
+    placeholders, one for each of its writes that the peer has not seen. They
+    stop the peer from counting these writes as received.
+
+    :param records: the records, or placeholders for those that cannot be read
+        locally
+    :param peer_vector: version vector of the writes that the peer already has
+    """
+    for record in records:
+        encoded = codec.encode(record)
+        if len(encoded) <= framing.RECORD_MAXIMUM:
+            yield encoded
+            continue
+        assert isinstance(record, Record)
+        INCIDENTS.failed(
+            f'Sending {record.key}',
+            f'the record is too large to replicate ({len(encoded)} bytes)',
+            logging.ERROR,
+        )
+        for name, counter in record.seen.items():
+            if counter > peer_vector.get(name, 0):
+                yield codec.encode(
+                    Unreadable(
+                        record.key,
+                        f'the record is too large ({len(encoded)} bytes)',
+                        (name, counter),
+                    )
+                )
+
+
+class SyncListener(Protocol):
+    """Learns the state of other sites from their requests."""
+
+    def on_notification(self, site: str, news: Context | None) -> None:
+        """Handle a change notification.
+
+        :param news: version vector of the new writes, if the site sent one
+        """
+
+    def on_pull(
+        self, site: str, vector: Context, address: Address | None
+    ) -> None:
+        """Note the version vector and the advertised address of a site that
+        pulls records.
+        """
+
+
+class RecordHandlers:
+    """Serves the records of this site, for gossip and anti-entropy.
+
+    :param digests: checksums of the local records; None disables Merkle range
+        comparison
+    :param attested: the sites' signed statements of their latest writes
+    """
+
+    def __init__(
+        self,
+        site: str,
+        records: SiteRecords,
+        digests: DigestCache | None,
+        attested: Attestations,
+        listener: SyncListener,
+    ):
+        self._site = site
+        self._records = records
+        self._digests = digests
+        self._attested = attested
+        self._listener = listener
+        self._sent_vectors = SentVectorCache()
+
+    def endpoints(self) -> list[PeerEndpoint]:
+        """Return the rows for the server's route table."""
+        return [
+            messages.NOTIFY.bind(self._notify),
+            messages.RECORDS.bind(self._serve_records),
+            messages.STATES.bind(self._states),
+            messages.DIGEST.bind(self._digest),
+            messages.RANGES.bind(self._ranges),
+            messages.ROUND.bind(self._round),
+            messages.CLAIM_HOME.bind(self._hand_over_home),
+            messages.SITE_RECORD.bind(self._site_record),
+        ]
+
+    def _notify(self, caller: Certificate, request: Notification) -> None:
+        news = request.news
+        self._listener.on_notification(
+            caller.site,
+            None if news is None else validation.parse_vector(news),
+        )
+
+    def _serve_records(
+        self, caller: Certificate, request: RecordsRequest
+    ) -> FrameStream:
+        vector, supports_deltas = self._sent_vectors.decode_request(request)
+        self._listener.on_pull(
+            caller.site, vector, topology.parse_address(request.address)
+        )
+        if request.bootstrap:
+            self._allow_bootstrap(
+                caller.site, request.bootstrap == framing.FETCH
+            )
+        page = self._page(caller.site, vector, request)
+        self._sent_vectors.remember(page.vector)
+        attestations: Iterable[bytes] = ()
+        if request.attested:
+            attestations = self._attested.frames(
+                self._records.replication.incarnation, page.vector, vector
+            )
+        return FrameStream(
+            framing.frames(
+                itertools.chain(
+                    attestations, encode_for_peer(page.records, vector)
+                ),
+                lambda: framing.pack(
+                    page.delta_trailer(vector)
+                    if supports_deltas
+                    else page.trailer()
+                ),
+            )
+        )
+
+    def _page(
+        self, peer: str, vector: Context, request: RecordsRequest
+    ) -> RecordPage:
+        """Return one page of the local records that are newer than a peer's
+        vector.
+        """
+        local_vector = self._records.replication.vector()
+        # The metadata backend replicates the records itself.
+        if self._records.replicates:
+            return RecordPage(local_vector)
+        if vector != local_vector:
+            self._records.rollbacks.detect_rollback(vector, peer)
+        # A new site also needs the deletion markers of records deleted long
+        # ago.
+        marked = request.marked
+        if marked is UNSET:
+            marked = None if vector.keys() & local_vector.keys() else b''
+        return self._records.replication.newer_page(
+            vector, framing.PAGE, marked
+        )
+
+    def _allow_bootstrap(self, peer: str, fetch_only: bool) -> None:
+        """Allow a site to reinitialize from this site's records.
+
+        :param fetch_only: the site still has its old records, and rejoins
+            later
+        :raises SiteStale: this site's own metadata is stale
+        """
+        if self._records.replication.stale_reason:
+            raise errors.SiteStale(
+                f'the metadata of site {self._site} is an older copy '
+                f'({self._records.replication.stale_reason}), '
+                'so no site can be '
+                'reinitialized from it: use another site, or wait until '
+                'this one has caught up'
+            )
+        if not fetch_only:
+            membership.reinstate(self._records, peer)
+
+    def _states(
+        self, caller: Certificate, request: StatesRequest
+    ) -> FrameStream:
+        keys = validation.parse_keys(request.keys, MAX_REQUEST_CHUNKS)
+        return FrameStream(
+            framing.frames(
+                encode_for_peer(self._records.states(keys), {}), b''
+            )
+        )
+
+    def _digest(self, caller: Certificate, request: Document) -> Document:
+        response = anti_entropy.answer(self._records, request)
+        if request.get('latest') and 'index' not in request:
+            name = response['incarnation']
+            latest = LatestWrite(name, response['vector'][name] or 0)
+            response['attested'] = self._attested.own(latest)
+        return response
+
+    def _ranges(self, caller: Certificate, request: Document) -> Document:
+        return merkle_ranges.answer(self._digests, request)
+
+    def _round(
+        self, caller: Certificate, request: RoundMessage
+    ) -> RoundMessage:
+        base = request.base
+        shared = {} if base is None else self._sent_vectors.recall(base)
+        local_round = self._records.rounds.join_round(
+            None
+            if request.round is None
+            else stability_rounds.from_document(request.round, shared),
+            caller.site,
+        )
+        return RoundMessage(
+            None
+            if local_round is None
+            else stability_rounds.to_document(local_round, shared)
+        )
+
+    def _hand_over_home(
+        self, caller: Certificate, request: ImageRequest
+    ) -> bytes:
+        return codec.encode(
+            home.hand_over(
+                self._records, self._site, request.image, caller.site
+            )
+        )
+
+    def _site_record(self, caller: Certificate, request: Empty) -> bytes:
+        record = self._records.get('site', caller.site)
+        if record is None:
+            raise webob.exc.HTTPNotFound(
+                f'site {caller.site} is not known to this site'
+            )
+        return codec.encode(record)

@@ -1,0 +1,351 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The requests and responses of the peer protocol, and its route table.
+
+A message is a MessagePack map. Its class declares the type, length and range
+of each field, and the receiver checks them once, in ``decode``. Fields with
+their default value are not sent, and unknown fields are ignored, so that a
+later release can add fields.
+
+To add an RPC, declare its two messages and a ``PeerRoute``, list the route in
+``PEER_ROUTES``, and bind a handler to it in the ``api`` package. Clients use
+``PeerClient.call``.
+"""
+
+import dataclasses
+import enum
+from collections.abc import Callable, Iterable
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+
+import msgspec
+from msgspec import UNSET, Meta, UnsetType
+
+from glance_geo.core import errors
+from glance_geo.core.images.manifest import NAME_BYTES
+from glance_geo.core.records import fields
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
+from glance_geo.core.user_messages import shorten
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.rpc import framing
+
+Request = TypeVar('Request')
+Response = TypeVar('Response')
+Decoded = TypeVar('Decoded')
+
+KIB = 1024
+MAX_DELTA_BASES = 4
+"""Maximum number of images that a chunk request offers as delta bases."""
+
+Name = Annotated[str, Meta(pattern=rf'\A{fields.NAME.pattern}\Z')]
+"""The name of a site or node: up to 255 characters, none a control code."""
+ImageId = Annotated[str, Meta(min_length=1, max_length=64)]
+Hash = Annotated[bytes, Meta(min_length=NAME_BYTES, max_length=NAME_BYTES)]
+"""The name of a chunk or manifest."""
+Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Position = Annotated[bytes, Meta(max_length=KIB)]
+"""A sort key in an index of the metadata backend."""
+VectorDigest = Annotated[bytes, Meta(min_length=16, max_length=16)]
+Unchecked = Any
+"""A version vector or other part of the record model. The receiver must pass
+the value to its validator in ``core.records``.
+"""
+
+
+class Message(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The base class of all requests and responses."""
+
+
+class Empty(Message, frozen=True):
+    """A request without arguments, or a response that only reports success."""
+
+
+class FrameStream(NamedTuple):
+    """A response that the server produces while sending it.
+
+    :ivar pieces: the result of ``framing.frames``
+    """
+
+    pieces: Iterable[bytes]
+
+
+def encode(message: object) -> bytes:
+    """Encode a message as MessagePack."""
+    return msgspec.msgpack.encode(message)
+
+
+def convert(document: object, kind: type[Decoded], label: str) -> Decoded:
+    """Check the result of ``framing.unpack`` against a message class.
+
+    :param label: names the message in the error, such as ``the request``
+    :raises PeerMisbehaved: a field is missing, has the wrong type or is out of
+        range; the error names the field
+    """
+    try:
+        return msgspec.convert(document, kind, builtin_types=(bytes,))
+    except (msgspec.ValidationError, RecursionError) as error:
+        # The text can quote the sender's data.
+        raise errors.PeerMisbehaved(
+            f'{label} is malformed: {shorten(str(error))}'
+        ) from error
+
+
+def decode(data: bytes, kind: type[Decoded], label: str) -> Decoded:
+    """Decode and check an untrusted message of up to 16 MiB.
+
+    This does not use msgspec's own decoder, which cannot limit the memory of
+    the lists and maps in an ``Unchecked`` field.
+
+    :raises PeerMisbehaved: see ``framing.unpack`` and ``convert``
+    """
+    return convert(framing.unpack(data, framing.RECORD_MAXIMUM), kind, label)
+
+
+# -- metadata -----------------------------------------------------------------
+class Notification(Message, frozen=True):
+    """Tells a peer that the sender has new records to pull.
+
+    :ivar news: version vector of the new writes; None if they are unspecified
+    """
+
+    news: Unchecked = None
+
+
+class RecordsRequest(Message, frozen=True):
+    """Requests one page of the records that the caller lacks.
+
+    The caller's version vector is given either as ``vector``, or as ``base``
+    and ``changed``.
+
+    :ivar differences: the caller accepts a delta-encoded vector in response
+    :ivar base: identifies a vector that the server sent earlier
+    :ivar changed: the entries in which the caller's vector differs from it
+    :ivar bootstrap: see ``PeerClient.records``
+    :ivar address: the caller's advertised address, as ``host:port``
+    :ivar marked: the position at which to continue the list of deletion
+        markers, or None for no markers; if unset, the server decides
+    :ivar attested: also send the sites' signed statements of their last write
+    """
+
+    vector: Unchecked = None
+    differences: bool = False
+    base: VectorDigest | None = None
+    changed: Unchecked = None
+    bootstrap: bool | Literal['fetch'] = False
+    address: str | None = None
+    marked: Position | UnsetType | None = UNSET
+    attested: bool = False
+
+
+class StatesRequest(Message, frozen=True):
+    """Requests records by key."""
+
+    keys: Annotated[list[str], Meta(max_length=MAX_REQUEST_CHUNKS)]
+
+
+class RoundMessage(Message, frozen=True):
+    """One site's state of the current stability round.
+
+    :ivar round: the result of ``stability_rounds.to_document``, or None if
+        there is no round
+    :ivar base: in a request, identifies the vector against which both sides
+        encode the round
+    """
+
+    round: Unchecked = None
+    base: VectorDigest | None = None
+
+
+class ImageRequest(Message, frozen=True):
+    """A request whose only argument is an image."""
+
+    image: ImageId
+
+
+# -- image data ---------------------------------------------------------------
+class ImageDataRequest(Message, frozen=True, kw_only=True):
+    """The fields that all requests for chunks share.
+
+    :ivar purpose: a ``Priority``
+    :ivar level: the zstd compression level for the response
+    """
+
+    image: ImageId
+    manifest: Hash
+    purpose: int = Priority.READ.value
+    level: int = framing.LEVEL
+
+    @property
+    def priority(self) -> Priority:
+        """The priority; ``READ`` for a value from a later release."""
+        return Priority.from_wire(self.purpose)
+
+
+class ChunksRequest(ImageDataRequest, frozen=True, kw_only=True):
+    """Requests chunks by name."""
+
+    names: Annotated[list[Hash], Meta(max_length=MAX_REQUEST_CHUNKS)]
+
+
+class PartsRequest(ImageDataRequest, frozen=True, kw_only=True):
+    """Requests chunks by their position in the manifest, or by byte range.
+
+    :ivar places: chunk bitmaps of the positions; required without ``start``
+    :ivar start: offset of the first byte that the caller reads. The response
+        contains the necessary part of the manifest and the first chunks, and
+        ends with a ``SwarmSize``.
+    :ivar stop: offset at which the read ends
+    :ivar most: maximum number of chunks to send
+    :ivar seen: the caller's position in the server's seeding log. If it is
+        given, the response ends with a ``SeedingLogPage``.
+    :ivar without: nodes from which the caller cannot download. If it is given,
+        chunks that were sent to any other node are not sent again.
+    :ivar bases: (image, manifest) of the images that the caller stores, and
+        against which the server may encode deltas
+    """
+
+    places: dict[int, int] | None = None
+    start: Count | None = None
+    stop: Count = 0
+    most: Count = 0
+    seen: Count | None = None
+    without: (
+        Annotated[list[str], Meta(max_length=MAX_REQUEST_CHUNKS)] | None
+    ) = None
+    bases: (
+        Annotated[list[tuple[ImageId, Hash]], Meta(max_length=MAX_DELTA_BASES)]
+        | None
+    ) = None
+
+
+class SwarmSize(Message, frozen=True):
+    """The number of other nodes that download an image from the server."""
+
+    others: int
+
+
+class SeedingLogPage(Message, frozen=True):
+    """Lists the chunks that the server sent to other downloading nodes.
+
+    The caller can fetch these chunks from those nodes instead.
+
+    :ivar seen: the position in the seeding log after these entries
+    :ivar given: (node, part, bit mask) for each group of chunks. Entries cost
+        more to process than to send, so the limit is twice the number that one
+        request can produce.
+    """
+
+    seen: int
+    given: Annotated[
+        list[tuple[Name, int, int]], Meta(max_length=2 * MAX_REQUEST_CHUNKS)
+    ]
+
+    def __post_init__(self) -> None:
+        for _, part, mask in self.given:
+            bitmaps.validate_positions({part: mask}, bitmaps.PART_SIZE)
+
+
+# -- routes -------------------------------------------------------------------
+class Access(enum.Enum):
+    """The callers that may use a route. All need a valid certificate."""
+
+    MEMBER = enum.auto()
+    """Trusted member sites."""
+    BOOTSTRAP = enum.auto()
+    """Also a readmitted site that reinitializes its metadata, and says so in
+    the request's ``bootstrap`` field."""
+    ANY_SITE = enum.auto()
+    """Also retired sites, and sites that are not trusted yet."""
+    INVITED = enum.auto()
+    """Also the holder of an invitation token."""
+
+
+class PeerPool(enum.StrEnum):
+    """The thread pools of the server for peers. Clients also keep separate
+    connections for each, so that image data never delays metadata.
+    """
+
+    METADATA = 'metadata'
+    DATA = 'data'
+
+
+@dataclasses.dataclass(frozen=True)
+class PeerRoute(Generic[Request, Response]):
+    """The declaration of one RPC between agents.
+
+    :ivar response: a message class, ``FrameStream``, ``bytes`` for one encoded
+        record, or ``NoneType`` for an empty body
+    :ivar max_bytes: maximum size of the encoded request
+    """
+
+    path: str
+    request: type[Request]
+    response: type[Response]
+    max_bytes: int
+    pool: PeerPool = PeerPool.METADATA
+    access: Access = Access.MEMBER
+
+    def bind(
+        self, handler: Callable[[Certificate, Request], Response]
+    ) -> 'PeerEndpoint':
+        """Pair the route with its handler, which receives the caller's
+        certificate and the checked request.
+        """
+        return PeerEndpoint(self, handler)
+
+
+class PeerEndpoint(NamedTuple):
+    """One row of a ``PeerServer``'s route table."""
+
+    route: PeerRoute[Any, Any]
+    handler: Callable[[Certificate, Any], Any]
+
+
+_LARGE = framing.REQUEST_MAXIMUM
+Document = dict[str, Any]
+
+NOTIFY = PeerRoute('/v1/hint', Notification, type(None), KIB)
+RECORDS = PeerRoute(
+    '/v1/records', RecordsRequest, FrameStream, _LARGE, access=Access.BOOTSTRAP
+)
+STATES = PeerRoute('/v1/states', StatesRequest, FrameStream, _LARGE)
+DIGEST = PeerRoute(
+    '/v1/digest', Document, Document, 4 * KIB, access=Access.BOOTSTRAP
+)
+RANGES = PeerRoute('/v1/ranges', Document, Document, 16 * KIB)
+ROUND = PeerRoute('/v1/round', RoundMessage, RoundMessage, _LARGE)
+CLAIM_HOME = PeerRoute('/v1/home', ImageRequest, bytes, 4 * KIB)
+SITE_RECORD = PeerRoute(
+    '/v1/standing', Empty, bytes, KIB, access=Access.ANY_SITE
+)
+JOIN = PeerRoute('/v1/join', Empty, Document, KIB, access=Access.INVITED)
+LEAVE = PeerRoute('/v1/leave', Document, Document, _LARGE)
+PROBE = PeerRoute('/v1/reach', Document, Document, 64 * KIB)
+PROGRESS = PeerRoute('/v1/progress', Document, Document, KIB)
+LEASES = PeerRoute('/v1/leases', Document, Document, 80 * KIB)
+CHUNKS = PeerRoute(
+    '/v1/chunks', ChunksRequest, FrameStream, 256 * KIB, PeerPool.DATA
+)
+PARTS = PeerRoute(
+    '/v1/parts', PartsRequest, FrameStream, 256 * KIB, PeerPool.DATA
+)
+
+_ROUTES: tuple[PeerRoute[Any, Any], ...] = (
+    NOTIFY,
+    RECORDS,
+    STATES,
+    DIGEST,
+    RANGES,
+    ROUND,
+    CLAIM_HOME,
+    SITE_RECORD,
+    JOIN,
+    LEAVE,
+    PROBE,
+    PROGRESS,
+    LEASES,
+    CHUNKS,
+    PARTS,
+)
+PEER_ROUTES = {route.path: route for route in _ROUTES}
+"""All RPCs between agents, by path."""
