@@ -220,10 +220,6 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         functools.partial(_client, conf, node_credentials),
         _nodes(conf),
     )
-    agent.transfers.traffic.set_limits(
-        settings.transfer_rate, settings.site_transfer_rates
-    )
-
     agent.contacts.publisher.zone = settings.zone
 
     agent.chunks.filler.default_mode = settings.default_fill
@@ -231,8 +227,6 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     agent.storage.quota.quotas = settings.replica_quotas
 
     agent.peer_table.dead_after = settings.site_dead_after
-
-    agent.storage.pass_through.stall_timeout = settings.read_stall_timeout
 
     materializer = agent.storage.materializer
     materializer.stores = site_local_stores.names(conf)

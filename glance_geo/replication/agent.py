@@ -173,7 +173,7 @@ class Agent:
             site,
             records,
             store,
-            self.transfers.fetcher.seeding_logs,
+            self.transfers.seeder,
             self.transfers.traffic.outgoing,
         )
         self.peer_server = self._peer_server()
@@ -333,7 +333,7 @@ class Agent:
             notification_path(agent_socket),
             self.sync_service.written,
             lambda datagram: (
-                self.storage.reads.record_report(datagram)
+                self.transfers.traffic.tracker.record_read_report(datagram)
                 or self.monitor.count_sql_event(datagram)
             ),
         )

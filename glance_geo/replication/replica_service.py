@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Assembles the agent's components that store, place and serve image data."""
 
-import contextlib
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -46,8 +45,6 @@ from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync_service import MetadataSyncService
-from glance_geo.replication.transfer.pass_through import PassThroughReader
-from glance_geo.replication.transfer.read_stats import ReadStats
 from glance_geo.replication.transfer_service import TransferService
 
 
@@ -81,6 +78,7 @@ class ReplicaService:
         index: RecordIndex,
     ):
         self._store = store
+        self._fetcher = transfers.fetcher
         self.ipfs = ipfs
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
@@ -114,14 +112,6 @@ class ReplicaService:
             self.chunks.puller.add_slots_for_throttled
         )
         traffic.on_resumed = self.chunks.retry_now
-        self.pass_through = PassThroughReader(
-            store,
-            fetcher.ensure,
-            transfers.sources.permit,
-            transfers.order,
-            self.chunks.inventory.mark_changed,
-        )
-        self.reads = ReadStats()
         self.site_local_stores = site_local_stores.SiteLocalStoreCleaner(
             site, records, free, settings.trash_days
         )
@@ -225,16 +215,13 @@ class ReplicaService:
             read-ahead
         :returns: the data, by hash, of the chunks that were not stored locally
         """
-        # A request without chunk names only reports the read position.
-        with (
-            self.chunks.filler.track_read(image_id, manifest, priority),
-            self.reads.waiting(priority)
-            if names
-            else contextlib.nullcontext(),
-        ):
-            return self.pass_through.ensure(
+        with self.chunks.filler.track_read(image_id, manifest, priority):
+            unstored = self._fetcher.read(
                 image_id, manifest, names, use_store, priority, reading
             )
+            if use_store and not unstored:
+                self.chunks.inventory.mark_changed(image_id, manifest)
+            return unstored
 
     # -- status -----------------------------------------------------------
     @property
@@ -252,8 +239,8 @@ class ReplicaService:
             'drain': self.drain.status(),
             'not_freed': dict(self.site_local_stores.failed),
             'not_materialized': dict(self.materializer.failed),
-            'chunks_passed_through': self.pass_through.chunks_passed_through,
-            'reads': self.reads.state(),
+            'chunks_passed_through': self._fetcher.chunks_passed_through,
+            'reads': self._fetcher.tracker.read_state(),
             'store': {
                 **status.chunk_store_status(self._store),
                 'error': self.chunks.collector.error,

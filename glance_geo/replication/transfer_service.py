@@ -11,7 +11,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
+from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
@@ -20,10 +20,49 @@ from glance_geo.replication.replicas.sources import SourceResolver
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.transfer.image_fetcher import ImageFetcher
-from glance_geo.replication.transfer.traffic import Traffic
+from glance_geo.replication.transfer.fetcher import Fetcher, FetchSettings
+from glance_geo.replication.transfer.seeder import Seeder
+from glance_geo.replication.transfer.throttle import Traffic
 
 LOG = logging.getLogger(__name__)
+
+
+class MeteredSources:
+    """The peers and IPFS as ``ImageSources``, with their traffic counted and
+    limited.
+    """
+
+    def __init__(
+        self, resolver: SourceResolver, ipfs: IPFSBackend, traffic: Traffic
+    ):
+        self._resolver = resolver
+        self._ipfs = ipfs
+        self._traffic = traffic
+
+    def permit(self, image: str, manifest: bytes) -> str:
+        return self._resolver.permit(image, manifest)
+
+    def tenant(self, image: str, manifest: bytes) -> str:
+        return self._resolver.tenant(image, manifest)
+
+    def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
+        """Return the possible download sources of an image, best first.
+
+        Each has a rate-limited provider, and a rank that shows whether its
+        replica is complete, partial or at this site.
+
+        :raises ImageDataUnavailable: the image has no data with this manifest
+        """
+        return self._ipfs.with_candidates(
+            [
+                candidate._replace(
+                    provider=self._traffic.limited(
+                        candidate.provider, site_of(candidate.node)
+                    )
+                )
+                for candidate in self._resolver.candidates(image, manifest)
+            ]
+        )
 
 
 class TransferService:
@@ -34,6 +73,7 @@ class TransferService:
     :ivar source_finder: finds the other nodes that may have an image
     :ivar sources: decides whether an image may be read here, and from which
         nodes
+    :ivar seeder: the state of the images that peers download from this node
     :ivar traffic: the bandwidth limits and the paused transfers
     """
 
@@ -50,7 +90,14 @@ class TransferService:
         self._peers = contacts.peers
         self._ipfs = ipfs
         site, nodes = contacts.site, contacts.nodes
-        self.traffic = Traffic(site, records.local_state, nodes.notify_soon)
+        self.traffic = Traffic(
+            runtime.clock,
+            site,
+            records.local_state,
+            nodes.notify_soon,
+            agent_settings.transfer_rate,
+            agent_settings.site_transfer_rates,
+        )
         self.source_finder = SourceFinder(
             contacts.node, records, contacts.peers, nodes
         )
@@ -58,13 +105,15 @@ class TransferService:
         self.sources = SourceResolver(
             site, records, self.source_finder, site_wide
         )
-        self.fetcher = ImageFetcher(
+        self.metered_sources = MeteredSources(self.sources, ipfs, self.traffic)
+        self.seeder = Seeder(runtime, contacts.node)
+        self.fetcher = Fetcher(
+            runtime,
+            FetchSettings(contacts.node, agent_settings.read_stall_timeout),
             store,
-            self.sources.permit,
-            self.candidates,
-            contacts.node,
+            self.metered_sources,
+            self.seeder,
             self.traffic.tracker,
-            self.sources.tenant,
         )
         ipfs.instrument_provider(self.traffic.measured)
 
@@ -82,37 +131,6 @@ class TransferService:
             )
 
     # -- source selection -------------------------------------------------
-    def order(self, image: str, manifest: bytes) -> Sequence[ChunkProvider]:
-        """Return the rate-limited providers of an image's chunks, best first.
-
-        :raises ImageDataUnavailable: the image has no data with this manifest
-        """
-        return self._ipfs.with_peers(
-            [
-                self.traffic.limited(peer, peer.site)
-                for peer in self.sources.order(image, manifest)
-            ]
-        )
-
-    def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
-        """Return the possible download sources of an image, best first.
-
-        Each has a rate-limited provider, and a rank that shows whether its
-        replica is complete, partial or at this site.
-
-        :raises ImageDataUnavailable: the image has no data with this manifest
-        """
-        return self._ipfs.with_candidates(
-            [
-                candidate._replace(
-                    provider=self.traffic.limited(
-                        candidate.provider, site_of(candidate.node)
-                    )
-                )
-                for candidate in self.sources.candidates(image, manifest)
-            ]
-        )
-
     def lease_grantors(self, image: str, manifest: bytes) -> list[PeerClient]:
         """Return the peers that can be asked for a lease on a replica, best
         first.

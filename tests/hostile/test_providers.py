@@ -106,17 +106,17 @@ def test_p2_provider_of_missing_or_wrong_chunks_is_bypassed(
     # Fetch the manifest before the malicious provider appears.
     rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, [manifest])
     bad = kind()
-    find = rennes.agent.transfers.fetcher._find
+    find = rennes.agent.transfers.metered_sources.candidates
     monkeypatch.setattr(
-        rennes.agent.transfers.fetcher,
-        '_find',
+        rennes.agent.transfers.metered_sources,
+        'candidates',
         lambda *image: [
             Candidate('mallory/mallory', bad, SourceRank.COMPLETE),
             *find(*image),
         ],
     )
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    rennes.agent.transfers.fetcher._streams.transfers.clear()
+    rennes.agent.transfers.fetcher._dispatcher.downloads.clear()
     try:
         assert read(rennes, manifest) == data
         assert has_complete_replica(rennes, manifest)

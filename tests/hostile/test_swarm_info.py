@@ -9,7 +9,7 @@ from glance_geo.core.transfer import bitmaps
 from glance_geo.replication.rpc import framing, peer_client
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
-    TableCache,
+    create_table_cache,
 )
 
 GIVEN = ['paris/paris', 4096, 1]
@@ -42,7 +42,7 @@ def test_p7_invalid_swarm_info_is_rejected(given):
         parse_sent(*given)
 
 
-def test_p7_manifest_root_rules_out_impossible_parts():
+def test_p7_manifest_root_rules_out_impossible_parts(runtime):
     builder = ManifestBuilder()
     for number in range(200):  # a first segment of 64, and another one
         list(builder.add(Extent(1, number.to_bytes(32))))
@@ -53,7 +53,7 @@ def test_p7_manifest_root_rules_out_impossible_parts():
         def manifest(self):
             return root
 
-    tables = ManifestIndex(View, TableCache())
+    tables = ManifestIndex(View, create_table_cache(runtime))
     at = [
         bitmaps.position_of(*position)[0]
         for position in ((0, 0), (1, 0), (2, 0), (2, 135))

@@ -4,6 +4,7 @@
 import logging
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 from geolab import uploads
@@ -183,7 +184,7 @@ def test_p9_a_repeated_rejection_is_logged_at_most_once(sites, said):
 def test_p9_occasional_guest_reads_log_few_lines(caplog):
     caplog.set_level('INFO')
     now = [0.0]
-    tracker = TransferTracker(lambda: now[0])
+    tracker = TransferTracker(SimpleNamespace(monotonic=lambda: now[0]))
     for _ in range(24 * 60):
         with tracker.track_request(
             IMAGE, b'', 'paris', Priority.BOOT
@@ -197,7 +198,7 @@ def test_p9_occasional_guest_reads_log_few_lines(caplog):
 def test_p9_a_fetch_logs_its_start_and_end(caplog):
     caplog.set_level('INFO')
     now = [0.0]
-    tracker = TransferTracker(lambda: now[0])
+    tracker = TransferTracker(SimpleNamespace(monotonic=lambda: now[0]))
     for _ in range(10):
         with tracker.track_request(
             IMAGE, b'', 'paris', Priority.READ

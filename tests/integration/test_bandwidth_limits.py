@@ -19,7 +19,7 @@ from glance_geo.operations import transfers
 from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.replicas import puller
 from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.replication.transfer.pauses import ALL, Pauses
+from glance_geo.replication.transfer.throttle import ALL, Pauses
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -139,7 +139,9 @@ def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
     wait(
         lambda: all(
             source.rank is SourceRank.COMPLETE
-            for source in rennes.agent.transfers.fetcher._find(IMAGE, manifest)
+            for source in rennes.agent.transfers.metered_sources.candidates(
+                IMAGE, manifest
+            )
         )
     )
     if end == 'where it is fetched':
@@ -162,6 +164,7 @@ def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
 
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
 @pytest.mark.parametrize('kind', ['site', 'image', 'all'])
+@pytest.mark.agent_settings(read_stall_timeout=1.0)
 def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
     paris, rennes, _ = sites
     manifest, data = seen
@@ -174,7 +177,6 @@ def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
     rennes.agent.transfers.traffic.incoming.set_limits(
         {'paris': RateSchedule(1_000_000)}
     )
-    rennes.agent.storage.pass_through.stall_timeout = 1.0
     failed = []
 
     def begin():
@@ -200,7 +202,7 @@ def test_a_pause_survives_an_agent_restart(sites, seen):
     rennes.agent.transfers.traffic.pause(
         {'kind': 'site', 'name': 'paris', 'names': []}
     )
-    reloaded = Pauses(rennes.records.local_state)
+    reloaded = Pauses(rennes.agent.runtime.clock, rennes.records.local_state)
     reloaded.reload()
     with pytest.raises(errors.TransferPaused, match='site paris'):
         reloaded.check('paris', IMAGE)

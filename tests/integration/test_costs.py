@@ -30,7 +30,7 @@ from glance_geo.replication.replicas.chunk_backend import (
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, tombstone_gc
 from glance_geo.replication.transfer import writer
-from glance_geo.replication.transfer.manifest_members import ManifestMembers
+from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import IndexDatabase
@@ -559,7 +559,7 @@ def test_p7_unlisted_chunk_requests_do_not_reload_the_manifest(
     node = Node(tmp_path)
     manifest = node.create(1, rng.randbytes(200_000))
     view = node.store.view([image_id(1)], manifest)
-    members, reads = ManifestMembers(), []
+    members, reads = Seeder(node.agent.runtime, 'paris/paris'), []
     read = LocalChunkView.manifest
     monkeypatch.setattr(
         LocalChunkView,
@@ -575,7 +575,10 @@ def test_p7_unlisted_chunk_requests_do_not_reload_the_manifest(
     assert len(reads) == 1
     # An incomplete replica is read again, because more chunks may have
     # arrived.
-    inside, members = view.segment(ref)[0].name, ManifestMembers()
+    inside, members = (
+        view.segment(ref)[0].name,
+        Seeder(node.agent.runtime, 'paris/paris'),
+    )
     ((name, position),) = view.locate([ref.name]).items()
     node.store.damaged.quarantine(name, position, 'x')
     assert members.find_unlisted(view, manifest, [inside]) == [inside]
@@ -639,8 +642,8 @@ def test_p9_pull_progress_is_reported_without_recounting_chunks(
                 reports.append((held['here'], held['total']))
 
     monkeypatch.setattr(
-        node.agent.transfers.fetcher,
-        '_find',
+        node.agent.transfers.metered_sources,
+        'candidates',
         lambda *_: [
             Candidate(
                 'a',

@@ -194,7 +194,7 @@ def test_p2_pass_through_bypasses_a_corrupt_local_chunk(pair, monkeypatch):
     monkeypatch.setattr(rennes.store.damaged, 'quarantine', refuse)
     monkeypatch.setattr(rennes.store, 'session', refuse)
     assert read(rennes, manifest) == data
-    assert rennes.agent.storage.pass_through.chunks_passed_through
+    assert rennes.agent.transfers.fetcher.chunks_passed_through
 
 
 def test_pass_through_fails_without_a_source(pair, monkeypatch):

@@ -39,7 +39,7 @@ def test_p9_metrics_count_read_hits_and_waits(sites, tmp_path):
     listener = LocalNotificationListener(
         notification_path(path),
         lambda: hints.append(1),
-        rennes.agent.storage.reads.record_report,
+        rennes.agent.transfers.traffic.tracker.record_read_report,
     )
     agent = LocalAgent(path)
     agent.was_read(7, 3)

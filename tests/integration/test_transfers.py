@@ -12,7 +12,7 @@ from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer import schedule
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.transfer import writer
-from glance_geo.replication.transfer.transfer import Transfer
+from glance_geo.replication.transfer.download import Download
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import agents
@@ -86,11 +86,11 @@ def test_p5_a_started_read_waits_for_its_only_source(sites, caplog):
     assert rennes.agent.transfers.fetcher.chunks_received <= 1.1 * total
 
 
+@pytest.mark.agent_settings(read_stall_timeout=1.0)
 def test_p2_a_read_fails_after_the_stall_timeout(sites):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(40_000_000))
     wait_for_metadata(manifest, rennes)
-    rennes.agent.storage.pass_through.stall_timeout = 1.0
     _, rest = start_read(rennes, manifest)
     paris.serving.stop()
     start_time = time.monotonic()
@@ -99,19 +99,19 @@ def test_p2_a_read_fails_after_the_stall_timeout(sites):
     assert time.monotonic() - start_time >= 1.0
 
 
+# A read that waited for this timeout would not end.
+@pytest.mark.agent_settings(read_stall_timeout=3600.0)
 def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
     """At that point the error can still be returned to the client."""
     paris, rennes, _ = sites
     manifest = paris.create(data_of(1_000_000))
     wait_for_metadata(manifest, rennes)
-    rennes.agent.storage.pass_through.stall_timeout = (
-        3600.0  # the test would not end
-    )
     paris.serving.stop()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
         read(rennes, manifest)
 
 
+@pytest.mark.agent_settings(read_stall_timeout=1.0)
 def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
     sites, monkeypatch
 ):
@@ -120,7 +120,6 @@ def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
     data = data_of(12_000_000)
     manifest = paris.create(data)
     wait_for_metadata(manifest, rennes)
-    rennes.agent.storage.pass_through.stall_timeout = 1.0
 
     def is_full(copies=False):
         raise errors.StoreFull('no room')
@@ -137,15 +136,14 @@ def test_a_new_source_is_used_after_a_failed_read(sites, monkeypatch):
     data = data_of(1_000_000)
     manifest = paris.create(data)
     wait_for_metadata(manifest, rennes)
-    find = rennes.agent.transfers.fetcher._find
-    monkeypatch.setattr(
-        rennes.agent.transfers.fetcher, '_find', lambda *image: []
-    )
+    sources = rennes.agent.transfers.metered_sources
+    find = sources.candidates
+    monkeypatch.setattr(sources, 'candidates', lambda *image: [])
     with pytest.raises(errors.ImageDataUnavailable):
         read(rennes, manifest)
-    (transfer,) = rennes.agent.transfers.fetcher._streams.transfers.values()
+    (transfer,) = rennes.agent.transfers.fetcher._dispatcher.downloads.values()
     assert transfer.is_idle
-    monkeypatch.setattr(rennes.agent.transfers.fetcher, '_find', find)
+    monkeypatch.setattr(sources, 'candidates', find)
     assert read(rennes, manifest) == data
 
 
@@ -187,7 +185,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     wait_for_metadata(manifest, rennes)
     segment_wanted = threading.Event()
     want, write = (
-        Transfer.request_chunks,
+        Download.request_chunks,
         writer.ChunkBatchWriter._store_batch,
     )
 
@@ -199,7 +197,7 @@ def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
         assert batch[0].name == manifest or segment_wanted.wait(60)
         write(writer, project, batch)
 
-    monkeypatch.setattr(Transfer, 'request_chunks', want_and_signal)
+    monkeypatch.setattr(Download, 'request_chunks', want_and_signal)
     monkeypatch.setattr(writer, 'BATCH', 1)
     monkeypatch.setattr(
         writer.ChunkBatchWriter, '_store_batch', write_only_the_manifest_early
@@ -272,12 +270,12 @@ def test_p2_a_read_survives_a_change_of_dedup_scope(sites, monkeypatch):
     )
     reading.start()
     fetcher = rennes.agent.transfers.fetcher
-    (transfer,) = fetcher._streams.transfers.values()
+    (transfer,) = fetcher._dispatcher.downloads.values()
     wait(lambda: transfer._waiters)
-    monkeypatch.setattr(fetcher, '_permit', lambda *image: 'another')
+    monkeypatch.setattr(fetcher._sources, 'permit', lambda *image: 'another')
     rennes.store.drop_replica(IMAGE, manifest)
     fetcher.ensure(IMAGE, manifest, [manifest])
-    assert fetcher._streams.transfers != {(IMAGE, manifest): transfer}
+    assert transfer not in fetcher._dispatcher.downloads.values()
     release.set()
     reading.join(20)
     assert results == [data]

@@ -64,7 +64,10 @@ class Site:
     agent = None
     trash_days = 0
 
-    def __init__(self, name, folder, authority, node=None, engine=None):
+    def __init__(
+        self, name, folder, authority, node=None, engine=None, **settings
+    ):
+        self.settings = settings
         self.name = name
         self.node = node
         self.folder = folder / (f'{name}-{node}' if node else name)
@@ -103,6 +106,7 @@ class Site:
                 replicas=ReplicaSettings(
                     gc_interval=3600, trash_days=self.trash_days
                 ),
+                **self.settings,
             ),
             self.records,
             self.store,
@@ -207,10 +211,16 @@ def authority(tmp_path):
     return tmp_path / 'ca'
 
 
+def marked_settings(request):
+    """Return the fields that a test's ``agent_settings`` mark overrides."""
+    mark = request.node.get_closest_marker('agent_settings')
+    return mark.kwargs if mark else {}
+
+
 @pytest.fixture
-def sites(tmp_path, authority):
+def sites(request, tmp_path, authority):
     all_sites = [
-        Site(name, tmp_path, authority)
+        Site(name, tmp_path, authority, **marked_settings(request))
         for name in ('paris', 'rennes', 'nantes')
     ]
     for site in all_sites:

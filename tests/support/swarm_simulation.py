@@ -13,12 +13,16 @@ from collections import Counter, deque
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.concurrency import ConcurrencyControl
+from glance_geo.core.transfer.concurrency import Connections
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import SwarmInfo
+from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.core.transfer.seeding_log import SeedingLog
-from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiters import TransferKey, Waiter
+from glance_geo.replication.transfer.download import (
+    Download,
+    DownloadKey,
+    Waiter,
+)
 
 # Number of chunks in each table of the manifest.
 TABLE = 2000
@@ -36,6 +40,9 @@ class Clock:
         self._number = itertools.count()
 
     def __call__(self):
+        return self.now
+
+    def monotonic(self):
         return self.now
 
     def at(self, when, do, *arguments):
@@ -104,7 +111,8 @@ class Node:
         self.free = 0.0
         self.answers = deque()
         self.is_sending = False
-        self.paces, self.busy = {}, Counter()
+        self.connections = Connections()
+        self.peak_requests = 0
         self.ended = None
         self.waiter = None
         self.asked = Counter()
@@ -198,14 +206,14 @@ class Node:
     def read(self, candidates):
         """Begin to read the image."""
         crowd = self.crowd
-        self.transfer = Transfer(
-            TransferKey('image', b'manifest', ''),
-            crowd.tables,
-            lambda: candidates,
-            random.Random(f'{crowd.seed} {self.name}'),
+        self.transfer = Download(
             crowd.clock,
+            DownloadKey('image', b'manifest', ''),
+            Schedule(random.Random(f'{crowd.seed} {self.name}')),
+            crowd.tables,
+            None,
         )
-        self.transfer.refresh_candidates()
+        self.transfer.add_candidates(candidates)
         self.look()
 
     def look(self):
@@ -240,15 +248,16 @@ class Node:
     def staff(self):
         clock, schedule = self.crowd.clock, self.transfer.schedule
         for node in schedule.providers.names:
-            pace = self.paces.setdefault(node, ConcurrencyControl())
-            while self.busy[node] < schedule.providers.connections(
-                node, pace.connections
+            pace = self.connections.control(node)
+            while self.connections.may_open(node) and (
+                self.connections.count(node)
+                < schedule.providers.connections(node, pace.connections)
             ):
                 assignment = self.transfer.next_request(node, pace, clock())
                 if assignment is None:
                     break
                 _, request = assignment
-                self.busy[node] += 1
+                self.connections.open(node)
                 self.asked[node] += 1
                 names = self.transfer.build_request(
                     request,
@@ -264,6 +273,7 @@ class Node:
                     names,
                 )
                 self.running.add(request)
+                self.peak_requests = max(self.peak_requests, len(self.running))
                 clock.after(TIMEOUT, self.watch, request)
 
     def watch(self, request):
@@ -292,8 +302,8 @@ class Node:
             self.transfer.schedule.record_skipped(request, *place, now)
             return
         self.crowd.came[self.name] += 1
-        self.paces[request.provider].record_bytes(
-            1, self.busy[request.provider], now
+        self.connections.control(request.provider).record_bytes(
+            1, self.connections.count(request.provider), now
         )
         is_over = self.transfer.schedule.record_received(request, *place, now)
         self.has.add(name)
@@ -311,9 +321,8 @@ class Node:
         self.running.remove(request)
         if told is not None:
             told()
-        self.busy[request.provider] -= 1
-        self.paces[request.provider].record_request(
-            request.received, now - request.started_at
+        self.connections.close(
+            request.provider, request.received, request.started_at, now
         )
         self.transfer.finish_request(request, now, cause)
         self.staff()

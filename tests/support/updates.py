@@ -36,7 +36,9 @@ def holders(site, image, manifest):
     """Return how many other nodes are reported to have an image."""
     return sum(
         each.rank is not None
-        for each in site.agent.transfers.candidates(image, manifest)
+        for each in site.agent.transfers.metered_sources.candidates(
+            image, manifest
+        )
     )
 
 

@@ -13,9 +13,11 @@ from tests.support import chunks
 store = chunks.store  # a fixture
 
 
-def test_p8_writer_that_fails_to_close_leaves_no_session(store, monkeypatch):
+def test_p8_writer_that_fails_to_close_leaves_no_session(
+    runtime, store, monkeypatch
+):
     """Otherwise no later write could be garbage-collected."""
-    writer = ChunkBatchWriter(store, list, lambda writer, error: None)
+    writer = ChunkBatchWriter(runtime, store, list, lambda writer, error: None)
     writer.unknown('', [bytes(32)])
 
     def is_full(session):
@@ -30,7 +32,7 @@ def test_p8_writer_that_fails_to_close_leaves_no_session(store, monkeypatch):
     assert not list(store.directory.sessions.iterdir())
 
 
-def test_p2_writer_continues_after_a_callback_fails(store):
+def test_p2_writer_continues_after_a_callback_fails(threaded_runtime, store):
     """There is only one writer thread, so all later reads would hang."""
     failures = queue.Queue()
 
@@ -38,7 +40,7 @@ def test_p2_writer_continues_after_a_callback_fails(store):
         raise errors.StoreFull('no room to note it')
 
     writer = ChunkBatchWriter(
-        store, kept, lambda _, error: failures.put(error)
+        threaded_runtime, store, kept, lambda _, error: failures.put(error)
     )
     for data in (b'first', b'second'):
         writer.put(name_of(data), data, '', None)

@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Concurrency control: the number of connections on several kinds of link."""
 
-from glance_geo.core.transfer.concurrency import ConcurrencyControl
+from glance_geo.core.transfer.concurrency import (
+    MAX_REQUESTS,
+    ConcurrencyControl,
+    Connections,
+)
 
 FIRST = ConcurrencyControl().connections
 
@@ -74,3 +78,38 @@ def test_limit_is_unchanged_while_connections_are_unused():
     for tick in range(1000):
         control.record_bytes(100, FIRST - 1, tick / 10)
     assert control.connections == FIRST
+
+
+def open_all(connections, provider):
+    """Open as many requests as allowed, and return the provider's count."""
+    while connections.may_open(provider):
+        connections.open(provider)
+    return connections.count(provider)
+
+
+def test_stalled_providers_leave_requests_for_other_providers():
+    connections = Connections()
+    counts = [open_all(connections, f'site{n}') for n in range(8)]
+    assert counts == [8, 8, 4, 1, 1, 1, 1, 0]
+    assert sum(counts) == MAX_REQUESTS
+
+
+def test_the_request_limit_does_not_slow_down_a_lossy_link():
+    connections = Connections()
+    for tick in range(600):
+        count = open_all(connections, 'paris')
+        connections.control('paris').record_bytes(
+            lossy(count) // 10, count, tick / 10
+        )
+    assert count == max(run(ConcurrencyControl(), lossy, 60))
+    assert open_all(connections, 'nantes') == 1
+
+
+def test_measurements_of_an_unused_provider_are_discarded():
+    connections = Connections()
+    unused, used = connections.control('paris'), connections.control('nantes')
+    connections.open('nantes')
+    for now in (0.0, 4000.0):
+        connections.discard_unused(now)
+    assert connections.control('paris') is not unused
+    assert connections.control('nantes') is used

@@ -3,8 +3,6 @@
 
 import io
 import random
-import threading
-import time
 
 import pytest
 
@@ -12,12 +10,11 @@ from glance_geo.core import errors
 from glance_geo.core.images import similarity
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.replication.transfer.delta_bases import (
+from glance_geo.replication.transfer.delta import (
     DeltaBaseFinder,
     DeltaBaseSelector,
-    SimilarImage,
 )
-from glance_geo.replication.transfer.manifest_index import TableCache
+from glance_geo.replication.transfer.manifest_index import create_table_cache
 from glance_geo.store.upload import upload
 from tests.support import chunks
 
@@ -60,7 +57,7 @@ class Holders:
     def tenant(self, image, manifest):
         return self.tenants.get(image, '')
 
-    def __call__(self, image, manifest):
+    def candidates(self, image, manifest):
         if image in self.deleted:
             raise errors.ImageDataUnavailable('it lists no such data')
         return [
@@ -75,102 +72,98 @@ def holders():
     return Holders()
 
 
-def find_bases(store, holders, manifest, project=''):
-    finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
+@pytest.fixture
+def finder(runtime, store, holders):
+    return DeltaBaseFinder(
+        runtime, store, holders, create_table_cache(runtime)
+    )
+
+
+def find_bases(finder, manifest, project=''):
     return [
         base.replica.image for base in finder.find('wanted', manifest, project)
     ]
 
 
-def test_most_similar_images_come_first(store, holders):
+def test_most_similar_images_come_first(store, holders, finder):
     stored(store, 'unlike', random.Random(8).randbytes(4_000_000))
     for part in (5, 1, 3):
         stored(store, f'other-{part}', with_other(part / 10, part))
     wanted = stored(store, 'wanted', DATA)
-    assert find_bases(store, holders, wanted) == [
-        'other-1',
-        'other-3',
-        'other-5',
-    ]
+    assert find_bases(finder, wanted) == ['other-1', 'other-3', 'other-5']
     holders.deleted.add('other-1')
-    assert find_bases(store, holders, wanted) == ['other-3', 'other-5']
+    assert find_bases(finder, wanted) == ['other-3', 'other-5']
 
 
 def test_concurrent_searches_sketch_each_image_once(
-    store, holders, monkeypatch
+    runtime, simulation, store, finder, monkeypatch
 ):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     sketch, sketched = similarity.sketch, []
 
     def slow(segments):
         sketched.append(segments)
-        time.sleep(0.05)  # long enough for the other thread to start
+        runtime.clock.sleep(1.0)
         return sketch(segments)
 
     monkeypatch.setattr(similarity, 'sketch', slow)
-    both = [
-        threading.Thread(target=finder.find, args=('wanted', wanted, ''))
-        for _ in range(2)
-    ]
-    for thread in both:
-        thread.start()
-    for thread in both:
-        thread.join()
+    for _ in range(2):
+        bases = DeltaBaseSelector(runtime.clock, finder, 'wanted', wanted, '')
+        # Each of several requests asks for the bases.
+        assert bases.for_node('paris/paris') == bases.for_node('nantes') == []
+    simulation.run(10)
     assert len(sketched) == 3
 
 
-def test_search_is_repeated_until_a_base_is_found():
-    looked, available, now = threading.Semaphore(0), [], [0.0]
-
-    def find():
-        snapshot = list(available)
-        looked.release()
-        return snapshot
-
-    bases = DeltaBaseSelector(find, lambda copy: copy, lambda: now[0])
-    assert bases.for_node('paris') == [] and looked.acquire(timeout=10)
-    # The previous image has just arrived and was not counted yet.
-    available.append(SimilarImage('before', frozenset(['paris'])))
-    assert bases.for_node('paris') == [] and not looked.acquire(timeout=0.05)
-    deadline = time.monotonic() + 10
-    while not bases.for_node('paris'):
-        now[0] += 1.0
-        assert time.monotonic() < deadline
-    assert (
-        bases.for_node('paris') == ['before']
-        and bases.for_node('nantes') == []
+def test_search_is_repeated_until_a_base_is_found(
+    runtime, simulation, store, finder, monkeypatch
+):
+    wanted = stored(store, 'wanted', DATA)
+    find, searches = finder.find, []
+    monkeypatch.setattr(
+        finder, 'find', lambda *image: searches.append(image) or find(*image)
     )
-    assert looked.acquire(timeout=0) and not looked.acquire(timeout=0)
+    bases = DeltaBaseSelector(runtime.clock, finder, 'wanted', wanted, '')
+
+    def offered(node, seconds):
+        images = [base.image for base in bases.for_node(node)]
+        simulation.run(seconds)
+        return images
+
+    assert offered('paris/paris', 0.1) == [] and len(searches) == 1
+    # The previous image has just arrived and was not counted yet.
+    stored(store, 'before', with_other(0.1, 1))
+    assert offered('paris/paris', 1) == [] and len(searches) == 1
+    assert offered('paris/paris', 10) == [] and len(searches) == 2
+    assert offered('paris/paris', 10) == ['before']
+    assert offered('nantes/nantes', 10) == []
     bases.disable()
-    now[0] += 1000.0
-    assert bases.for_node('paris') == [] and not looked.acquire(timeout=0.05)
+    assert offered('paris/paris', 1000) == [] and len(searches) == 2
 
 
-def test_only_complete_sources_are_offered_a_base(store, holders):
+def test_only_complete_sources_are_offered_a_base(store, holders, finder):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    finder = DeltaBaseFinder(store, holders, holders.tenant, TableCache())
     (base,) = finder.find('wanted', wanted, '')
     assert base.sources == {'paris/paris'}
 
 
-def test_p7_images_of_other_projects_are_not_bases(store, holders):
+def test_p7_images_of_other_projects_are_not_bases(store, holders, finder):
     stored(store, 'own', with_other(0.1, 1), 'one')
     stored(store, 'foreign', with_other(0.2, 2), 'two')
     stored(store, 'public', with_other(0.3, 3))
     wanted = stored(store, 'wanted', DATA, 'one')
-    assert find_bases(store, holders, wanted, 'one') == ['own', 'public']
+    assert find_bases(finder, wanted, 'one') == ['own', 'public']
     # Any user can observe the transfer speed of a public image.
-    assert find_bases(store, holders, wanted, '') == ['public']
+    assert find_bases(finder, wanted, '') == ['public']
 
 
-def test_p7_project_isolation_holds_with_shared_chunks(store, holders):
+def test_p7_project_isolation_holds_with_shared_chunks(store, holders, finder):
     for number, image in enumerate(('own', 'foreign', 'public'), 1):
         stored(store, image, with_other(number / 10, number))
     wanted = stored(store, 'wanted', DATA)
     holders.tenants = {'own': 'one', 'foreign': 'two', 'wanted': 'one'}
-    assert find_bases(store, holders, wanted) == ['own', 'public']
+    assert find_bases(finder, wanted) == ['own', 'public']
     del holders.tenants['wanted']
-    assert find_bases(store, holders, wanted) == ['public']
+    assert find_bases(finder, wanted) == ['public']

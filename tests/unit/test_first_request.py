@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
-from glance_geo.replication.transfer.first_request import _verify_frames
+from glance_geo.replication.transfer.sources import _verify_frames
 
 DATA = b'some bytes'
 

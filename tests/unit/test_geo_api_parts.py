@@ -14,7 +14,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
 from glance_geo.replication.monitoring import events
-from glance_geo.replication.transfer import failure_causes
+from glance_geo.replication.transfer.sources import unavailable_error
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
 from tests.support.agents import IMAGE
@@ -107,7 +107,7 @@ def test_missed_events_are_reported_as_incomplete(monkeypatch):
 
 def test_pause_error_does_not_list_all_500_sites():
     failures = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
-    message = failure_causes.unavailable_error(IMAGE, 1, failures).plain
+    message = unavailable_error(IMAGE, 1, failures).plain
     assert 'paused' in message and '495 more' in message and len(message) < 400
 
 

@@ -10,10 +10,9 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of, parse_root
 from glance_geo.replication.api.delta_encoder import _Index
-from glance_geo.replication.transfer import delta_bases
-from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
-from glance_geo.replication.transfer.manifest_index import TableCache
-from glance_geo.replication.transfer.manifest_members import ManifestMembers
+from glance_geo.replication.transfer import delta
+from glance_geo.replication.transfer.delta import LocalDeltaBase
+from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.chunks import compression
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import chunks
@@ -41,7 +40,7 @@ def stored(store):
     return manifest
 
 
-def test_p7_each_segment_is_read_once(store, monkeypatch):
+def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
     view = store.view([IMAGE], stored(store))
     reads, read = [], LocalChunkView.read
     monkeypatch.setattr(
@@ -55,10 +54,11 @@ def test_p7_each_segment_is_read_once(store, monkeypatch):
     assert coverage.present == TIMES * len(HERE)
     assert coverage.missing == len(AWAY)
     names = [name_of(HERE), name_of(AWAY), name_of(b'of no image')]
-    (unlisted,) = ManifestMembers().find_unlisted(view, view._name, names)
+    seeder = Seeder(runtime, 'paris/paris')
+    (unlisted,) = seeder.find_unlisted(view, view._name, names)
     assert unlisted == names[-1]
-    assert list(delta_bases._names(view)) == [names[:2]]
-    base = LocalDeltaBase(IMAGE, view._name, view, TableCache())
+    assert list(delta._names(view)) == [names[:2]]
+    base = LocalDeltaBase(IMAGE, view._name, view, seeder.tables)
     _Index(0.0).fill(base.tables, [base])
     assert len(reads) < 20
 

@@ -23,9 +23,10 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
 from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
-    TableCache,
+    create_table_cache,
 )
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
@@ -128,7 +129,9 @@ class _Node:
     ) -> int:
         """Return the stored size of the chunks in (start, length) ranges."""
         view = self.store.view([image], bytes.fromhex(manifest))
-        tables = ManifestIndex(lambda: view, TableCache())
+        tables = ManifestIndex(
+            lambda: view, create_table_cache(Runtime.system())
+        )
         names = {
             name
             for start, length in ranges

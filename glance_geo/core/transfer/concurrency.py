@@ -8,6 +8,8 @@ connection reaches a rate that is independent of the others. The number of
 connections is therefore doubled for as long as that raises the throughput.
 """
 
+from collections import Counter
+
 # Target duration of a request. A longer response compresses better. With
 # several providers, shorter requests keep a slow provider from delaying the
 # rest. The first response reports whether other nodes fetch the image too.
@@ -31,6 +33,16 @@ _DROP_INTERVAL_SECONDS = 5.0
 # Factor by which twice as many connections must raise the throughput.
 _GAIN = 1.2
 
+MAX_REQUESTS = 24
+"""The maximum number of open requests to all providers together, unless more
+connections were measured to raise the throughput."""
+# Of these, some are reserved for providers that have no open request, so that
+# stalled or throttled providers cannot block the others.
+_RESERVED_REQUESTS = 4
+# The measurements of a provider are discarded after this long without a
+# request.
+_FORGET_SECONDS = 3600.0
+
 
 class ConcurrencyControl:
     """Adapts the request size and connection count to one chunk provider.
@@ -50,6 +62,15 @@ class ConcurrencyControl:
         self._trial_started_at = self._next_trial_at = 0.0
         self._bytes = self._first_half_bytes = 0
         self._previous_trial: tuple[int, float] | None = None
+
+    @property
+    def proven_connections(self) -> int:
+        """The allowed connections beyond the initial 8, if doubling those has
+        raised the throughput; otherwise 0.
+        """
+        if self.connections <= 2 * _CONNECTIONS:
+            return 0
+        return self.connections - _CONNECTIONS
 
     def request_size(self, is_sole: bool) -> int:
         """Return the number of chunks to ask for in the next request.
@@ -144,3 +165,61 @@ class ConcurrencyControl:
             return
         self._previous_trial = None
         self._next_trial_at = now + _HOLD_SECONDS
+
+
+class Connections:
+    """Counts and limits a node's open chunk requests, for all images together.
+
+    Each open request occupies a thread. There are at most ``MAX_REQUESTS``.
+    Only on links where packet loss limits each connection, and where more
+    connections have proved faster, does the limit rise, to at most 52.
+    """
+
+    def __init__(self) -> None:
+        self._open: Counter[str] = Counter()
+        self._controls: dict[str, ConcurrencyControl] = {}
+        self._used_at: dict[str, float] = {}
+
+    def control(self, provider: str) -> ConcurrencyControl:
+        """Return the concurrency control of the named provider."""
+        if provider not in self._controls:
+            self._controls[provider] = ConcurrencyControl()
+        return self._controls[provider]
+
+    def count(self, provider: str) -> int:
+        """Return the number of open requests to the named provider."""
+        return self._open[provider]
+
+    def may_open(self, provider: str) -> bool:
+        """Return True if another request to the named provider may start."""
+        if self._open[provider] >= self.control(provider).connections:
+            return False
+        proven = sum(
+            self._controls[name].proven_connections for name in self._open
+        )
+        limit = min(
+            MAX_REQUESTS - _RESERVED_REQUESTS + proven, _MAX_CONNECTIONS
+        )
+        if not self._open[provider]:
+            limit += _RESERVED_REQUESTS
+        return self._open.total() < limit
+
+    def open(self, provider: str) -> None:
+        """Record the start of a request that ``may_open`` has allowed."""
+        self._open[provider] += 1
+
+    def close(
+        self, provider: str, chunks: int, started_at: float, now: float
+    ) -> None:
+        """Record the end of a request that delivered ``chunks`` chunks."""
+        self._open[provider] -= 1
+        if not self._open[provider]:
+            del self._open[provider]
+        self._used_at[provider] = now
+        self._controls[provider].record_request(chunks, now - started_at)
+
+    def discard_unused(self, now: float) -> None:
+        """Discard the state of providers that had no request for an hour."""
+        for name in self._controls.keys() - self._open.keys():
+            if now - self._used_at.setdefault(name, now) > _FORGET_SECONDS:
+                del self._controls[name], self._used_at[name]

@@ -66,7 +66,8 @@ class PositionedNames(Sequence[bytes]):
     hashes, or use the more compact manifest positions.
 
     :ivar positions: positions of the same chunks in the manifest, as 64-bit
-        masks by group number, in the order of the hashes
+        masks by group number, in the order of the hashes; empty if the
+        requester does not store the manifest
     :ivar limit: maximum number of these chunks to send
     :ivar excluded_nodes: nodes to which the provider must not refer the
         requester
@@ -90,6 +91,11 @@ class PositionedNames(Sequence[bytes]):
     on_swarm_info: Callable[[SwarmInfo], None]
     bases: Callable[[], Sequence[DeltaBase]] = tuple
     on_throttled: Callable[[], None] = lambda: None
+
+    @property
+    def is_by_name(self) -> bool:
+        """True if the chunks can be requested only by their hashes."""
+        return bool(self.names) and not self.positions
 
     def __len__(self) -> int:
         return len(self.names)

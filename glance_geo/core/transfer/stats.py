@@ -5,6 +5,7 @@ The module performs no I/O, and callers pass in the current time.
 """
 
 import collections
+import struct
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
@@ -16,6 +17,9 @@ _STEP = 0.5
 # The first data is the manifest, which says little about the later rate.
 _STEADY_SECONDS = 2.0
 _SOURCES_MAXIMUM = 1000
+_READ_REPORT = struct.Struct('<4sII')
+_READ_MARK = b'read'
+_MAX_COUNT = (1 << 32) - 1
 
 
 class TransferStats(NamedTuple):
@@ -53,6 +57,32 @@ class TransferStats(NamedTuple):
             and all(map(fields.is_name, self.sources))
             and all(map(fields.is_count, self.sources.values()))
         )
+
+
+def encode_read_report(local: int, missing: int) -> bytes:
+    """Encode the datagram in which glance-api reports one image read to the
+    agent.
+
+    glance-api reads local chunks without the agent, which therefore cannot
+    count them.
+
+    :param local: number of chunks that were already stored on this node
+    :param missing: number of chunks that had to be requested
+    """
+    return _READ_REPORT.pack(
+        _READ_MARK, min(local, _MAX_COUNT), min(missing, _MAX_COUNT)
+    )
+
+
+def decode_read_report(datagram: bytes) -> tuple[int, int] | None:
+    """Return the numbers of (local, missing) chunks in a report of a read.
+
+    :returns: None if the datagram is not such a report
+    """
+    if len(datagram) != _READ_REPORT.size:
+        return None
+    mark, local, missing = _READ_REPORT.unpack(datagram)
+    return (local, missing) if mark == _READ_MARK else None
 
 
 class RateMeter:

@@ -37,14 +37,10 @@ from glance_geo.replication.rpc.messages import (
     SwarmSize,
 )
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
-from glance_geo.replication.transfer.manifest_index import (
-    ManifestIndex,
-    TableCache,
-)
-from glance_geo.replication.transfer.manifest_members import ManifestMembers
-from glance_geo.replication.transfer.rate_limiter import RateLimiter
-from glance_geo.replication.transfer.seeding_logs import SeedingLogs
+from glance_geo.replication.transfer.delta import LocalDeltaBase
+from glance_geo.replication.transfer.manifest_index import ManifestIndex
+from glance_geo.replication.transfer.seeder import Seeder
+from glance_geo.replication.transfer.throttle import RateLimiter
 
 # Number of chunks read from the store at a time while streaming.
 _LOAD_BATCH = 16
@@ -146,7 +142,7 @@ class ChunkHandlers:
     """Handles requests from peers for chunks, enforcing the placement policy.
 
     :param site: name of this site
-    :param seeding_logs: track which chunks were sent to which node, so that
+    :param seeder: tracks which chunks were sent to which node, so that
         nodes that download the same image can fetch them from each other
     :param limiter: the bandwidth limit and the operator's pauses for chunks
         that are sent to other sites
@@ -159,7 +155,7 @@ class ChunkHandlers:
         site: str,
         records: RecordReader,
         store: ChunkReader,
-        seeding_logs: SeedingLogs,
+        seeder: Seeder,
         limiter: RateLimiter,
     ):
         self._clock = runtime.clock
@@ -167,9 +163,7 @@ class ChunkHandlers:
         self._site = site
         self._records = records
         self._store = store
-        self._members = ManifestMembers()
-        self._tables = TableCache()
-        self._seeding_logs = seeding_logs
+        self._seeder = seeder
         self._delta_encoder = DeltaEncoder(runtime)
         self.sent = 0
 
@@ -233,7 +227,7 @@ class ChunkHandlers:
             site_of(caller), message.image, message.manifest, message.level
         )
         unlisted = set(
-            self._members.find_unlisted(request.view, request.manifest, names)
+            self._seeder.find_unlisted(request.view, request.manifest, names)
         )
         return request.response(
             self._load(request, [None if n in unlisted else n for n in names]),
@@ -257,7 +251,7 @@ class ChunkHandlers:
         request = self._authorize(
             site_of(caller), message.image, message.manifest, message.level
         )
-        tables = ManifestIndex(lambda: request.view, self._tables)
+        tables = ManifestIndex(lambda: request.view, self._seeder.tables)
         if message.bases is not None:
             request = request._replace(
                 encode=functools.partial(
@@ -274,7 +268,7 @@ class ChunkHandlers:
                 names += tables.first_request_names(
                     message.start, message.stop, message.most
                 )
-            with self._seeding_logs.open(request.manifest) as seeding_log:
+            with self._seeder.open_log(request.manifest) as seeding_log:
                 others = seeding_log.register_request(
                     caller, self._clock.monotonic()
                 )
@@ -317,7 +311,7 @@ class ChunkHandlers:
         for part, bit, name in requested:
             if name is not None:
                 bitmaps.add(available, part, bit)
-        with self._seeding_logs.open(request.manifest) as seeding_log:
+        with self._seeder.open_log(request.manifest) as seeding_log:
             # Never refer the caller to a site that may no longer store the
             # image.
             without.update(
@@ -334,7 +328,7 @@ class ChunkHandlers:
             )
 
         def trailer() -> bytes:
-            with self._seeding_logs.open(request.manifest) as seeding_log:
+            with self._seeder.open_log(request.manifest) as seeding_log:
                 new_entries, position = seeding_log.entries_since(caller, seen)
             return messages.encode(
                 SeedingLogPage(
@@ -377,7 +371,7 @@ class ChunkHandlers:
                 yield data
         finally:
             if unsent:
-                with self._seeding_logs.open(request.manifest) as seeding_log:
+                with self._seeder.open_log(request.manifest) as seeding_log:
                     for position in unsent.items():
                         seeding_log.cancel_allocation(caller, *position)
 
@@ -427,7 +421,7 @@ class ChunkHandlers:
             with contextlib.suppress(errors.PeerRefused):
                 base_request = self._authorize(site, image, manifest)
                 bases[position] = LocalDeltaBase(
-                    image, manifest, base_request.view, self._tables
+                    image, manifest, base_request.view, self._seeder.tables
                 )
         return bases
 

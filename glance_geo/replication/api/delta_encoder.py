@@ -19,7 +19,7 @@ from glance_geo.core.images.deltas import SimilarityIndex
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.transfer.delta_bases import LocalDeltaBase
+from glance_geo.replication.transfer.delta import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
     ManifestTable,

@@ -4,7 +4,7 @@
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.monitoring import samples as read
 from glance_geo.replication.monitoring.samples import MetricFamily, at
-from glance_geo.replication.transfer.rate_limiter import FAILURES
+from glance_geo.replication.transfer.throttle import FAILURES
 
 ALL = (
     # -- the node -----------------------------------------------------------

@@ -37,7 +37,7 @@ from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.transfer.image_fetcher import ImageFetcher
+from glance_geo.replication.transfer.fetcher import Fetcher
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
@@ -87,7 +87,7 @@ class ChunkBackend(ImageController):
         node: str,
         records: SiteRecords,
         store: LocalChunks,
-        fetcher: ImageFetcher,
+        fetcher: Fetcher,
         evictor: Evictor,
         settings: ReplicaSettings,
         ipfs: IPFSBackend,

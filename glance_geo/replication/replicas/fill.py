@@ -29,7 +29,7 @@ from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.capacity import CapacityChecker
 from glance_geo.replication.replicas.inventory import ChunkCountCache
 from glance_geo.replication.runtime.work_queue import WorkQueue
-from glance_geo.replication.transfer.image_fetcher import ImageFetcher
+from glance_geo.replication.transfer.fetcher import Fetcher
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -75,7 +75,7 @@ class Filler:
         self,
         site: str,
         records: RecordReader,
-        fetcher: ImageFetcher,
+        fetcher: Fetcher,
         counts: ChunkCountCache,
         capacity: CapacityChecker,
         touched: Callable[[str, bytes], None],

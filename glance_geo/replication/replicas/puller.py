@@ -22,7 +22,7 @@ from glance_geo.replication.replicas.attempts import PullAttempts
 from glance_geo.replication.replicas.capacity import CapacityChecker
 from glance_geo.replication.replicas.inventory import ChunkCountCache
 from glance_geo.replication.runtime.work_queue import WorkQueue
-from glance_geo.replication.transfer.image_fetcher import ImageFetcher
+from glance_geo.replication.transfer.fetcher import Fetcher
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -74,7 +74,7 @@ class Puller:
         site: str,
         node: str,
         records: RecordReader,
-        fetcher: ImageFetcher,
+        fetcher: Fetcher,
         counts: ChunkCountCache,
         capacity: CapacityChecker,
         check_sources: Callable[[ImageInfo, bytes], None],
@@ -299,7 +299,7 @@ class Puller:
     def _fetch(
         self, image_info: ImageInfo, manifest: bytes, shard: Shard | None
     ) -> str:
-        """Fetch an image if it fits. Errors of ``ImageFetcher.pull``
+        """Fetch an image if it fits. Errors of ``Fetcher.pull``
         propagate.
 
         :returns: a summary of the transfer, for the log

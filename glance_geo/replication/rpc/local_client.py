@@ -18,9 +18,9 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.stats import encode_read_report
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
-from glance_geo.replication.transfer import read_stats
 
 # A download over a slow link takes long, and the agent has its own timeouts.
 _RESPONSE_SECONDS = 3600.0
@@ -115,7 +115,7 @@ class LocalAgent:
         :param missing: number of chunks that had to be requested from the
             agent
         """
-        self._send(read_stats.encode_read_report(here, missing))
+        self._send(encode_read_report(here, missing))
 
     def sql_event(self, event: SQLEvent) -> None:
         """Report a database problem to the agent's metrics. Never blocks or

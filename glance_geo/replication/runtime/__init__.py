@@ -6,6 +6,7 @@
 - ``tasks``: runs a function periodically, or when it is woken
 - ``workqueue``: processes keys for a controller, and retries failures
 - ``backoff``: computes the delay before a retry
+- ``cache``: a shared cache whose unused entries expire
 - ``pool``: the threads and timers that run tasks
 - ``worker``: runs one recurring task in its own thread
 - ``worker_pool``: shares threads between many workers that run rarely

@@ -1,99 +1,192 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Download missing chunks from other nodes into the local chunk store.
+"""Download missing chunks from other nodes, into the chunk store or memory.
 
-Each chunk is verified before it is stored, and is durable before it is
-reported as present. An interrupted download therefore resumes after the last
-verified chunk. All callers that need chunks of the same image share one
-transfer.
+Each chunk is verified before it is used, and is durable before it is reported
+as stored. An interrupted download therefore resumes after the last verified
+chunk. All callers that need chunks of the same image share one download.
+
+If the chunk store is full or unusable, a read still succeeds: its chunks are
+downloaded in the same way, but are only kept briefly in memory (a pass-through
+read).
 """
 
+import contextlib
+import dataclasses
+import logging
 import random
-import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+import threading
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
+from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, ReadPosition
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.transfer.delta_bases import (
+from glance_geo.core.transfer.schedule import Schedule
+from glance_geo.replication.runtime.cache import ExpiringCache
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.transfer.delta import (
     DeltaBaseFinder,
     DeltaBaseSelector,
 )
-from glance_geo.replication.transfer.first_request import fetch_manifest
-from glance_geo.replication.transfer.manifest_index import (
-    ManifestIndex,
-    TableCache,
-)
-from glance_geo.replication.transfer.read_ahead import scan_read_ahead
-from glance_geo.replication.transfer.seeding_logs import SeedingLogs
-from glance_geo.replication.transfer.stats import TransferTracker
-from glance_geo.replication.transfer.streams import Streams
-from glance_geo.replication.transfer.transfer import Transfer
-from glance_geo.replication.transfer.waiters import (
+from glance_geo.replication.transfer.download import (
     ChunkPositions,
-    TransferKey,
+    Dispatcher,
+    Download,
+    DownloadKey,
     Waiter,
 )
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    create_table_cache,
+    scan_read_ahead,
+)
+from glance_geo.replication.transfer.seeder import Seeder
+from glance_geo.replication.transfer.sources import (
+    ImageSources,
+    fetch_manifest,
+)
+from glance_geo.replication.transfer.stats import TransferTracker
 from glance_geo.replication.transfer.writer import (
     ChunkBatchWriter,
     ReceivedChunk,
 )
 
-_ATTEMPTS = 3
-# How often a waiting caller checks for new providers.
-_POLL_SECONDS = 0.25
-_IDLE_TRANSFER_SECONDS = 60.0
+LOG = logging.getLogger(__name__)
 
-FindCandidates = Callable[[str, bytes], Sequence[Candidate]]
-"""Returns the possible sources for an image ID and manifest hash, best
-first."""
+_ATTEMPTS = 3
+# How often a waiting caller checks for new providers, and how often a stalled
+# read is retried.
+_POLL_SECONDS = 0.25
+_IDLE_DOWNLOAD_SECONDS = 60.0
+# For a large image, only about this many chunks are scheduled at a time.
+_MAX_PLANNED_CHUNKS = 16384
+# Size of the cache for pass-through reads. Other readers of the image are
+# rarely far behind.
+_MEMORY_BYTES = 32 * 1024 * 1024
+
+
+@dataclasses.dataclass(frozen=True)
+class FetchSettings:
+    """The settings of a node's downloads.
+
+    :ivar node: the name of this node
+    :ivar stall_timeout: seconds that a read in progress waits for a source
+    """
+
+    node: str
+    stall_timeout: float
 
 
 class Fetcher:
-    """Downloads chunks from other nodes into the local store. Thread-safe.
+    """Downloads chunks from other nodes. Thread-safe.
 
-    The callbacks take an image ID and a manifest hash.
+    ``read`` serves clients, ``pull`` downloads whole images in the background,
+    and ``ensure`` stores single chunks. The owner must call
+    ``close_idle_sessions`` every few seconds.
 
-    :param permit: returns the project under which the image's chunks are
-        stored; raises ``PlacementForbidden`` if the image is not allowed at
-        this site
-    :param find: returns the possible sources of the image, best first
-    :param node: the name of this node
-    :param tenant: returns the project that owns the image, or '' if it is
-        public
-    :ivar tracker: download statistics for each image
-    :ivar seeding_logs: records the received chunks for peers that request them
+    :param seeder: is told of stored chunks, so that peers learn of them
+    :ivar tracker: the statistics of downloads and reads
+    :ivar chunks_received: number of chunks that were downloaded and stored
+    :ivar chunks_passed_through: number of chunks that were downloaded into
+        memory
     :ivar on_stored: called with (image ID, manifest hash, chunk count, stored
         bytes, source) as soon as chunks are durable
     """
 
     def __init__(
         self,
+        runtime: Runtime,
+        settings: FetchSettings,
         store: ChunkWriter,
-        permit: Callable[[str, bytes], str],
-        find: FindCandidates,
-        node: str,
+        sources: ImageSources,
+        seeder: Seeder,
         tracker: TransferTracker,
-        tenant: Callable[[str, bytes], str],
     ):
+        self._clock = runtime.clock
+        self._settings = settings
         self._store = store
-        self._permit = permit
-        self._find = find
-        self._node = node
+        self._sources = sources
+        self._seeder = seeder
         self.tracker = tracker
-        self._tables = TableCache()
-        self._base_finder = DeltaBaseFinder(store, find, tenant, self._tables)
-        self.seeding_logs = SeedingLogs(node)
-        self._writer = ChunkBatchWriter(
-            store, self._on_batch_stored, self._on_batch_failed
+        self._incidents = logs.Incidents(LOG, self._clock.monotonic)
+        self._tables = create_table_cache(runtime)
+        self._base_finder = DeltaBaseFinder(
+            runtime, store, sources, self._tables
         )
-        self._streams = Streams(self._store_chunk)
-        self.chunks_received = 0
+        self._writer = ChunkBatchWriter(
+            runtime, store, self._on_batch_stored, self._on_batch_failed
+        )
+        # The key is (image, manifest, chunk), so that the readers of an image
+        # cannot obtain the chunks of another image.
+        self._memory = ExpiringCache[tuple[str, bytes, bytes], bytes](
+            runtime, _MEMORY_BYTES, _IDLE_DOWNLOAD_SECONDS, len
+        )
+        self._dispatcher = Dispatcher(runtime, self._on_chunk)
+        self._lock = self._dispatcher.lock
+        self.chunks_received = self.chunks_passed_through = 0
         self.on_stored: Callable[[str, bytes, int, int, str | None], None] = (
             lambda image, manifest, chunks, stored, source: None
         )
 
-    # -- requests for chunks ----------------------------------------------
+    # -- entry points -----------------------------------------------------
+    def read(
+        self,
+        image: str,
+        manifest: bytes,
+        names: Sequence[bytes],
+        use_store: bool = True,
+        priority: Priority = Priority.READ,
+        reading: ReadPosition | None = None,
+    ) -> dict[bytes, bytes]:
+        """Block until the named chunks are stored locally or held in memory.
+
+        If the reader has already sent data to its client, an unavailable
+        source is retried until the stall timeout.
+
+        :param names: hashes of the chunks
+        :param use_store: False to bypass the local store, because it cannot be
+            read
+        :param reading: position of the client that needs the chunks, for
+            read-ahead
+        :returns: the data, by hash, of the chunks that were not stored locally
+        :raises PlacementForbidden: the image is not allowed at this site
+        :raises ImageDataUnavailable: no provider delivered the chunks
+        """
+        description = f'Read of image {image} is waiting for a source'
+        first_failure_at: float | None = None
+        # A call without chunk names only reports the read position.
+        with (
+            self.tracker.track_read_wait(priority)
+            if names
+            else contextlib.nullcontext()
+        ):
+            while True:
+                try:
+                    chunks = self._read_once(
+                        image, manifest, names, use_store, priority, reading
+                    )
+                except errors.ImageDataUnavailable as error:
+                    now = self._clock.monotonic()
+                    if first_failure_at is None:
+                        first_failure_at = now
+                    if (
+                        reading is None
+                        or not reading.has_begun
+                        or now - first_failure_at
+                        >= self._settings.stall_timeout
+                    ):
+                        raise
+                    # One outage shows as a reset, a refusal or a timeout,
+                    # depending on the moment of each attempt.
+                    self._incidents.failed(description, error, per_cause=False)
+                    self._clock.sleep(_POLL_SECONDS)
+                else:
+                    self._incidents.succeeded(description)
+                    return chunks
+
     def ensure(
         self,
         image_id: str,
@@ -111,15 +204,16 @@ class Fetcher:
             ahead.
         :raises PlacementForbidden: the image is not allowed at this site
         :raises ImageDataUnavailable: no provider delivered the chunks
+        :raises StoreFull, StoreUnusable: the chunks cannot be stored
         """
         if reading is not None:
             names = names[: reading.needed]
         view = self._store.view([image_id], manifest)
-        started_at = time.monotonic()
+        started_at = self._clock.monotonic()
         for _ in range(_ATTEMPTS):
             missing = view.missing(names)
             if not missing:
-                current = self._existing_transfer(image_id, manifest)
+                current = self._existing_download(image_id, manifest)
                 if reading is not None and current is not None:
                     self._read_ahead(current, view, reading, priority)
                 if not names or self._retain_present(
@@ -127,15 +221,15 @@ class Fetcher:
                 ):
                     return
                 continue
-            transfer = self._transfer(image_id, manifest)
-            absent = self._absent(transfer, missing)
+            download = self._download_to_store(image_id, manifest)
+            absent = self._absent(download, missing)
             try:
-                self._download(transfer, view, absent, priority, reading)
+                self._fetch_absent(download, view, absent, priority, reading)
             except errors.ImageDataUnavailable:
-                current = self._existing_transfer(image_id, manifest)
-                # Retry if the transfer was replaced or has new sources.
-                if current is transfer and not transfer.has_new_candidates(
-                    started_at
+                current = self._existing_download(image_id, manifest)
+                # Retry if the download was replaced or has new sources.
+                if current is download and not self._has_new_candidates(
+                    download, started_at
                 ):
                     raise
         raise errors.ImageDataUnavailable(
@@ -144,297 +238,70 @@ class Fetcher:
             'been deleted or evicted during the download'
         )
 
-    def _retain_present(
-        self, image: str, manifest: bytes, names: Sequence[bytes]
-    ) -> bool:
-        """Protect local chunks from garbage collection; return True if all
-        still exist.
-
-        The chunks may belong to a deleted image, and be about to be collected.
-        """
-        project = self._store.add_replica(image, manifest, '')
-        try:
-            return not self._writer.unknown(project, names)
-        except (errors.StoreFull, errors.StoreUnusable):
-            # Garbage collection cannot run on an unwritable store.
-            return True
-
-    def _existing_transfer(
-        self, image: str, manifest: bytes
-    ) -> Transfer | None:
-        """Return the existing transfer of an image, or None."""
-        with self._streams.lock:
-            return self._streams.transfers.get((image, manifest))
-
-    def _transfer(self, image: str, manifest: bytes) -> Transfer:
-        """Return the transfer of an image, creating it if necessary."""
-        key = TransferKey(
-            image,
-            manifest,
-            self._store.add_replica(
-                image, manifest, self._permit(image, manifest)
-            ),
-        )
-        with self._streams.lock:
-            transfer = self._streams.transfers.get((image, manifest))
-            if transfer is not None and transfer.key != key:
-                # The chunks are now stored under another project. Waiters
-                # would never be notified of the old ones, so they must retry.
-                transfer.fail(
-                    errors.ImageDataUnavailable(
-                        f'image {image} moved to another project during the '
-                        'download: try again'
-                    )
-                )
-                transfer = None
-            if transfer is None:
-                transfer = Transfer(
-                    key,
-                    ManifestIndex(
-                        lambda: self._store.view([image], manifest),
-                        self._tables,
-                    ),
-                    lambda: self._find(image, manifest),
-                    random.Random(f'{self._node} {image}'),
-                    bases=DeltaBaseSelector(
-                        lambda: self._base_finder.find(*key),
-                        self._base_finder.open,
-                    ),
-                )
-                self._streams.transfers[image, manifest] = transfer
-            transfer.used = time.monotonic()
-        return transfer
-
-    def _absent(
-        self, transfer: Transfer, missing: Iterable[bytes]
-    ) -> list[bytes]:
-        """Reuse chunks that the project already stores; return the other
-        names.
-        """
-        missing = list(missing)
-        key = transfer.key
-        absent = self._writer.unknown(key.project, missing)
-        self._report_stored(key, len(missing) - len(absent))
-        return absent
-
-    def _download(
+    def pull(
         self,
-        transfer: Transfer,
-        view: ChunkView,
-        names: list[bytes],
-        priority: Priority,
-        reading: ReadPosition | None,
-    ) -> None:
-        """Download the named chunks, and wait until they are stored."""
-        transfer.refresh_candidates()
-        if transfer.key.manifest in names:
-            self._fetch_manifest(transfer, view, priority, reading)
-            names = view.missing(names)
-        if not names:
-            return
-        start = reading.start if reading else 0
-        positions = self._find_positions(transfer, names, start, priority)
-        waiter = self._request_chunks(transfer, view, positions, priority)
-
-        def read_ahead() -> None:
-            if reading is not None:
-                self._read_ahead(transfer, view, reading, priority)
-
-        read_ahead()
-        self._wait(transfer, waiter, on_poll=read_ahead)
-
-    def _fetch_manifest(
-        self,
-        transfer: Transfer,
-        view: ChunkView,
-        priority: Priority,
-        reading: ReadPosition | None,
-    ) -> None:
-        """Download the manifest root, together with the first data that a
-        reader needs.
-        """
-        key = transfer.key
-        waiter = Waiter({key.manifest: None}, priority)
-        with transfer.manifest_locks[not waiter.is_reader]:
-            if not view.missing([key.manifest]):
-                return
-            with self._streams.lock:
-                transfer.add_waiter(waiter)
-            try:
-                received = list(
-                    fetch_manifest(
-                        key,
-                        transfer.refresh_candidates(),
-                        reading,
-                        priority,
-                        transfer.record_swarm_size,
-                    )
-                )
-                # Readers request the other chunks as soon as the manifest is
-                # stored, so mark all of them as received before storing any.
-                with self._streams.lock:
-                    for _, name, _ in received:
-                        transfer.mark_received(name)
-                for label, name, data in received:
-                    self._store_chunk(transfer, label, name, data)
-            except BaseException:
-                with self._streams.lock:
-                    transfer.remove_waiter(waiter)
-                raise
-            self._wait(transfer, waiter)
-
-    def _find_positions(
-        self,
-        transfer: Transfer,
-        names: Sequence[bytes],
-        start: int,
-        priority: Priority,
-    ) -> ChunkPositions:
-        """Return the position of each named chunk in the manifest.
-
-        :param start: approximate byte offset of the chunks in the image
-        :raises ImageDataUnavailable: a chunk is not in the local part of the
-            manifest
-        """
-        key = transfer.key
-        for _ in range(_ATTEMPTS):
-            positions, missing_segment = transfer.tables.find(
-                key.manifest, names, start
-            )
-            if missing_segment is None:
-                break
-            # The reader got this segment by a pass-through read while the disk
-            # was full, so it is not stored yet.
-            self.ensure(key.image, key.manifest, [missing_segment], priority)
-        unlisted = set(names) - positions.keys()
-        if unlisted:
-            raise errors.ImageDataUnavailable(
-                f'image {key.image}: cannot download {len(unlisted)} '
-                'requested chunks, because the locally stored part of the '
-                'manifest does not list them'
-            )
-        return positions
-
-    def _request_chunks(
-        self,
-        transfer: Transfer,
-        view: ChunkView,
-        positions: ChunkPositions,
-        priority: Priority,
-    ) -> Waiter:
-        """Schedule the download of some chunks, and return a waiter for
-        them.
-        """
-        waiter = Waiter(positions, priority)
-        with self._streams.lock:
-            transfer.add_waiter(waiter)
-        # Some chunks may have arrived before the waiter was registered.
-        missing = view.missing(positions)
-        with self._streams.lock:
-            waiter.mark_stored(positions.keys() - set(missing))
-            self._streams.schedule_waiter(transfer, waiter)
-        return waiter
-
-    def _wait(
-        self,
-        transfer: Transfer,
-        waiter: Waiter,
+        image: str,
+        name: bytes,
         stopped: Callable[[], bool] = lambda: False,
-        on_poll: Callable[[], None] = lambda: None,
+        check_capacity: Callable[[], None] = lambda: None,
+        priority: Priority = Priority.PLACEMENT,
+        keeps: ChunkFilter = all_chunks,
     ) -> None:
-        """Block until the waiter's chunks are stored or ``stopped`` returns
-        True.
+        """Download an image's manifest and chunks, and block until they are
+        stored.
 
-        :param on_poll: called periodically during the wait
-        :raises ImageDataUnavailable: no provider delivered the chunks
+        Safe to call again: an interrupted download resumes where it stopped.
+
+        :param name: hash of the image's manifest
+        :param stopped: polled during the download; if True, this returns early
+        :param check_capacity: called after the manifest has been downloaded;
+            it may raise an exception to prevent the download of the chunks
+        :param keeps: selects the chunks to download by name; by default, all
+        :raises PlacementForbidden: the image is not allowed at this site
+        :raises ImageDataUnavailable: no provider delivered some of the chunks
+        :raises ManifestInvalid: the manifest cannot be parsed
         """
+        view = self._store.view([image], name)
+        self.ensure(image, name, [name], priority)
+        segments = view.manifest().numbers
+        self.ensure(image, name, [ref.name for ref in segments], priority)
+        check_capacity()
+        download = self._download_to_store(image, name)
+        self._refresh_candidates(download)
+        waiting: deque[Waiter] = deque()
         try:
-            while not waiter.done.wait(_POLL_SECONDS) and not stopped():
-                transfer.refresh_candidates()
-                on_poll()
-                with self._streams.lock:
-                    if waiter.elsewhere:
-                        self._streams.schedule_waiter(transfer, waiter)
-                    self._streams.dispatch()
+            for number in segments.values():
+                if stopped():
+                    return
+                waiting.append(
+                    self._plan(download, view, number, priority, keeps)
+                )
+                while (
+                    sum(len(waiter.remaining) for waiter in waiting)
+                    > _MAX_PLANNED_CHUNKS
+                ):
+                    self._wait(download, waiting[0], stopped)
+                    waiting.popleft()
+            while waiting and not stopped():
+                self._wait(download, waiting[0], stopped)
+                waiting.popleft()
         finally:
-            with self._streams.lock:
-                transfer.remove_waiter(waiter)
-        if waiter.error is not None:
-            raise waiter.error
-
-    def _read_ahead(
-        self,
-        transfer: Transfer,
-        view: ChunkView,
-        reading: ReadPosition,
-        priority: Priority,
-    ) -> None:
-        """Schedule the chunks that a reader will need after its current
-        ones.
-        """
-        with self._streams.lock:
-            ahead = transfer.read_ahead_due(reading.reader, reading.start)
-        if not ahead:
-            return
-
-        def absent(names: Collection[bytes]) -> Collection[bytes]:
-            missing = view.missing(names)
-            return self._absent(transfer, missing) if missing else ()
-
-        positions, until = scan_read_ahead(
-            transfer.tables, reading, ahead, absent
-        )
-        with self._streams.lock:
-            transfer.set_read_ahead(reading.reader, positions, priority, until)
-            self._streams.dispatch()
-
-    # -- received chunks --------------------------------------------------
-    def _store_chunk(
-        self, transfer: Transfer, source: str, name: bytes, data: bytes
-    ) -> None:
-        self._writer.put(
-            name, data, transfer.key.project, (transfer.key, source)
-        )
-
-    def _on_batch_stored(self, chunks: Sequence[ReceivedChunk]) -> None:
-        """Notify listeners and waiters that chunks of one project are
-        durable.
-        """
-        names = [chunk.name for chunk in chunks]
-        self.chunks_received += len(names)
-        sizes_by_source: dict[tuple[TransferKey, str], list[int]] = {}
-        for chunk in chunks:
-            sizes_by_source.setdefault(chunk.owner, []).append(
-                len(chunk.stored)
+            with self._lock:
+                for waiter in waiting:
+                    download.remove_waiter(waiter)
+        for number in segments.values():
+            if stopped():
+                return
+            # Existing chunks are protected from garbage collection only if
+            # they are requested.
+            self.ensure(
+                image,
+                name,
+                list(
+                    dict.fromkeys(filter(keeps, download.tables.table(number)))
+                ),
+                priority,
             )
-        for (key, source), sizes in sizes_by_source.items():
-            self._report_stored(key, len(sizes), sum(sizes), source)
-        with self._streams.lock:
-            for transfer in self._streams.transfers.values():
-                if transfer.key.project == chunks[0].project:
-                    self.seeding_logs.record_received(
-                        transfer.key.manifest, transfer.mark_stored(names)
-                    )
-
-    def _on_batch_failed(
-        self, chunks: Sequence[ReceivedChunk], error: Exception
-    ) -> None:
-        """Fail the transfers whose chunks could not be stored."""
-        with self._streams.lock:
-            for key in {chunk.owner[0] for chunk in chunks}:
-                transfer = self._streams.transfers.pop(key[:2], None)
-                if transfer is not None:
-                    transfer.fail(error)
-
-    def _report_stored(
-        self,
-        key: TransferKey,
-        chunks: int,
-        stored: int = 0,
-        source: str | None = None,
-    ) -> None:
-        if chunks:
-            self.on_stored(key.image, key.manifest, chunks, stored, source)
 
     def close_sessions(self) -> None:
         """Commit and close the chunk store sessions used by downloads.
@@ -458,6 +325,471 @@ class Fetcher:
             downloads, as at shutdown
         """
         self.tracker.log_ended(force)
-        with self._streams.lock:
-            self._streams.discard_idle(_IDLE_TRANSFER_SECONDS)
+        with self._lock:
+            self._dispatcher.discard_idle(_IDLE_DOWNLOAD_SECONDS)
         self._writer.close_idle_sessions(force)
+
+    # -- downloads --------------------------------------------------------
+    def _open_download(self, key: DownloadKey) -> Download:
+        """Return the download with the given key, creating it if necessary."""
+        slot = key.image, key.manifest, key.project is None
+        with self._lock:
+            download = self._dispatcher.downloads.get(slot)
+            if download is not None and download.key != key:
+                # The chunks are now stored under another project. Waiters
+                # would never be notified of the old ones, so they must retry.
+                download.fail(
+                    errors.ImageDataUnavailable(
+                        f'image {key.image} moved to another project during '
+                        'the download: try again'
+                    )
+                )
+                download = None
+            if download is None:
+                download = self._create_download(key)
+                self._dispatcher.downloads[slot] = download
+            download.used_at = self._clock.monotonic()
+        return download
+
+    def _create_download(self, key: DownloadKey) -> Download:
+        image, manifest, project = key
+        # The seed makes each node start at another position in the image.
+        schedule = Schedule(random.Random(f'{self._settings.node} {image}'))
+        if project is None:
+            return Download(self._clock, key, schedule, None, None)
+        return Download(
+            self._clock,
+            key,
+            schedule,
+            ManifestIndex(
+                lambda: self._store.view([image], manifest), self._tables
+            ),
+            DeltaBaseSelector(
+                self._clock, self._base_finder, image, manifest, project
+            ),
+        )
+
+    def _refresh_candidates(self, download: Download) -> list[Candidate]:
+        """Return the possible sources of an image, looking them up if due."""
+        with self._lock:
+            is_due = download.claim_refresh()
+        if is_due:
+            self._look_up_candidates(download)
+        with self._lock:
+            return download.candidates
+
+    def _has_new_candidates(self, download: Download, since: float) -> bool:
+        """Look up the sources of an image; return True if one is new.
+
+        :param since: if the last lookup was at or after this time, return
+            False without another
+        """
+        return download.refreshed_at < since and self._look_up_candidates(
+            download
+        )
+
+    def _look_up_candidates(self, download: Download) -> bool:
+        key = download.key
+        candidates = self._sources.candidates(key.image, key.manifest)
+        with self._lock:
+            return download.add_candidates(candidates)
+
+    def _wait(
+        self,
+        download: Download,
+        waiter: Waiter,
+        stopped: Callable[[], bool] = lambda: False,
+        on_poll: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Block until the waiter's chunks have arrived or ``stopped`` returns
+        True.
+
+        :param on_poll: called periodically during the wait
+        :raises ImageDataUnavailable: no provider delivered the chunks
+        """
+        try:
+            while (
+                not self._clock.wait(waiter.done, _POLL_SECONDS)
+                and not stopped()
+            ):
+                self._refresh_candidates(download)
+                on_poll()
+                with self._lock:
+                    if waiter.elsewhere:
+                        self._dispatcher.schedule_waiter(download, waiter)
+                    self._dispatcher.dispatch()
+        finally:
+            with self._lock:
+                download.remove_waiter(waiter)
+        if waiter.error is not None:
+            raise waiter.error
+
+    # -- downloads into memory --------------------------------------------
+    def _read_once(
+        self,
+        image: str,
+        manifest: bytes,
+        names: Sequence[bytes],
+        use_store: bool,
+        priority: Priority,
+        reading: ReadPosition | None,
+    ) -> dict[bytes, bytes]:
+        """Download chunks into the store, or else into memory."""
+        optional = names[reading.needed :] if reading else ()
+        reason = 'the locally stored chunks cannot be read'
+        if use_store:
+            try:
+                self.ensure(image, manifest, names, priority, reading)
+                return {}
+            except (errors.StoreFull, errors.StoreUnusable) as error:
+                reason = str(error)
+                names = self._store.view([image], manifest).missing(names)
+        self._sources.permit(image, manifest)
+        self._incidents.failed(
+            f'Image {image} is served from other sites without being stored '
+            'locally',
+            reason,
+        )
+        download = self._open_download(DownloadKey(image, manifest, None))
+        started_at = self._clock.monotonic()
+        while True:
+            try:
+                return self._fetch_to_memory(
+                    download, names, set(optional), priority
+                )
+            except errors.ImageDataUnavailable as error:
+                if not self._has_new_candidates(download, started_at):
+                    raise errors.ImageDataUnavailable(
+                        f'{error} (they cannot be stored locally: {reason})',
+                        error.plain,
+                    ) from error
+
+    def _fetch_to_memory(
+        self,
+        download: Download,
+        names: Sequence[bytes],
+        optional: Collection[bytes],
+        priority: Priority,
+    ) -> dict[bytes, bytes]:
+        """Return the data of chunks by name, without storing it.
+
+        :param optional: names that are not needed yet, and may be missing in
+            the result
+        :raises ImageDataUnavailable: no provider delivered a required chunk
+        """
+        key = download.key
+        self._refresh_candidates(download)
+        chunks: dict[bytes, bytes] = {}
+        with self._lock:
+            for name in names:
+                if data := self._memory.get((key.image, key.manifest, name)):
+                    chunks[name] = data
+            missing = [name for name in names if name not in chunks]
+            required, later = (
+                Waiter(download.assign_positions(group), priority)
+                for group in (
+                    [name for name in missing if name not in optional],
+                    [name for name in missing if name in optional],
+                )
+            )
+            for waiter in (required, later):
+                download.add_waiter(waiter)
+                self._dispatcher.schedule_waiter(download, waiter)
+        try:
+            self._wait(download, required)
+            with contextlib.suppress(errors.ImageDataUnavailable):
+                self._wait(download, later)
+        finally:
+            with self._lock:
+                download.remove_waiter(later)
+        return chunks | required.data | later.data
+
+    # -- downloads into the store -----------------------------------------
+    def _retain_present(
+        self, image: str, manifest: bytes, names: Sequence[bytes]
+    ) -> bool:
+        """Protect local chunks from garbage collection; return True if all
+        still exist.
+
+        The chunks may belong to a deleted image, and be about to be collected.
+        """
+        project = self._store.add_replica(image, manifest, '')
+        try:
+            return not self._writer.unknown(project, names)
+        except (errors.StoreFull, errors.StoreUnusable):
+            # Garbage collection cannot run on an unwritable store.
+            return True
+
+    def _existing_download(
+        self, image: str, manifest: bytes
+    ) -> Download | None:
+        """Return the download of an image into the store, or None."""
+        with self._lock:
+            return self._dispatcher.downloads.get((image, manifest, False))
+
+    def _download_to_store(self, image: str, manifest: bytes) -> Download:
+        """Return the download of an image into the store, creating it if
+        necessary.
+        """
+        project = self._store.add_replica(
+            image, manifest, self._sources.permit(image, manifest)
+        )
+        return self._open_download(DownloadKey(image, manifest, project))
+
+    def _absent(
+        self, download: Download, missing: Iterable[bytes]
+    ) -> list[bytes]:
+        """Reuse chunks that the project already stores; return the other
+        names.
+        """
+        missing = list(missing)
+        key = download.key
+        assert key.project is not None
+        absent = self._writer.unknown(key.project, missing)
+        self._report_stored(key, len(missing) - len(absent))
+        return absent
+
+    def _fetch_absent(
+        self,
+        download: Download,
+        view: ChunkView,
+        names: list[bytes],
+        priority: Priority,
+        reading: ReadPosition | None,
+    ) -> None:
+        """Download the named chunks, and wait until they are stored."""
+        self._refresh_candidates(download)
+        if download.key.manifest in names:
+            self._fetch_manifest(download, view, priority, reading)
+            names = view.missing(names)
+        if not names:
+            return
+        start = reading.start if reading else 0
+        positions = self._find_positions(download, names, start, priority)
+        waiter = self._request_chunks(download, view, positions, priority)
+
+        def read_ahead() -> None:
+            if reading is not None:
+                self._read_ahead(download, view, reading, priority)
+
+        read_ahead()
+        self._wait(download, waiter, on_poll=read_ahead)
+
+    def _fetch_manifest(
+        self,
+        download: Download,
+        view: ChunkView,
+        priority: Priority,
+        reading: ReadPosition | None,
+    ) -> None:
+        """Download the manifest root, together with the first data that a
+        reader needs.
+        """
+        key = download.key
+        waiter = Waiter({key.manifest: None}, priority)
+        with self._manifest_turn(download, waiter.is_reader):
+            if not view.missing([key.manifest]):
+                return
+            with self._lock:
+                download.add_waiter(waiter)
+            try:
+                received = list(
+                    fetch_manifest(
+                        key.image,
+                        key.manifest,
+                        self._refresh_candidates(download),
+                        reading,
+                        priority,
+                        download.record_swarm_size,
+                    )
+                )
+                # Readers request the other chunks as soon as the manifest is
+                # stored, so mark all of them as received before storing any.
+                with self._lock:
+                    for _, name, _ in received:
+                        download.mark_received(name)
+                for label, name, data in received:
+                    self._on_chunk(download, label, name, data)
+            except BaseException:
+                with self._lock:
+                    download.remove_waiter(waiter)
+                raise
+            self._wait(download, waiter)
+
+    @contextlib.contextmanager
+    def _manifest_turn(
+        self, download: Download, is_reader: bool
+    ) -> Iterator[None]:
+        """Wait until no other caller of the same kind requests the manifest,
+        and keep the others waiting during the enclosed block.
+        """
+        ended, requests = threading.Event(), download.manifest_requests
+        while True:
+            with self._lock:
+                running = requests.setdefault(is_reader, ended)
+            if running is ended:
+                break
+            self._clock.wait(running, None)
+        try:
+            yield
+        finally:
+            with self._lock:
+                del requests[is_reader]
+            ended.set()
+
+    def _find_positions(
+        self,
+        download: Download,
+        names: Sequence[bytes],
+        start: int,
+        priority: Priority,
+    ) -> ChunkPositions:
+        """Return the position of each named chunk in the manifest.
+
+        :param start: approximate byte offset of the chunks in the image
+        :raises ImageDataUnavailable: a chunk is not in the local part of the
+            manifest
+        """
+        key = download.key
+        for _ in range(_ATTEMPTS):
+            positions, missing_segment = download.tables.find(
+                key.manifest, names, start
+            )
+            if missing_segment is None:
+                break
+            # The reader got this segment by a pass-through read while the disk
+            # was full, so it is not stored yet.
+            self.ensure(key.image, key.manifest, [missing_segment], priority)
+        unlisted = set(names) - positions.keys()
+        if unlisted:
+            raise errors.ImageDataUnavailable(
+                f'image {key.image}: cannot download {len(unlisted)} '
+                'requested chunks, because the locally stored part of the '
+                'manifest does not list them'
+            )
+        return positions
+
+    def _request_chunks(
+        self,
+        download: Download,
+        view: ChunkView,
+        positions: ChunkPositions,
+        priority: Priority,
+    ) -> Waiter:
+        """Schedule the download of some chunks, and return a waiter for
+        them.
+        """
+        waiter = Waiter(positions, priority)
+        with self._lock:
+            download.add_waiter(waiter)
+        # Some chunks may have arrived before the waiter was registered.
+        missing = view.missing(positions)
+        with self._lock:
+            waiter.mark_stored(positions.keys() - set(missing))
+            self._dispatcher.schedule_waiter(download, waiter)
+        return waiter
+
+    def _read_ahead(
+        self,
+        download: Download,
+        view: ChunkView,
+        reading: ReadPosition,
+        priority: Priority,
+    ) -> None:
+        """Schedule the chunks that a reader will need after its current
+        ones.
+        """
+        with self._lock:
+            ahead = download.read_ahead_due(reading.reader, reading.start)
+        if not ahead:
+            return
+
+        def absent(names: Collection[bytes]) -> Collection[bytes]:
+            missing = view.missing(names)
+            return self._absent(download, missing) if missing else ()
+
+        positions, until = scan_read_ahead(
+            download.tables, reading, ahead, absent
+        )
+        with self._lock:
+            download.set_read_ahead(reading.reader, positions, priority, until)
+            self._dispatcher.dispatch()
+
+    def _plan(
+        self,
+        download: Download,
+        view: ChunkView,
+        number: int,
+        priority: Priority,
+        keeps: ChunkFilter,
+    ) -> Waiter:
+        """Schedule the missing chunks of one segment as background work."""
+        positions = {
+            name: (part, bit)
+            for part, bit, name in download.tables.listed(number)
+            if keeps(name)
+        }
+        missing = view.missing(positions)
+        absent = self._absent(download, missing) if missing else []
+        return self._request_chunks(
+            download,
+            view,
+            {name: positions[name] for name in absent},
+            priority,
+        )
+
+    # -- received chunks --------------------------------------------------
+    def _on_chunk(
+        self, download: Download, source: str, name: bytes, data: bytes
+    ) -> None:
+        """Pass a verified chunk to the destination of its download."""
+        key = download.key
+        if key.project is not None:
+            self._writer.put(name, data, key.project, (key, source))
+            return
+        with self._lock:
+            self.chunks_passed_through += 1
+            self._memory.put((key.image, key.manifest, name), data)
+            download.deliver(name, data)
+
+    def _on_batch_stored(self, chunks: Sequence[ReceivedChunk]) -> None:
+        """Notify listeners and waiters that chunks of one project are
+        durable.
+        """
+        names = [chunk.name for chunk in chunks]
+        self.chunks_received += len(names)
+        sizes_by_source: dict[tuple[DownloadKey, str], list[int]] = {}
+        for chunk in chunks:
+            sizes_by_source.setdefault(chunk.owner, []).append(
+                len(chunk.stored)
+            )
+        for (key, source), sizes in sizes_by_source.items():
+            self._report_stored(key, len(sizes), sum(sizes), source)
+        with self._lock:
+            for download in self._dispatcher.downloads.values():
+                if download.key.project == chunks[0].project:
+                    self._seeder.record_received(
+                        download.key.manifest, download.mark_stored(names)
+                    )
+
+    def _on_batch_failed(
+        self, chunks: Sequence[ReceivedChunk], error: Exception
+    ) -> None:
+        """Fail the downloads whose chunks could not be stored."""
+        with self._lock:
+            for key in {chunk.owner[0] for chunk in chunks}:
+                download = self._dispatcher.downloads.pop(
+                    (key.image, key.manifest, False), None
+                )
+                if download is not None:
+                    download.fail(error)
+
+    def _report_stored(
+        self,
+        key: DownloadKey,
+        chunks: int,
+        stored: int = 0,
+        source: str | None = None,
+    ) -> None:
+        if chunks:
+            self.on_stored(key.image, key.manifest, chunks, stored, source)

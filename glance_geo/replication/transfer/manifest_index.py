@@ -8,17 +8,32 @@ numbering of tables and positions, see ``core.transfer.bitmaps``.
 
 import bisect
 import itertools
-import threading
+import math
 from array import array
-from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import NamedTuple
 
 from glance_geo.core import errors
+from glance_geo.core.images.chunker import AVERAGE
 from glance_geo.core.images.manifest import NAME_BYTES, Extent, Manifest
 from glance_geo.core.interfaces.chunks import ChunkView
+from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer import bitmaps
+from glance_geo.replication.runtime.cache import ExpiringCache
+from glance_geo.replication.runtime.runtime import Runtime
 
-_CACHE_SIZE = 64
+_CACHED_TABLES = 64
+_CACHE_IDLE_SECONDS = 60.0
+# A slow connection can stall the reader while the link has spare capacity.
+# Most of the next window is then already stored, so scan up to this many
+# windows.
+_MAX_WINDOWS = 4
+# Stop the scan once this fraction of a window is missing. The next scan runs
+# when half a window remains.
+_ENOUGH = 0.75
+
+ChunkPosition = tuple[int, int]
+"""The (part, bit) position of a chunk in a manifest."""
 
 
 class ManifestTable:
@@ -99,42 +114,14 @@ class ManifestTable:
         )
 
 
-class TableCache:
-    """An LRU cache of 64 parsed manifest segments (lists of chunk hashes).
+TableCache = ExpiringCache[tuple[bytes, int], ManifestTable]
+"""Parsed manifest segments. The key is the segment's hash and its byte offset
+in the image, so entries never become stale."""
 
-    The key is the segment's hash and its byte offset in the image, so entries
-    never become stale. Thread-safe.
-    """
 
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._tables: OrderedDict[tuple[bytes, int], ManifestTable] = (
-            OrderedDict()
-        )
-
-    def get(self, key: tuple[bytes, int]) -> ManifestTable | None:
-        """Return a cached list of chunk hashes from a manifest, or None.
-
-        :param key: (hash, byte offset in the image) of the manifest segment
-            that contains the list
-        """
-        with self._lock:
-            if key in self._tables:
-                self._tables.move_to_end(key)
-            return self._tables.get(key)
-
-    def put(self, key: tuple[bytes, int], table: ManifestTable) -> None:
-        """Cache a parsed list of chunk hashes from a manifest.
-
-        The least recently used list is evicted if the cache is full.
-
-        :param key: (hash, byte offset in the image) of the manifest segment
-            that contains the list
-        """
-        with self._lock:
-            self._tables[key] = table
-            while len(self._tables) > _CACHE_SIZE:
-                self._tables.popitem(last=False)
+def create_table_cache(runtime: Runtime) -> TableCache:
+    """Return a cache for the 64 most recently used manifest segments."""
+    return ExpiringCache(runtime, _CACHED_TABLES, _CACHE_IDLE_SECONDS)
 
 
 class ManifestIndex:
@@ -221,7 +208,7 @@ class ManifestIndex:
 
     def find(
         self, manifest: bytes, names: Collection[bytes], start: int
-    ) -> tuple[dict[bytes, tuple[int, int]], bytes | None]:
+    ) -> tuple[dict[bytes, ChunkPosition], bytes | None]:
         """Find the positions of chunks in the manifest, given their hashes.
 
         A position is (number of a group of 64 consecutive entries, mask with
@@ -299,3 +286,59 @@ class ManifestIndex:
             table = self.table(number + 1)
             for index in table.between(start, stop):
                 yield *bitmaps.position_of(number + 1, index), table[index]
+
+
+class ReadAhead(NamedTuple):
+    """The result of a read-ahead scan: the missing chunks that a reader needs
+    next.
+
+    :ivar positions: the manifest position of each chunk by name, in order
+    :ivar until: byte offset that the reader must reach before another scan can
+        find more chunks
+    """
+
+    positions: dict[bytes, ChunkPosition]
+    until: float
+
+
+def scan_read_ahead(
+    tables: ManifestIndex,
+    reading: ReadPosition,
+    chunks: int,
+    absent: Callable[[Collection[bytes]], Collection[bytes]],
+) -> ReadAhead:
+    """Find the missing chunks to download ahead of a reading client.
+
+    The reader is blocked during the scan, which takes about a third of a
+    second for the window of a fast link. Each scan therefore also determines
+    when the next one will be worthwhile.
+
+    :param tables: the image's manifest, searchable by byte offset
+    :param reading: the client's current position and the end of its read
+    :param chunks: target number of chunks in flight
+    :param absent: given chunk hashes, returns those that have to be downloaded
+    """
+    window = tables.window(reading.start, reading.stop)
+    seen: set[bytes] = set()
+    positions: dict[bytes, ChunkPosition] = {}
+    for _ in range(_MAX_WINDOWS):
+        listed: list[tuple[int, int, bytes]] = []
+        try:
+            listed.extend(itertools.islice(window, chunks))
+            until = math.inf if len(listed) < chunks else None
+        except errors.ChunkMissing:
+            until = 0  # The next segment must be downloaded first.
+        missing = set(absent({name for _, _, name in listed} - seen))
+        for part, bit, name in listed:
+            seen.add(name)
+            if name in missing:
+                positions.setdefault(name, (part, bit))
+        if until is None and len(positions) > _ENOUGH * chunks:
+            until = 0
+        if until is not None:
+            break
+    else:
+        until = reading.start + chunks * AVERAGE // 2
+    return ReadAhead(
+        dict(sorted(positions.items(), key=lambda entry: entry[1])), until
+    )

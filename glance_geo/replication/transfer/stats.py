@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Collect download statistics for each image, for progress reports and the
-log.
+"""Collect statistics of downloads and reads, for status reports and the log.
 
 One message is logged when a download starts, and one when it has ended.
 """
@@ -9,12 +8,19 @@ import contextlib
 import dataclasses
 import logging
 import threading
-import time
-from collections import OrderedDict, defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
+from typing import Any
+
+import cachetools
 
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.stats import RateMeter, TransferStats
+from glance_geo.core.transfer.stats import (
+    RateMeter,
+    TransferStats,
+    decode_read_report,
+)
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -111,20 +117,30 @@ class _Fetch:
 
 
 class TransferTracker:
-    """Keeps and logs download statistics for the last 1000 images.
-    Thread-safe.
+    """Keeps the statistics of a node's downloads and reads. Thread-safe.
 
-    :param clock: returns the current time in seconds
+    The statistics of an image are kept for an hour after its last request, for
+    at most 1000 images.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic):
+    def __init__(self, clock: Clock):
         self._clock = clock
         self._lock = threading.Lock()
-        self._images: OrderedDict[bytes, _Image] = OrderedDict()
+        self._images: cachetools.TTLCache[bytes, _Image] = cachetools.TTLCache(
+            _MAX_IMAGES, _MAX_IDLE_SECONDS, clock.monotonic
+        )
         # The active downloads, by (image, purpose).
         self._fetches: dict[tuple[str, str], _Fetch] = {}
-        # The end time and idle timeout of downloads that may start again.
-        self._ended: dict[tuple[str, str], tuple[float, float]] = {}
+        # The idle timeout of ended downloads that may start again.
+        self._ended: cachetools.TTLCache[tuple[str, str], float] = (
+            cachetools.TTLCache(
+                _MAX_IMAGES, _MAX_IDLE_SECONDS, clock.monotonic
+            )
+        )
+        self._waiting_reads = 0
+        self._read_waits: Counter[Priority] = Counter()
+        self._read_wait_seconds = dict.fromkeys(Priority, 0.0)
+        self._local_chunks = self._missing_chunks = 0
 
     @contextlib.contextmanager
     def track_request(
@@ -138,7 +154,9 @@ class TransferTracker:
         """
         label = _PURPOSE_LABELS[priority]
         with self._lock:
-            stats = self._image(manifest)
+            # Storing the entry again postpones its expiry.
+            stats = self._images.get(manifest) or _Image()
+            self._images[manifest] = stats
             source_stats = stats.sources[source]
             fetch = self._fetches.get((image, label)) or self._begin(
                 image, label
@@ -147,7 +165,7 @@ class TransferTracker:
             fetch.open_requests += 1
 
         def on_received(size: int, data_bytes: int) -> None:
-            now = self._clock()
+            now = self._clock.monotonic()
             with self._lock:
                 stats.wire_bytes += size
                 fetch.wire_bytes += size
@@ -174,18 +192,11 @@ class TransferTracker:
                 source_stats.open_requests -= 1
                 fetch.open_requests -= 1
 
-    def _image(self, manifest: bytes) -> _Image:
-        stats = self._images.setdefault(manifest, _Image())
-        self._images.move_to_end(manifest)
-        while len(self._images) > _MAX_IMAGES:
-            self._images.popitem(last=False)
-        return stats
-
     def get_stats(self, manifest: bytes) -> TransferStats | None:
         """Return the download statistics for a manifest hash, or None if there
         are none.
         """
-        now = self._clock()
+        now = self._clock.monotonic()
         with self._lock:
             stats = self._images.get(manifest)
             if stats is None:
@@ -201,12 +212,67 @@ class TransferTracker:
                 {source: rate for source, rate in rates.items() if rate},
             )
 
+    # -- reads ------------------------------------------------------------
+    @contextlib.contextmanager
+    def track_read_wait(self, priority: Priority) -> Iterator[None]:
+        """Count and time the enclosed block as a read that waits for remote
+        chunks.
+        """
+        started_at = self._clock.monotonic()
+        with self._lock:
+            self._waiting_reads += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._waiting_reads -= 1
+                self._read_waits[priority] += 1
+                self._read_wait_seconds[priority] += (
+                    self._clock.monotonic() - started_at
+                )
+
+    def record_read_report(self, datagram: bytes) -> bool:
+        """Add one image read by glance-api to the read statistics.
+
+        :param datagram: a message from glance-api with the number of chunks
+            that were already on this node, and the number that were missing
+        :returns: False if the datagram is not such a message
+        """
+        counts = decode_read_report(datagram)
+        if counts is None:
+            return False
+        local, missing = counts
+        with self._lock:
+            self._local_chunks += local
+            self._missing_chunks += missing
+        return True
+
+    def read_state(self) -> dict[str, Any]:
+        """Return the read statistics for the status report.
+
+        They comprise the number of reads that are waiting now, and totals
+        since the agent started: the number and seconds of waits by priority,
+        and the numbers of local and missing chunks.
+        """
+        with self._lock:
+            return {
+                'waiting': self._waiting_reads,
+                'waits': {
+                    priority.label: count
+                    for priority, count in self._read_waits.items()
+                },
+                'waited_seconds': {
+                    priority.label: round(self._read_wait_seconds[priority], 3)
+                    for priority in self._read_waits
+                },
+                'chunks_local': self._local_chunks,
+                'chunks_missing': self._missing_chunks,
+            }
+
     # -- logging ----------------------------------------------------------
     def _begin(self, image: str, label: str) -> _Fetch:
-        now = self._clock()
-        ended, idle_timeout = self._ended.pop((image, label), (now, 0.0))
-        if now - ended > _MAX_IDLE_SECONDS:
-            idle_timeout = 0.0
+        now = self._clock.monotonic()
+        idle_timeout = self._ended.pop((image, label), 0.0)
         fetch = self._fetches[image, label] = _Fetch(
             now,
             now,
@@ -233,7 +299,7 @@ class TransferTracker:
 
         :param force: also log the active downloads, as at shutdown
         """
-        now = self._clock()
+        now = self._clock.monotonic()
         with self._lock:
             finished = [
                 key
@@ -245,9 +311,9 @@ class TransferTracker:
                 )
             ]
             for key in finished:
-                self._ended[key] = now, self._fetches[key].idle_timeout
-            while len(self._ended) > _MAX_IMAGES:
-                del self._ended[next(iter(self._ended))]
+                self._ended[key] = self._fetches[key].idle_timeout
+            self._ended.expire()
+            self._images.expire()
         for image, label in finished:
             if summary := self._end(image, label):
                 LOG.info(

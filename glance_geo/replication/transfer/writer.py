@@ -8,15 +8,15 @@ chunks from all connections, so each disk sync covers many chunks.
 import dataclasses
 import itertools
 import threading
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core.interfaces.chunks import ChunkSession, ChunkWriter
+from glance_geo.replication.runtime.runtime import Runtime
 
 # The maximum chunks per disk sync, and the maximum bytes in the write queue.
 BATCH = 512
-_WAITING_MAXIMUM = 8 * 1024 * 1024
+_MAX_QUEUED_BYTES = 8 * 1024 * 1024
 _IDLE_SECONDS = 5.0
 _SESSION_SECONDS = 60.0
 
@@ -66,18 +66,24 @@ class ChunkBatchWriter:
 
     def __init__(
         self,
+        runtime: Runtime,
         store: ChunkWriter,
         on_stored: Callable[[Sequence[ReceivedChunk]], None],
         on_failed: Callable[[Sequence[ReceivedChunk], Exception], None],
     ):
+        self._clock = runtime.clock
+        self._scheduler = runtime.scheduler
         self._store = store
         self._on_stored = on_stored
         self._on_failed = on_failed
-        self._changed = threading.Condition()
-        self._waiting: list[ReceivedChunk] = []
-        self._size = 0
+        self._queue_lock = threading.Lock()
+        self._queue: list[ReceivedChunk] = []
+        self._queued_bytes = 0
+        self._has_space = threading.Event()
+        self._has_space.set()
         self._is_writing = False
-        self._writing = threading.Lock()
+        # A separate lock, so that chunks can be queued during a disk sync.
+        self._sessions_lock = threading.Lock()
         self._sessions: dict[str, _OpenSession] = {}
 
     def put(self, name: bytes, data: bytes, project: str, owner: Any) -> None:
@@ -90,24 +96,31 @@ class ChunkBatchWriter:
         chunk = ReceivedChunk(
             name, project, owner, self._store.compress(data), len(data)
         )
-        with self._changed:
-            while self._size > _WAITING_MAXIMUM:
-                self._changed.wait()
-            self._waiting.append(chunk)
-            self._size += len(chunk.stored)
+        while not self._enqueue(chunk):
+            self._clock.wait(self._has_space, None)
+
+    def _enqueue(self, chunk: ReceivedChunk) -> bool:
+        """Queue a chunk and start writing; return False if the queue is
+        full.
+        """
+        with self._queue_lock:
+            if self._queued_bytes > _MAX_QUEUED_BYTES:
+                self._has_space.clear()
+                return False
+            self._queue.append(chunk)
+            self._queued_bytes += len(chunk.stored)
             should_start, self._is_writing = not self._is_writing, True
         if should_start:
-            threading.Thread(
-                target=self._write, name='arrivals', daemon=True
-            ).start()
+            self._scheduler.spawn('chunk-writer', self._write)
+        return True
 
     def _take(self) -> list[ReceivedChunk]:
-        with self._changed:
-            batch = self._waiting[:BATCH]
-            del self._waiting[:BATCH]
-            self._size -= sum(len(chunk.stored) for chunk in batch)
+        with self._queue_lock:
+            batch = self._queue[:BATCH]
+            del self._queue[:BATCH]
+            self._queued_bytes -= sum(len(chunk.stored) for chunk in batch)
             self._is_writing = bool(batch)
-            self._changed.notify_all()
+            self._has_space.set()
             return batch
 
     def _write(self) -> None:
@@ -128,7 +141,7 @@ class ChunkBatchWriter:
     ) -> None:
         """Write chunks of one project, and sync them to disk."""
         by_name = {chunk.name: chunk for chunk in chunks}
-        with self._writing:
+        with self._sessions_lock:
             session = self._session(project)
             try:
                 for name in session.unknown(list(by_name)):
@@ -152,16 +165,16 @@ class ChunkBatchWriter:
             deduplicated
         :raises StoreFull, StoreUnusable: the store cannot be written
         """
-        with self._writing:
+        with self._sessions_lock:
             return self._session(project).unknown(names)
 
     def _session(self, project: str) -> ChunkSession:
         entry = self._sessions.get(project)
         if entry is None:
             entry = self._sessions[project] = _OpenSession(
-                self._store.session(project, True), time.monotonic()
+                self._store.session(project, True), self._clock.monotonic()
             )
-        entry.used = time.monotonic()
+        entry.used = self._clock.monotonic()
         return entry.session
 
     def close_idle_sessions(self, force: bool = False) -> None:
@@ -173,8 +186,8 @@ class ChunkBatchWriter:
 
         :param force: commit all sessions
         """
-        now = time.monotonic()
-        with self._writing:
+        now = self._clock.monotonic()
+        with self._sessions_lock:
             for project, entry in list(self._sessions.items()):
                 if (
                     force

@@ -7,12 +7,23 @@ import pytest
 
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import PositionedNames
-from glance_geo.replication.transfer.limited_provider import LimitedProvider
-from glance_geo.replication.transfer.pauses import Pauses
-from glance_geo.replication.transfer.rate_limiter import RateLimiter
+from glance_geo.replication.transfer.throttle import Traffic
 
 
-def test_empty_frames_are_yielded_before_the_redirects():
+def limit(runtime, provider, rate=None):
+    """Wrap a provider at paris, as an agent at rennes does."""
+    traffic = Traffic(
+        runtime.clock,
+        'rennes',
+        None,
+        None,
+        RateSchedule(),
+        {'paris': RateSchedule(rate)},
+    )
+    return traffic.limited(provider, 'paris')
+
+
+def test_empty_frames_are_yielded_before_the_redirects(runtime):
     """Otherwise a redirected chunk would be counted as missing."""
     happened = []
 
@@ -24,7 +35,7 @@ def test_empty_frames_are_yielded_before_the_redirects():
             yield iter([b'', b'one', b'', b''])
             happened.append('told')
 
-    limited = LimitedProvider(Provider(), 'paris', RateLimiter(Pauses(None)))
+    limited = limit(runtime, Provider())
     names = PositionedNames([bytes(32)] * 4, {0: 15}, 2, (), True, 0, None)
     with limited.chunks('image', b'manifest', names) as frames:
         for frame in frames:
@@ -33,22 +44,23 @@ def test_empty_frames_are_yielded_before_the_redirects():
 
 
 @pytest.mark.parametrize('rate, times', [(100_000, 1), (100_000_000, 0)])
-def test_p5_requester_is_notified_of_local_throttling(rate, times):
+def test_p5_requester_is_notified_of_local_throttling(runtime, rate, times):
     """Otherwise the provider would seem slow and the request would be
     repeated.
     """
 
     class Provider:
+        label = 'site paris'
+
         def chunks(self, image, manifest, names, priority=None):
             return contextlib.nullcontext(iter([b'one']))
 
-    limiter, notifications = RateLimiter(Pauses(None)), []
-    limiter.set_limits({'paris': RateSchedule(rate)})
+    notifications = []
     names = PositionedNames(
         *([bytes(32)] * 8, {0: 255}, 8, (), True, 0, None),
         on_throttled=lambda: notifications.append(1),
     )
-    limited = LimitedProvider(Provider(), 'paris', limiter)
+    limited = limit(runtime, Provider(), rate)
     with limited.chunks('image', b'manifest', names) as frames:
         assert list(frames) == [b'one']
     assert len(notifications) == times

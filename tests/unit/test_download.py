@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Selection of the providers for the chunks of a transfer."""
+"""Selection of the providers for the chunks of a download."""
 
 import math
 import pickle
 import random
-import threading
 from types import SimpleNamespace
 
 import pytest
@@ -14,12 +13,13 @@ from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.concurrency import ConcurrencyControl
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import SwarmInfo
-from glance_geo.replication.transfer.failure_causes import unavailable_error
-from glance_geo.replication.transfer.transfer import (
-    Transfer,
-    TransferKey,
+from glance_geo.core.transfer.schedule import Schedule
+from glance_geo.replication.transfer.download import (
+    Download,
+    DownloadKey,
     Waiter,
 )
+from glance_geo.replication.transfer.sources import unavailable_error
 from tests.support.swarm_simulation import Label, Tables
 
 PARIS, BREST = 'paris/paris', 'brest/brest'
@@ -27,14 +27,17 @@ TABLES = Tables(1)
 PLACE = TABLES.place(0)
 
 
-def transfer(find, clock=lambda: 0.0):
-    return Transfer(
-        TransferKey('image', b'manifest', ''),
+def create_download(sources, clock=lambda: 0.0, bases=None):
+    download = Download(
+        SimpleNamespace(monotonic=clock),
+        DownloadKey('image', b'manifest', ''),
+        Schedule(random.Random(1)),
         TABLES,
-        find,
-        random.Random(1),
-        clock,
+        bases,
     )
+    if sources:
+        download.add_candidates(sources)
+    return download
 
 
 def candidates():
@@ -44,35 +47,22 @@ def candidates():
     ]
 
 
-def test_concurrent_refreshes_find_the_same_candidates():
-    searching, resume = threading.Event(), threading.Event()
-
-    def find():
-        searching.set()
-        assert resume.wait(30)
-        return candidates()
-
-    download, counts = transfer(find), []
-    both = [
-        threading.Thread(
-            target=lambda: counts.append(len(download.refresh_candidates()))
-        )
-        for _ in range(2)
-    ]
-    both[0].start()
-    assert searching.wait(30)
-    both[1].start()
-    both[1].join(0.05)  # long enough to return an empty result
-    resume.set()
-    for thread in both:
-        thread.join()
-    assert counts == [2, 2]
+def test_no_caller_relies_on_an_unfinished_first_lookup():
+    """The second of two concurrent callers would see no source."""
+    now = [0.0]
+    download = create_download([], lambda: now[0])
+    assert download.claim_refresh() and download.claim_refresh()
+    assert download.add_candidates(candidates())
+    assert not download.claim_refresh()
+    now[0] += 6.0
+    assert download.claim_refresh() and not download.claim_refresh()
+    assert not download.add_candidates(candidates()[:1])
+    assert len(download.candidates) == 2
 
 
 def test_p2_provider_must_send_a_chunk_if_its_redirect_fails():
     now = [0.0]
-    download = transfer(candidates, lambda: now[0])
-    download.refresh_candidates()
+    download = create_download(candidates(), lambda: now[0])
 
     def wait():
         waiter = Waiter({0: PLACE})
@@ -109,8 +99,7 @@ def test_p2_provider_must_send_a_chunk_if_its_redirect_fails():
 
 
 def test_p7_announcements_outside_the_image_are_ignored():
-    download = transfer(candidates)
-    download.refresh_candidates()
+    download = create_download(candidates())
     waiter = Waiter({0: PLACE})
     download.add_waiter(waiter)
     download.request_chunks(waiter, waiter.remaining)
@@ -125,8 +114,7 @@ def test_p7_announcements_outside_the_image_are_ignored():
 
 def test_finished_readers_use_no_memory():
     """An image that is read continuously keeps one transfer indefinitely."""
-    download = transfer(candidates)
-    download.refresh_candidates()
+    download = create_download(candidates())
     before = len(
         pickle.dumps([vars(download.schedule.demand), download._next_scan_at])
     )
@@ -158,8 +146,7 @@ def test_unavailable_error_names_every_provider():
 
 @pytest.mark.parametrize('standing', [None, *SourceRank])
 def test_p5_providers_are_registered_with_their_rank(standing):
-    download = transfer(lambda: [Candidate(PARIS, Label('paris'), standing)])
-    download.refresh_candidates()
+    download = create_download([Candidate(PARIS, Label('paris'), standing)])
     waiter = Waiter({0: PLACE})
     download.request_chunks(waiter, waiter.remaining)
     # A provider of unknown rank may have every chunk.
@@ -172,12 +159,8 @@ def test_p5_providers_are_registered_with_their_rank(standing):
     'places, bases', [({0: 1}, ()), ({0: 1, PLACE[0]: PLACE[1]}, ('a base',))]
 )
 def test_p5_segment_in_a_request_does_not_disable_deltas(places, bases):
-    download = Transfer(
-        TransferKey('image', b'manifest', ''),
-        TABLES,
-        candidates,
-        random.Random(1),
-        bases=SimpleNamespace(for_node=lambda node: ('a base',)),
+    download = create_download(
+        candidates(), bases=SimpleNamespace(for_node=lambda node: ('a base',))
     )
     download.schedule.providers.register(PARIS, SourceRank.COMPLETE)
     download.schedule.demand.set_reader_window('a reader', places)

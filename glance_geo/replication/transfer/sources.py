@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Start reading an image that is not stored locally, in a single round trip.
+"""Request chunks from the sources of an image, and verify the responses.
 
-One response carries the manifest root, the segment that covers the start of
-the read, and the first chunk. Separate requests would cost a round trip each.
+No data from a provider is used before it matches a hash that the image's
+record or a verified part of its manifest lists.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Protocol, runtime_checkable
 
@@ -18,19 +18,45 @@ from glance_geo.core.interfaces.sources import (
 )
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import FirstRequest
-from glance_geo.replication.transfer.failure_causes import (
-    FAILURES,
-    unavailable_error,
-)
 from glance_geo.replication.transfer.manifest_index import ManifestTable
-from glance_geo.replication.transfer.pass_through import fetch_verified
-from glance_geo.replication.transfer.waiters import TransferKey
 
+_FAILURES = {
+    errors.TransferPaused: 'was skipped because an operator paused the '
+    'transfer',
+    errors.Unreachable: 'is unreachable',
+    errors.PeerRefused: 'rejected the request',
+    errors.PeerMisbehaved: 'sent an invalid response',
+}
+"""A short description of each provider error, for messages to API users."""
+FAILURES = tuple(_FAILURES)
+# The maximum number of providers that the message for API users names.
+_MAX_NAMED_PROVIDERS = 5
 # Chunks to request with the manifest. Few, as they may already be stored here.
 _FIRST_CHUNKS = 1
 
 NamedChunk = tuple[bytes, bytes]
 """The name and the data of a chunk."""
+
+
+class ImageSources(Protocol):
+    """Tells whether an image may be downloaded, and from which providers.
+
+    Each method takes an image ID and a manifest hash, may read from the
+    metadata backend, and raises ``ImageDataUnavailable`` if the image's record
+    does not list the manifest.
+    """
+
+    def permit(self, image: str, manifest: bytes) -> str:
+        """Return the project under which the image's chunks are stored.
+
+        :raises PlacementForbidden: the image is not allowed at this site
+        """
+
+    def tenant(self, image: str, manifest: bytes) -> str:
+        """Return the project that owns the image, or '' if it is public."""
+
+    def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
+        """Return the possible sources of the image, best first."""
 
 
 @runtime_checkable
@@ -66,8 +92,38 @@ def as_first_request_provider(provider: ChunkProvider) -> FirstRequestProvider:
     return provider
 
 
+def fetch_verified(
+    provider: ChunkProvider,
+    image: str,
+    manifest: bytes,
+    names: Sequence[bytes],
+    priority: Priority,
+) -> Iterator[tuple[bytes, bytes]]:
+    """Request chunks from a provider, and verify each one against its hash.
+
+    :returns: (name, data) pairs in the order of ``names``; the data is empty
+        for a chunk that the provider did not send
+    :raises PeerMisbehaved: a chunk does not match its hash, or the provider
+        sent more chunks than requested
+    :raises Unreachable, PeerRefused: the request failed
+    """
+    with provider.chunks(image, manifest, names, priority) as frames:
+        for index, data in enumerate(frames):
+            if index >= len(names):
+                raise errors.PeerMisbehaved(
+                    f'{provider.label} sent more chunks than were requested'
+                )
+            if data and name_of(data) != names[index]:
+                raise errors.PeerMisbehaved(
+                    f'{provider.label} sent data that does not match the '
+                    f'hash of chunk {names[index].hex()}'
+                )
+            yield names[index], data
+
+
 def fetch_manifest(
-    key: TransferKey,
+    image: str,
+    manifest: bytes,
     candidates: Iterable[Candidate],
     reading: ReadPosition | None,
     priority: Priority,
@@ -80,7 +136,8 @@ def fetch_manifest(
 
     :param reading: the position of a reading client, or None. If given, the
         same response also carries the first segment and chunk that the client
-        needs, if the provider supports that.
+        needs, if the provider supports that. Separate requests would cost a
+        round trip each.
     :param on_swarm_size: called with the number of other nodes that are
         fetching the image, if the provider reports it
     :returns: (provider label, hash, data) for each received item
@@ -91,7 +148,7 @@ def fetch_manifest(
         has_manifest, cause = False, None
         try:
             for name, data in _fetch_from(
-                provider, key, reading, priority, on_swarm_size
+                provider, image, manifest, reading, priority, on_swarm_size
             ):
                 has_manifest = True
                 yield provider.label, name, data
@@ -100,20 +157,21 @@ def fetch_manifest(
         if has_manifest:
             return  # Anything that is still missing is fetched normally.
         attempts.append((provider.label, cause))
-    raise unavailable_error(key.image, 1, attempts)
+    raise unavailable_error(image, 1, attempts)
 
 
 def _fetch_from(
     provider: ChunkProvider,
-    key: TransferKey,
+    image: str,
+    manifest: bytes,
     reading: ReadPosition | None,
     priority: Priority,
     on_swarm_size: Callable[[int], None],
 ) -> Iterator[NamedChunk]:
     if reading is not None:
         request = FirstRequest(
-            key.image,
-            key.manifest,
+            image,
+            manifest,
             reading.start,
             reading.stop,
             _FIRST_CHUNKS,
@@ -125,13 +183,13 @@ def _fetch_from(
                 request
             ) as frames:
                 yield from _verify_frames(
-                    provider.label, key.manifest, reading.start, frames
+                    provider.label, manifest, reading.start, frames
                 )
             return
         except errors.UnknownToPeer:
             pass  # For example IPFS: fetch only the manifest.
     for name, data in fetch_verified(
-        provider, key.image, key.manifest, [key.manifest], priority
+        provider, image, manifest, [manifest], priority
     ):
         if data:
             yield name, data
@@ -176,3 +234,43 @@ def _verify_frames(
                 segment_table.__getitem__,
                 range(segment_table.index_at(start), len(segment_table)),
             )
+
+
+def unavailable_error(
+    image: str, count: int, attempts: Iterable[tuple[str, Exception | None]]
+) -> errors.ImageDataUnavailable:
+    """Build the error for chunks of an image that no provider could deliver.
+
+    The error has a detailed message for the log and a brief one for API users.
+
+    :param count: number of missing chunks
+    :param attempts: (provider label, exception) for each provider that was
+        tried; the exception is None if the provider did not have the chunks
+    """
+    causes, brief = [], []
+    for label, cause in attempts:
+        if cause is None:
+            causes.append(f'{label} does not have the chunks')
+            brief.append(f'{label} does not have the image data')
+            continue
+        detail = str(cause)
+        causes.append(detail if label in detail else f'{label}: {detail}')
+        summary = next(
+            (
+                description
+                for kind, description in _FAILURES.items()
+                if isinstance(cause, kind)
+            ),
+            'failed',
+        )
+        brief.append(f'{label} {summary}')
+    if len(brief) > _MAX_NAMED_PROVIDERS:
+        brief[_MAX_NAMED_PROVIDERS:] = [
+            f'and {len(brief) - _MAX_NAMED_PROVIDERS} more'
+        ]
+    no_sources = 'no other site is configured'
+    return errors.ImageDataUnavailable(
+        f'image {image}: {count} chunks are not at this site and could not be '
+        f'fetched: {"; ".join(causes) or no_sources}',
+        '; '.join(brief) or no_sources,
+    )

@@ -9,11 +9,7 @@ have that image too.
 
 import contextlib
 import logging
-import math
-import threading
-import time
-from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from glance_geo.core import errors
@@ -25,12 +21,16 @@ from glance_geo.core.interfaces.chunks import (
     ChunkView,
     StoredReplica,
 )
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.replication.runtime.backoff import Backoff
+from glance_geo.replication.runtime.cache import ExpiringCache
+from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
     TableCache,
 )
+from glance_geo.replication.transfer.sources import ImageSources
 
 LOG = logging.getLogger(__name__)
 
@@ -42,9 +42,10 @@ _CANDIDATES = 64
 _MIN_SIMILARITY = 0.1
 _MAX_MATCHES = 4
 _SKETCHES = 256
-# Initial backoff after a search without result. More of the manifest may
+_SKETCH_IDLE_SECONDS = 600.0
+# Backoff after a search without result. More of the manifest may
 # arrive soon, or a recently downloaded image may become complete.
-_RETRY_SECONDS = 1.0
+_SEARCH_BACKOFF = Backoff(1.0)
 
 
 class LocalDeltaBase:
@@ -85,32 +86,25 @@ class DeltaBaseFinder:
     A sender that also has such an image (a delta base) can save bandwidth by
     sending chunks as differences from it. Thread-safe.
 
-    Both callbacks take an image ID and a manifest hash, and raise
-    ``ImageDataUnavailable`` if the image no longer exists.
-
-    :param find: returns the nodes that may have the image's data
-    :param tenant: returns the project that owns the image, or '' if it is
-        public
+    :ivar searches: runs the searches one at a time. Downloads that start
+        together would otherwise each read all candidate manifests.
     """
 
     def __init__(
         self,
+        runtime: Runtime,
         store: ChunkReader,
-        find: Callable[[str, bytes], Sequence[Candidate]],
-        tenant: Callable[[str, bytes], str],
+        sources: ImageSources,
         cache: TableCache,
     ):
         self._store = store
-        self._find = find
-        self._tenant = tenant
+        self._sources = sources
         self._cache = cache
-        self._lock = threading.Lock()
-        # Serializes the searches. Downloads that start together would
-        # otherwise each read all candidate manifests. No reader waits for a
-        # search.
-        self._search_lock = threading.Lock()
+        self.searches = runtime.limit(1)
         # Keyed by manifest hash, so the entries never become stale.
-        self._sketches: OrderedDict[bytes, Sketch] = OrderedDict()
+        self._sketches = ExpiringCache[bytes, Sketch](
+            runtime, _SKETCHES, _SKETCH_IDLE_SECONDS
+        )
 
     def open(self, replica: StoredReplica) -> LocalDeltaBase:
         """Open a local replica as the reference image for delta compression.
@@ -135,21 +129,20 @@ class DeltaBaseFinder:
         :param project: the project under which the image's chunks are stored
         :raises ImageDataUnavailable: the image has no data with this manifest
         """
-        allowed_tenants = {'', self._tenant(image, manifest)}
-        with self._search_lock:
-            target_sketch = similarity.sketch(
-                _names(self._store.view([image], manifest))
+        allowed_tenants = {'', self._sources.tenant(image, manifest)}
+        target_sketch = similarity.sketch(
+            _names(self._store.view([image], manifest))
+        )
+        scores = [
+            (
+                similarity.shared_fraction(
+                    target_sketch, self._sketch(replica)
+                ),
+                replica,
             )
-            scores = [
-                (
-                    similarity.shared_fraction(
-                        target_sketch, self._sketch(replica)
-                    ),
-                    replica,
-                )
-                for replica in self._store.shareable(project, _CANDIDATES)
-                if replica.manifest != manifest
-            ]
+            for replica in self._store.shareable(project, _CANDIDATES)
+            if replica.manifest != manifest
+        ]
         scores.sort(key=lambda entry: entry[0], reverse=True)
         matches: list[SimilarImage] = []
         for score, replica in scores:
@@ -157,13 +150,15 @@ class DeltaBaseFinder:
                 break
             with contextlib.suppress(errors.ImageDataUnavailable):
                 if (
-                    self._tenant(replica.image, replica.manifest)
+                    self._sources.tenant(replica.image, replica.manifest)
                     not in allowed_tenants
                 ):
                     continue
                 sources = frozenset(
                     entry.node
-                    for entry in self._find(replica.image, replica.manifest)
+                    for entry in self._sources.candidates(
+                        replica.image, replica.manifest
+                    )
                     if entry.rank is SourceRank.COMPLETE
                 )
                 if sources:
@@ -171,17 +166,12 @@ class DeltaBaseFinder:
         return matches
 
     def _sketch(self, replica: StoredReplica) -> Sketch:
-        with self._lock:
-            sketch = self._sketches.get(replica.manifest)
+        sketch = self._sketches.get(replica.manifest)
         if sketch is None:
             sketch = similarity.sketch(
                 _names(self._store.view([replica.image], replica.manifest))
             )
-        with self._lock:
-            self._sketches[replica.manifest] = sketch
-            self._sketches.move_to_end(replica.manifest)
-            while len(self._sketches) > _SKETCHES:
-                self._sketches.popitem(last=False)
+            self._sketches.put(replica.manifest, sketch)
         return sketch
 
 
@@ -201,24 +191,26 @@ class DeltaBaseSelector:
     runs in a background thread, and is repeated with backoff until it has a
     result. Thread-safe.
 
-    :param find: searches for similar local images
-    :param open: opens a local replica as a reference image
+    :param manifest: hash of the manifest of the image that is downloaded
+    :param project: the project under which the image's chunks are stored
     """
 
     def __init__(
         self,
-        find: Callable[[], Sequence[SimilarImage]],
-        open: Callable[[StoredReplica], LocalDeltaBase],
-        clock: Callable[[], float] = time.monotonic,
+        clock: Clock,
+        finder: DeltaBaseFinder,
+        image: str,
+        manifest: bytes,
+        project: str,
     ):
-        self._find = find
-        self._open = open
         self._clock = clock
-        self._lock = threading.Lock()
-        self._next_search_at = clock()
-        self._backoff = _RETRY_SECONDS
+        self._finder = finder
+        self._target = image, manifest, project
         self._is_disabled = False
+        # Only searches change these, and they run one at a time.
         self._matches: Sequence[SimilarImage] = ()
+        self._search_count = 0
+        self._next_search_at = clock.monotonic()
 
     def for_node(self, node: str) -> Sequence[LocalDeltaBase]:
         """Return the images to use for delta compression with a sending node.
@@ -227,49 +219,44 @@ class DeltaBaseSelector:
         being downloaded, and that ``node`` also has. Never blocks: the result
         is empty until the background search for similar images has finished.
         """
-        with self._lock:
-            should_search = (
-                not self._matches and self._clock() >= self._next_search_at
-            )
-            if should_search:
-                # No further search until this one has finished.
-                self._next_search_at = math.inf
-        if should_search:
-            threading.Thread(
-                target=self._search, name='bases', daemon=True
-            ).start()
+        if self._is_disabled:
+            return []
+        if self._is_search_due():
+            self._finder.searches.spawn('delta-bases', self._search)
         replicas = [
             similar.replica
             for similar in self._matches
             if node in similar.sources
         ]
-        return [self._open(replica) for replica in replicas[:MAX_BASES]]
+        return [self._finder.open(replica) for replica in replicas[:MAX_BASES]]
+
+    def _is_search_due(self) -> bool:
+        return (
+            not self._matches
+            and self._clock.monotonic() >= self._next_search_at
+        )
 
     def _search(self) -> None:
-        matches: Sequence[SimilarImage] = ()
+        if not self._is_search_due():
+            return  # Several requests queued a search, and the first has run.
         try:
-            matches = self._find()
+            self._matches = self._finder.find(*self._target)
         except errors.GeoError as error:
             LOG.debug(
                 'The search for similar images to use as delta bases '
                 'failed: %s',
                 error,
             )
-        with self._lock:
-            if self._is_disabled:
-                return
-            self._matches = matches
-            self._next_search_at = self._clock() + self._backoff
-            self._backoff *= 2
+        finally:
+            self._search_count += 1
+            self._next_search_at = (
+                self._clock.monotonic()
+                + _SEARCH_BACKOFF.delay(self._search_count)
+            )
 
     def disable(self) -> None:
         """Turn off delta compression for the rest of this download.
 
         Used, for example, when a local reference image has been deleted.
         """
-        with self._lock:
-            self._is_disabled, self._matches, self._next_search_at = (
-                True,
-                (),
-                math.inf,
-            )
+        self._is_disabled = True

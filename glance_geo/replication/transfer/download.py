@@ -1,0 +1,814 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The state of each image's download, and the requests that run for it.
+
+All readers of an image and its background fetch share one ``Download``. The
+``Dispatcher`` runs the chunk requests of all downloads, each in a thread of
+the agent's pool. ``core.transfer.concurrency.Connections`` limits their
+number.
+"""
+
+import functools
+import itertools
+import logging
+import math
+import threading
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from glance_geo.core import errors
+from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.concurrency import (
+    ConcurrencyControl,
+    Connections,
+)
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import (
+    ChunkRequest,
+    PositionedNames,
+    SwarmInfo,
+)
+from glance_geo.core.transfer.schedule import Schedule
+from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.transfer.delta import DeltaBaseSelector
+from glance_geo.replication.transfer.manifest_index import (
+    ChunkPosition,
+    ManifestIndex,
+)
+from glance_geo.replication.transfer.sources import (
+    FAILURES,
+    fetch_verified,
+    unavailable_error,
+)
+
+LOG = logging.getLogger(__name__)
+
+# Candidates are added to the schedule in groups of this size. The next group
+# is added if the current providers lack some chunks.
+_CANDIDATE_GROUP_SIZE = 4
+_REFRESH_SECONDS = 5.0
+_MAX_RECENTLY_STORED = 4096
+# Readers do not sign off, so their positions are cleared at this limit. That
+# only costs each remaining reader another scan.
+_MAX_READERS = 256
+# Limit on swarm members that are not known candidates. Beyond it, referrals
+# are switched off, and providers send all chunks themselves.
+_MAX_UNKNOWN_NODES = 256
+
+ChunkPositions = Mapping[bytes, ChunkPosition]
+"""Maps chunk names to their positions in the manifest."""
+
+
+class DownloadKey(NamedTuple):
+    """Identifies a download by image ID, manifest hash and destination.
+
+    :ivar project: the project under which the chunks are stored; None if they
+        are only kept in memory
+    """
+
+    image: str
+    manifest: bytes
+    project: str | None
+
+
+class Waiter:
+    """Tracks the chunks for which one caller is waiting.
+
+    :param positions: the manifest position of each chunk by hash; None for
+        data that is requested separately, such as the manifest itself
+    :ivar remaining: the chunks that are not stored yet
+    :ivar elsewhere: remaining chunks that another image's download is
+        fetching
+    :ivar data: the content by hash of the chunks that arrived in memory
+    :ivar error: the reason why the download failed, or None
+    :ivar done: set when all chunks are stored, or the download has failed
+    """
+
+    def __init__(
+        self,
+        positions: Mapping[bytes, ChunkPosition | None],
+        priority: Priority = Priority.READ,
+    ):
+        self.priority = priority
+        self.remaining = dict(positions)
+        self.elsewhere: set[bytes] = set()
+        self.data: dict[bytes, bytes] = {}
+        self.error: Exception | None = None
+        self.done = threading.Event()
+        self.mark_stored(())
+
+    @property
+    def is_reader(self) -> bool:
+        """True if a client is waiting for the chunks, so they precede
+        background work.
+        """
+        return self.priority <= Priority.READ
+
+    def mark_stored(self, names: Iterable[bytes]) -> None:
+        """Stop waiting for the named chunks, and set ``done`` if none
+        remain.
+        """
+        for name in names:
+            self.remaining.pop(name, None)
+        if not self.remaining:
+            self.done.set()
+
+    def fail(self, error: Exception) -> None:
+        """Record that the chunks cannot be downloaded, and wake the waiting
+        caller.
+        """
+        self.error = error
+        self.done.set()
+
+
+class Download:
+    """Coordinates the download of one image for all callers that need its
+    chunks.
+
+    The class converts between chunk names, which callers use, and positions,
+    which the schedule uses. Only ``build_request`` may be called without the
+    dispatcher's lock.
+
+    :param tables: the image's manifest in the local store; None for a download
+        into memory, which requests chunks by name and takes no part in a swarm
+    :param bases: similar local images for delta compression, or None
+    :ivar manifest_requests: an event for each running request for the
+        manifest, which is set when the request ends. The key is True for
+        readers and False for background work, for which readers never wait.
+    :ivar used_at: the last time that chunks were requested
+    :ivar refreshed_at: the last time that the sources were looked up
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        key: DownloadKey,
+        schedule: Schedule,
+        tables: ManifestIndex | None,
+        bases: DeltaBaseSelector | None,
+    ):
+        self._clock = clock
+        self.key = key
+        self.schedule = schedule
+        self._tables = tables
+        self._bases = bases
+        self.manifest_requests: dict[bool, threading.Event] = {}
+        self.used_at = clock.monotonic()
+        self.refreshed_at = -math.inf
+        self._candidates: dict[str, Candidate] = {}
+        self._registered: set[str] = set()
+        self._unknown_nodes: set[str] = set()
+        # (provider, part) -> node that it referred to -> mask of the chunks
+        self._referred: dict[tuple[str, int], dict[str, int]] = {}
+        self._seen: dict[str, int] = {}
+        # Positions of the needed chunks. One position suffices for a repeated
+        # chunk.
+        self._positions: dict[bytes, ChunkPosition] = {}
+        # For a download into memory: the source of substitute positions, and
+        # the chunk names of the requests that are not built yet.
+        self._numbers = itertools.count()
+        self._names: dict[ChunkRequest, list[bytes]] = {}
+        # Chunks that are received but not yet durable, and those stored
+        # recently.
+        self._storing: set[bytes] = set()
+        self._stored: set[bytes] = set()
+        self._waiters: dict[Waiter, None] = {}
+        # For each reader, the byte offset at which the next read-ahead scan is
+        # due.
+        self._next_scan_at: dict[str, float] = {}
+        self._causes: dict[str, Exception | None] = {}
+        self._failure: Exception | None = None
+
+    @property
+    def tables(self) -> ManifestIndex:
+        """The image's manifest. A download into memory has none."""
+        assert self._tables is not None
+        return self._tables
+
+    # -- providers --------------------------------------------------------
+    @property
+    def candidates(self) -> list[Candidate]:
+        """The possible sources of the image that were found so far."""
+        return list(self._candidates.values())
+
+    def claim_refresh(self) -> bool:
+        """Return True if the caller must look up the sources of the image.
+
+        One caller does so every 5 seconds. Until the first lookup has ended,
+        every caller does, because it would otherwise see no source.
+        """
+        now = self._clock.monotonic()
+        if now - self.refreshed_at <= _REFRESH_SECONDS:
+            return False
+        if self._candidates:
+            self.refreshed_at = now
+        return True
+
+    def add_candidates(self, candidates: Iterable[Candidate]) -> bool:
+        """Record the result of a lookup; return True if it has a new source.
+
+        Earlier candidates are kept: a request will show if they lack the
+        image.
+        """
+        self.refreshed_at = self._clock.monotonic()
+        previous_count = len(self._candidates)
+        for candidate in candidates:
+            if self._tables is None and candidate.rank is SourceRank.PARTIAL:
+                # Only a request by position learns which chunks it has.
+                candidate = candidate._replace(rank=None)
+            self._candidates[candidate.node] = candidate
+        return len(self._candidates) > previous_count
+
+    def _register_candidates(self) -> bool:
+        """Add the next group of candidates to the schedule; False if none is
+        left.
+        """
+        unused = [
+            candidate
+            for candidate in self._candidates.values()
+            if candidate.node not in self._registered
+        ]
+        # Candidates with no reported replica are the last resort.
+        likely = [
+            candidate for candidate in unused if candidate.rank is not None
+        ]
+        for candidate in (likely or unused)[:_CANDIDATE_GROUP_SIZE]:
+            self._registered.add(candidate.node)
+            self.schedule.providers.register(
+                candidate.node, candidate.rank or SourceRank.COMPLETE
+            )
+        return bool(unused)
+
+    def record_swarm_size(self, others: int) -> None:
+        """Tell the scheduler whether other nodes are downloading this image.
+
+        :param others: number of such nodes, according to the provider that
+            sent the manifest
+        """
+        self.schedule.providers.is_alone = not others
+
+    def apply_swarm_info(
+        self, request: ChunkRequest, swarm_info: SwarmInfo
+    ) -> None:
+        """Apply a provider's report of which other nodes have which chunks.
+
+        Known nodes in the report become providers of those chunks.
+
+        :param request: the request whose response carried the report
+        """
+        self._seen[request.provider] = swarm_info.seen
+        now = self._clock.monotonic()
+        for other, part, mask in swarm_info.sent:
+            if not self.tables.may_have(part):
+                # Keeps memory use bounded by the size of the manifest.
+                continue
+            if other == request.provider:
+                # The provider received these chunks while it was responding.
+                bitmaps.remove(request.skipped, part, mask)
+                self.schedule.providers.record_announced(other, part, mask)
+                continue
+            if other in self._candidates:
+                self.schedule.providers.register(other, SourceRank.PARTIAL)
+                self.schedule.providers.record_incoming(other, part, mask, now)
+            elif len(self._unknown_nodes) <= _MAX_UNKNOWN_NODES:
+                self._unknown_nodes.add(other)
+            else:
+                continue
+            # The provider has the chunks that it referred elsewhere, and sends
+            # them if a later request excludes that node.
+            if mask := mask & request.skipped.get(part, 0):
+                referrals = self._referred.setdefault(
+                    (request.provider, part), {}
+                )
+                bitmaps.add(referrals, other, mask)
+                if other not in request.excluded_nodes:
+                    bitmaps.remove(request.skipped, part, mask)
+
+    # -- waiters ----------------------------------------------------------
+    def assign_positions(self, names: Iterable[bytes]) -> ChunkPositions:
+        """Number the chunks of a download into memory, for its schedule."""
+        positions = {}
+        for name in names:
+            part, bit = divmod(next(self._numbers), bitmaps.PART_SIZE)
+            positions[name] = part, 1 << bit
+        return positions
+
+    def add_waiter(self, waiter: Waiter) -> None:
+        """Register a caller that waits for chunks of this download.
+
+        The waiter is notified when chunks are stored, and if the download
+        fails.
+        """
+        self.used_at = self._clock.monotonic()
+        self._waiters[waiter] = None
+        if self._failure is not None:
+            waiter.fail(self._failure)
+
+    def request_chunks(
+        self, waiter: Waiter, positions: ChunkPositions
+    ) -> None:
+        """Schedule the download of chunks that a caller is waiting for.
+
+        :param waiter: represents the caller and sets the priority; must
+            already be registered with this download
+        :param positions: chunk hash -> position of the chunk in the manifest,
+            in the order in which the chunks are needed
+        """
+        needed = self._enter(positions, self._storing)
+        if waiter.is_reader:
+            self.schedule.demand.set_reader_window(
+                str(id(waiter)), needed, waiter.priority
+            )
+        else:
+            self.schedule.demand.plan(needed, waiter.priority)
+        if not self._registered:
+            self._register_candidates()
+        if self.schedule.unobtainable_chunks(self._clock.monotonic()):
+            # Providers that failed or lacked the chunks may have them by now.
+            self.schedule.providers.reset_failures()
+            self._causes.clear()
+
+    def read_ahead_due(self, reader: str, start: int) -> int:
+        """Return how many chunks to download ahead of a reading client.
+
+        :param reader: identifies the client's read
+        :param start: the client's current byte offset in the image
+        :returns: the target number of chunks; 0 if enough are already
+            scheduled, or if the client has not advanced far enough since the
+            last read-ahead
+        """
+        if start < self._next_scan_at.get(reader, 0):
+            return 0
+        ahead = self.schedule.read_ahead_size()
+        pending = self.schedule.demand.count(reader)
+        return 0 if 2 * pending > ahead else ahead
+
+    def set_read_ahead(
+        self,
+        reader: str,
+        positions: ChunkPositions,
+        priority: Priority = Priority.READ,
+        until: float = 0,
+    ) -> None:
+        """Replace the chunks that are scheduled for download ahead of a
+        reader.
+
+        :param reader: identifies the client's read
+        :param positions: the manifest position of each chunk by hash, in order
+        :param until: byte offset that the reader must reach before its
+            read-ahead is computed again
+        """
+        self.used_at = self._clock.monotonic()
+        if until:
+            if len(self._next_scan_at) >= _MAX_READERS:
+                self._next_scan_at.clear()
+            self._next_scan_at[reader] = until
+        # Skip the chunks that arrived during the scan.
+        self.schedule.demand.set_reader_window(
+            reader,
+            self._enter(positions, self._storing | self._stored),
+            priority,
+        )
+
+    def _enter(
+        self, positions: ChunkPositions, present: Collection[bytes]
+    ) -> ChunkBitmaps:
+        needed: ChunkBitmaps = {}
+        for name, position in positions.items():
+            if name not in present:
+                bitmaps.add(
+                    needed, *self._positions.setdefault(name, position)
+                )
+        return needed
+
+    def is_pending(self, name: bytes) -> bool:
+        """Return True if the named chunk is scheduled, in flight or being
+        stored.
+        """
+        position = self._positions.get(name)
+        return name in self._storing or (
+            position is not None and self.schedule.demand.has(*position)
+        )
+
+    def remove_waiter(self, waiter: Waiter) -> None:
+        """Unregister a caller that has stopped waiting for chunks.
+
+        Its outstanding chunks are cancelled unless another caller needs them.
+        """
+        self._waiters.pop(waiter, None)
+        self.schedule.demand.set_reader_window(str(id(waiter)), {})
+        for name in waiter.remaining:
+            position = self._positions.get(name)
+            if position is None or any(
+                name in other.remaining for other in self._waiters
+            ):
+                continue
+            self.schedule.demand.cancel(*position)
+            if not self.is_pending(name):
+                del self._positions[name]
+
+    def mark_received(self, name: bytes) -> None:
+        """Record that a chunk was received and is about to be written to the
+        store.
+        """
+        self._storing.add(name)
+
+    def mark_stored(self, names: Collection[bytes]) -> ChunkBitmaps:
+        """Record that chunks are on disk, and notify the callers awaiting
+        them.
+
+        :param names: hashes of the chunks, which another image's download may
+            have fetched
+        :returns: the manifest positions, as bit masks, of those chunks that
+            this download needed
+        """
+        self._storing.difference_update(names)
+        if len(self._stored) > _MAX_RECENTLY_STORED:
+            self._stored.clear()
+        self._stored.update(names)
+        positions: ChunkBitmaps = {}
+        for name in names:
+            if name in self._positions:
+                bitmaps.add(positions, *self._positions.pop(name))
+        self._discard(positions)
+        for waiter in self._waiters:
+            waiter.mark_stored(names)
+        return positions
+
+    def deliver(self, name: bytes, data: bytes) -> None:
+        """Hand a chunk of a download into memory to the callers awaiting
+        it.
+        """
+        for waiter in self._waiters:
+            if name in waiter.remaining:
+                waiter.data[name] = data
+        self.mark_stored([name])
+
+    def fail(self, error: Exception) -> None:
+        """Abort this image download, for example because the disk is full.
+
+        All callers that are waiting for chunks receive ``error``. Later
+        callers have to create a new download.
+        """
+        self._failure = error
+        for waiter in self._waiters:
+            waiter.fail(error)
+        self._discard(self.schedule.demand.all())
+
+    def _discard(self, positions: ChunkBitmaps) -> None:
+        for position in positions.items():
+            self.schedule.demand.discard(*position)
+
+    @property
+    def is_idle(self) -> bool:
+        """True if no caller awaits chunks, and no read-ahead is running.
+
+        Read-ahead can remain scheduled without a request, if its reader left
+        while the only provider was throttled or in backoff.
+        """
+        return not self._waiters and not (
+            self.schedule.demand and self.schedule.count_requests()
+        )
+
+    # -- requests ---------------------------------------------------------
+    def next_request(
+        self, node: str, concurrency: ConcurrencyControl, now: float
+    ) -> tuple[Candidate, ChunkRequest] | None:
+        """Return the provider on ``node`` and the next chunk request to send
+        to it.
+
+        :param concurrency: determines the size of the request
+        :returns: None if there is nothing to request from that node now
+        """
+        candidate = self._candidates.get(node)
+        if candidate is None:
+            return None
+        limit = concurrency.request_size(self.schedule.providers.is_sole(node))
+        request = self.schedule.next_request(node, limit, now)
+        if request is None:
+            return None
+        # Exclude the nodes of earlier referrals: they did not deliver the
+        # chunks.
+        for part, mask in request.positions.items():
+            referrals = self._referred.get((node, part), {})
+            request.excluded_nodes |= {
+                other for other in referrals if referrals[other] & mask
+            }
+        if self._tables is None:
+            # Look the names up now: a delivered chunk loses its position.
+            names = {
+                position: name for name, position in self._positions.items()
+            }
+            self._names[request] = [
+                names[position]
+                for position in bitmaps.iter_positions(request.positions)
+            ]
+        return candidate, request
+
+    def build_request(
+        self, request: ChunkRequest, on_swarm_info: Callable[[SwarmInfo], None]
+    ) -> PositionedNames:
+        """Build the chunk hashes and options to send to a provider.
+
+        This may read the image's manifest from the chunk store.
+
+        :param request: a scheduled request, which identifies chunks by their
+            position in the manifest
+        :param on_swarm_info: called with the provider's report about other
+            nodes that are fetching the image
+        """
+        if self._tables is None:
+            return PositionedNames(
+                self._names.pop(request),
+                positions={},
+                limit=request.limit,
+                excluded_nodes=(),
+                once=False,
+                seen=None,
+                on_swarm_info=on_swarm_info,
+                on_throttled=request.mark_throttled,
+            )
+        seen: int | None = None
+        if len(self._unknown_nodes) <= _MAX_UNKNOWN_NODES:
+            seen = self._seen.get(request.provider, 0)
+        rank = self.schedule.providers[request.provider].rank
+        request.excluded_nodes |= self._unknown_nodes
+        # Segments get no delta bases: they are needed to find similar images.
+        is_of_segments = not any(map(bitmaps.table_of, request.positions))
+        return PositionedNames(
+            self.tables.names(request.positions),
+            request.positions,
+            request.limit,
+            request.excluded_nodes,
+            rank is SourceRank.COMPLETE and seen is not None,
+            seen,
+            on_swarm_info,
+            functools.partial(self._bases.for_node, request.provider)
+            if self._bases and not is_of_segments
+            else tuple,
+            request.mark_throttled,
+        )
+
+    def disable_deltas(self, request: ChunkRequest) -> None:
+        """Turn off delta compression because a local reference image is gone.
+
+        :param request: the affected request. The chunks that it did not
+            deliver are not treated as missing at its provider.
+        """
+        if self._bases:
+            self._bases.disable()
+        request.skipped.clear()
+
+    def finish_request(
+        self, request: ChunkRequest, now: float, cause: Exception | None
+    ) -> None:
+        """Record the end of a chunk request, and handle undelivered chunks.
+
+        Further sources are tried for such chunks. If none remains, the callers
+        that wait for them receive an error.
+
+        :param cause: the error that interrupted the request, or None
+        """
+        self.schedule.finish_request(request, now, cause is not None)
+        if cause is None and not request.skipped:
+            return
+        self._causes[request.provider] = cause
+        unobtainable = self.schedule.unobtainable_chunks(now)
+        while unobtainable and self._register_candidates():
+            unobtainable = self.schedule.unobtainable_chunks(now)
+        if unobtainable:
+            self._fail_waiters(unobtainable)
+
+    def _fail_waiters(self, unobtainable: ChunkBitmaps) -> None:
+        """Fail the waiters that need chunks that no provider delivers."""
+        self._next_scan_at.clear()
+        for waiter in list(self._waiters):
+            positions = map(self._positions.get, waiter.remaining)
+            count = sum(
+                position is not None
+                and unobtainable.get(position[0], 0) & position[1] != 0
+                for position in positions
+            )
+            if count:
+                del self._waiters[waiter]
+                waiter.fail(self._unavailable(count))
+        self._discard(unobtainable)
+
+    def _unavailable(self, count: int) -> errors.ImageDataUnavailable:
+        attempts = [
+            (candidate.provider.label, self._causes[candidate.node])
+            for candidate in self._candidates.values()
+            if candidate.node in self._causes
+        ]
+        return unavailable_error(self.key.image, count, attempts)
+
+
+class _Assignment(NamedTuple):
+    """A scheduled request, and the provider to which it is sent."""
+
+    download: Download
+    candidate: Candidate
+    request: ChunkRequest
+
+
+class Dispatcher:
+    """Starts and runs the chunk requests of all downloads.
+
+    Callers must hold ``lock`` to use this object or any ``Download``.
+
+    :param on_chunk: called without the lock for each received and verified
+        chunk, with (download, provider label, name, data)
+    :ivar downloads: by (image ID, manifest hash, True if into memory)
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        on_chunk: Callable[[Download, str, bytes, bytes], object],
+    ):
+        self._clock = runtime.clock
+        self._scheduler = runtime.scheduler
+        self._on_chunk = on_chunk
+        self.lock = threading.Lock()
+        self.downloads: dict[tuple[str, bytes, bool], Download] = {}
+        self._connections = Connections()
+
+    def schedule_waiter(self, download: Download, waiter: Waiter) -> None:
+        """Start downloading the chunks for which a caller is still waiting.
+
+        For a background caller, chunks that another image's download is
+        already fetching into the store are not requested again. Idempotent.
+
+        :param download: the download of the image that contains the chunks
+        :param waiter: the caller's priority and remaining chunks
+        """
+        positions = {
+            name: position
+            for name, position in waiter.remaining.items()
+            if position
+        }
+        project = download.key.project
+        if not waiter.is_reader and project is not None:
+            others = [
+                other
+                for other in self.downloads.values()
+                if other is not download and other.key.project == project
+            ]
+            waiter.elsewhere = {
+                name
+                for name in positions
+                if any(other.is_pending(name) for other in others)
+            }
+            for name in waiter.elsewhere:
+                del positions[name]
+        download.request_chunks(waiter, positions)
+        self.dispatch()
+
+    def dispatch(self) -> None:
+        """Start as many chunk requests as the connection limits allow."""
+        for assignment in self._assign():
+            self._spawn(assignment)
+
+    def discard_idle(self, seconds: float) -> None:
+        """Discard the downloads that have been idle for at least
+        ``seconds``.
+        """
+        now = self._clock.monotonic()
+        for key, download in list(self.downloads.items()):
+            if download.is_idle and now - download.used_at >= seconds:
+                del self.downloads[key]
+        self._connections.discard_unused(now)
+
+    def _assign(self) -> list[_Assignment]:
+        """Schedule all requests that may start now, those of readers first.
+
+        One reader's read-ahead can saturate a link, so among the downloads
+        with readers, the one with the fewest open requests is first.
+        """
+
+        def turn(download: Download) -> tuple[bool, int]:
+            schedule = download.schedule
+            is_read = schedule.demand.has_readers
+            return not is_read, schedule.count_requests() if is_read else 0
+
+        assignments = []
+        for download in sorted(self.downloads.values(), key=turn):
+            for node in download.schedule.providers.names:
+                while assignment := self._assign_next(download, node):
+                    assignments.append(assignment)
+        return assignments
+
+    def _assign_next(
+        self, download: Download, node: str
+    ) -> _Assignment | None:
+        schedule, control = download.schedule, self._connections.control(node)
+        # The node's limits cover all images. Each schedule has its own lower
+        # limit at the start of a download and in a swarm.
+        allowed = schedule.providers.connections(node, control.connections)
+        if (
+            not self._connections.may_open(node)
+            or schedule.count_requests(node) >= allowed
+        ):
+            return None
+        scheduled = download.next_request(
+            node, control, self._clock.monotonic()
+        )
+        if scheduled is None:
+            return None
+        self._connections.open(node)
+        return _Assignment(download, *scheduled)
+
+    def _spawn(self, assignment: _Assignment) -> None:
+        self._scheduler.spawn(
+            'fetch', functools.partial(self._run_requests, assignment)
+        )
+
+    def _run_requests(self, assignment: _Assignment) -> None:
+        """Run a request, and then one of the requests that replace it.
+
+        A new job for that request would need a second thread while this one
+        is still returning to the pool.
+        """
+        while True:
+            download, candidate, request = assignment
+            cause = self._attempt(assignment)
+            now = self._clock.monotonic()
+            with self.lock:
+                self._connections.close(
+                    candidate.node, request.received, request.started_at, now
+                )
+                download.finish_request(request, now, cause)
+                following = self._assign()
+            if not following:
+                return
+            assignment, *others = following
+            for other in others:
+                self._spawn(other)
+
+    def _attempt(self, assignment: _Assignment) -> Exception | None:
+        """Run one request; return the error for which its provider counts as
+        failed, or None.
+        """
+        download, candidate, request = assignment
+        try:
+            self._send_request(download, candidate, request)
+        except errors.PeerBusy as error:
+            # Use fewer connections, and fail only if there was only one.
+            with self.lock:
+                count = self._connections.count(candidate.node)
+                self._connections.control(candidate.node).record_rejection(
+                    count
+                )
+            return error if count == 1 else None
+        except errors.DeltaBaseMissing:
+            with self.lock:
+                download.disable_deltas(request)
+        except FAILURES as error:
+            return error
+        except Exception as error:
+            LOG.exception(
+                'Unexpected error in a chunk request to %s',
+                candidate.provider.label,
+            )
+            return error
+        return None
+
+    def _send_request(
+        self, download: Download, candidate: Candidate, request: ChunkRequest
+    ) -> None:
+        """Send one request, and pass the received chunks on.
+
+        :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed
+        """
+        key, (node, provider, _) = download.key, candidate
+
+        def on_swarm_info(swarm_info: SwarmInfo) -> None:
+            with self.lock:
+                download.apply_swarm_info(request, swarm_info)
+
+        names = download.build_request(request, on_swarm_info)
+        for (name, data), position in zip(
+            fetch_verified(
+                provider, key.image, key.manifest, names, request.priority
+            ),
+            bitmaps.iter_positions(request.positions),
+            strict=False,
+        ):
+            now = self._clock.monotonic()
+            with self.lock:
+                if not data:
+                    download.schedule.record_skipped(request, *position, now)
+                    continue
+                self._connections.control(node).record_bytes(
+                    len(data), self._connections.count(node), now
+                )
+                should_abort = download.schedule.record_received(
+                    request, *position, now
+                )
+                download.mark_received(name)
+            self._on_chunk(download, provider.label, name, data)
+            if should_abort:
+                return

@@ -1,0 +1,792 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Enforce the bandwidth limits and pauses of transfers with other sites.
+
+This module adds locking, blocking waits, time-of-day schedules and counters to
+the token buckets in ``core.transfer.token_bucket``.
+"""
+
+import contextlib
+import dataclasses
+import datetime
+import itertools
+import math
+import threading
+from collections import Counter
+from collections.abc import (
+    Callable,
+    Generator,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple
+
+from glance_geo.core import errors
+from glance_geo.core.images.chunker import AVERAGE
+from glance_geo.core.interfaces.records import LocalState
+from glance_geo.core.interfaces.sources import ChunkProvider
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.rates import RateSchedule
+from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
+from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
+from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.transfer.sources import as_first_request_provider
+from glance_geo.replication.transfer.stats import TransferTracker
+
+STATE_KEY = 'paused'
+"""The key of the pauses in the local state. The value maps ``site`` or
+``image`` to a name, and the name to ``since`` (microseconds since 1970) and
+``names`` (for an image, the IDs by which chunk requests refer to it)."""
+ALL = ''
+"""The site name that stands for all sites."""
+NODE = ''
+"""The site name that stands for the limit on all sites together."""
+# Limits apply to the link, where headers take about 5% of each packet.
+_PAYLOAD = 0.95
+# A link counts as saturated for this long after a transfer had to wait for it.
+_SATURATED_SECONDS = 5.0
+FAILURES: dict[type[errors.GeoError], str] = {
+    errors.Unreachable: 'unreachable',
+    errors.PeerRefused: 'refused',
+    errors.PeerMisbehaved: 'invalid',
+}
+# How often to check whether another time window of a limit applies.
+_REFRESH_SECONDS = 5.0
+# Maximum wait for bandwidth when the caller can switch to another provider or
+# to other chunks.
+_ACQUIRE_TIMEOUT_SECONDS = 2.0
+
+
+class Pauses:
+    """This node's view of the sites and images with paused transfers.
+
+    Pauses are stored in the site's local state in the metadata backend. They
+    therefore survive a restart of the agent, and apply to all nodes of the
+    site. Thread-safe.
+    """
+
+    def __init__(self, clock: Clock, local_state: LocalState):
+        self._clock = clock
+        self._local_state = local_state
+        self._lock = threading.Lock()
+        self._sites: frozenset[str] = frozenset()
+        self._images: frozenset[str] = frozenset()
+        self._pauses: dict[str, dict[str, dict[str, Any]]] = {}
+
+    def reload(self) -> bool:
+        """Reload the pauses; return True if a site or image is no longer
+        paused.
+
+        :raises BackendUnavailable: the metadata backend cannot be read; the
+            previously loaded pauses remain in effect
+        """
+        with self._lock:
+            before = self._sites | self._images
+            self._load(self._local_state.get(STATE_KEY))
+            return bool(before - self._sites - self._images)
+
+    def _load(self, pauses: dict[str, Any]) -> None:
+        self._pauses = pauses
+        self._sites = frozenset(pauses.get('site', {}))
+        self._images = frozenset(
+            name
+            for entry in pauses.get('image', {}).values()
+            for name in entry['names']
+        )
+
+    def check(self, site: str, image: str) -> None:
+        """Check that chunks of ``image`` may be transferred to or from
+        ``site``.
+
+        :raises TransferPaused: an operator has paused the site or the image
+        """
+        if not (self._sites or self._images):
+            return
+        if self._sites & {site, ALL}:
+            raise errors.TransferPaused(
+                f'transfers with site {site} are paused: run "glance-geo '
+                'transfer resume" at the site that paused them'
+            )
+        if image in self._images:
+            raise errors.TransferPaused(
+                f'transfers of image {image} are paused: run "glance-geo '
+                'transfer resume" at the site that paused them'
+            )
+
+    def pause(self, kind: str, name: str, names: Sequence[str] = ()) -> None:
+        """Pause the transfers of a site or image, including running ones.
+        Idempotent.
+
+        :param kind: ``site`` or ``image``
+        :param name: identifies the site or image; an empty site name means all
+            sites
+        :param names: for an image, the IDs by which chunk requests refer to it
+        """
+        entry = {'since': self._clock.time_us(), 'names': list(names)}
+        self._change(
+            lambda pauses: {
+                **pauses,
+                kind: {name: entry, **pauses.get(kind, {})},
+            }
+        )
+
+    def resume(self, kind: str, name: str) -> None:
+        """Remove the pause of one site or image. Idempotent.
+
+        :param kind: ``site`` or ``image``
+        """
+        self._change(
+            lambda pauses: {
+                **pauses,
+                kind: {
+                    other_name: entry
+                    for other_name, entry in pauses.get(kind, {}).items()
+                    if other_name != name
+                },
+            }
+        )
+
+    def resume_all(self) -> None:
+        """Remove the pauses of all sites and images."""
+        self._change(lambda pauses: {})
+
+    def _change(self, change: Any) -> None:
+        with self._lock:
+            self._load(self._local_state.change(STATE_KEY, change))
+
+    def state(self) -> list[dict[str, Any]]:
+        """List the pauses, each with ``kind``, ``name`` and ``since``.
+
+        ``kind`` is ``site`` or ``image``, and ``since`` is in microseconds
+        since 1970.
+        """
+        return [
+            {'kind': kind, 'name': name, 'since': entry['since']}
+            for kind, entries in sorted(self._pauses.items())
+            for name, entry in sorted(entries.items())
+        ]
+
+
+class RateLimiter:
+    """Limits and counts a node's inter-site traffic in one direction.
+    Thread-safe.
+
+    :param rates: the limit for each site name; the key ``NODE`` limits the
+        total
+    :ivar pauses: the sites and images whose transfers are paused
+    :ivar on_throttled: called when the download of a required replica starts
+        to wait for the bandwidth limit of a site
+    """
+
+    def __init__(
+        self, clock: Clock, pauses: Pauses, rates: Mapping[str, RateSchedule]
+    ):
+        self.pauses = pauses
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._buckets = TokenBuckets()
+        self._rates = rates
+        self._current_limits: dict[str, float] = {}
+        self._next_refresh_at = float('-inf')
+        self._stopped = threading.Event()
+        self.on_throttled: Callable[[], object] = lambda: None
+        # For each site, the last time that a transfer waited for its limit.
+        self._saturated_at: dict[str, float] = {}
+        # For each site, the image whose replica download waits for its limit,
+        # and the last time that it waited.
+        self._throttled_replicas: dict[str, tuple[str, float]] = {}
+        self._transferred: Counter[tuple[str, Priority]] = Counter()
+        self._waited = dict.fromkeys(Priority, 0.0)
+        self._failures: Counter[tuple[str, str]] = Counter()
+
+    def set_limits(self, rates: Mapping[str, RateSchedule]) -> None:
+        """Replace the bandwidth limits, with immediate effect.
+
+        :param rates: the limit for each site name; the key ``NODE`` limits the
+            total
+        """
+        with self._lock:
+            self._rates = rates
+            self._next_refresh_at = float('-inf')
+            self._refresh_limits(self._clock.monotonic())
+
+    def _refresh_limits(self, now: float) -> None:
+        if now < self._next_refresh_at:
+            return
+        self._next_refresh_at = now + _REFRESH_SECONDS
+        local_time = datetime.datetime.fromtimestamp(self._clock.time())
+        minute = local_time.hour * 60 + local_time.minute
+        limits = {
+            name: rate
+            for name, schedule in self._rates.items()
+            if (rate := schedule.at(minute)) is not None
+        }
+        if limits != self._current_limits:
+            self._current_limits = limits
+            self._buckets.set(
+                {name: rate * _PAYLOAD for name, rate in limits.items()}, now
+            )
+
+    def create_ticket(
+        self, site: str, priority: Priority, image: str = ''
+    ) -> Ticket:
+        """Create the ticket with which a transfer to or from a site requests
+        bandwidth.
+
+        Pass the ticket to ``release`` when the transfer ends.
+        """
+        return Ticket(priority, (NODE, site), image)
+
+    def try_acquire(self, ticket: Ticket, nbytes: int) -> tuple[int, float]:
+        """Request bandwidth for a transfer without blocking.
+
+        :param ticket: identifies the transfer, its peer site and its priority
+        :returns: (bytes granted, 0), or (0, seconds until the caller should
+            retry)
+        """
+        with self._lock:
+            now = self._clock.monotonic()
+            self._refresh_limits(now)
+            granted = self._buckets.try_acquire(ticket, nbytes, now)
+            if granted:
+                return granted, 0.0
+            seconds, rate = self._buckets.retry_delay(ticket)
+            self._saturated_at[rate] = now
+            is_newly_throttled = (
+                rate != NODE
+                and ticket.priority is Priority.PLACEMENT
+                and self._record_throttled(rate, ticket.image, now)
+            )
+        if is_newly_throttled:
+            self.on_throttled()
+        return 0, seconds
+
+    def _record_throttled(self, site: str, image: str, now: float) -> bool:
+        """Record that a replica download waits for a site; return True if it
+        is the first.
+        """
+        current = self._saturating_image(site, now)
+        if current in (None, image):
+            self._throttled_replicas[site] = image, now
+        return current is None
+
+    def _saturating_image(self, site: str, now: float) -> str | None:
+        image, last = self._throttled_replicas.get(site, ('', float('-inf')))
+        return image if now - last < _SATURATED_SECONDS else None
+
+    def is_saturated(self, site: str) -> bool:
+        """Return True if a transfer waited for the site's bandwidth limit in
+        the last 5 s.
+        """
+        with self._lock:
+            last = self._saturated_at.get(site, float('-inf'))
+            return self._clock.monotonic() - last < _SATURATED_SECONDS
+
+    def saturating_image(self, site: str) -> str | None:
+        """Return the image whose replica download uses up the site's bandwidth
+        limit.
+
+        :returns: the image ID, or None if there is no such download
+        """
+        with self._lock:
+            return self._saturating_image(site, self._clock.monotonic())
+
+    def end_replica_download(self, image: str) -> None:
+        """Record that an image's replica download has ended.
+
+        Downloads that were deferred because it saturated a link can then
+        start.
+        """
+        with self._lock:
+            self._throttled_replicas = {
+                site: entry
+                for site, entry in self._throttled_replicas.items()
+                if entry[0] != image
+            }
+
+    def is_throttled(self, image: str) -> bool:
+        """Return True if the image's replica download is waiting for a
+        bandwidth limit.
+        """
+        with self._lock:
+            now = self._clock.monotonic()
+            return any(
+                self._saturating_image(s, now) == image
+                for s in self._throttled_replicas
+            )
+
+    def acquire(
+        self,
+        ticket: Ticket,
+        nbytes: int,
+        check_cancelled: Callable[[], None],
+        timeout: float = float('inf'),
+    ) -> int:
+        """Block until the rate limiter grants bandwidth.
+
+        :param check_cancelled: called before each attempt; raises to abort the
+            wait
+        :param timeout: maximum wait in seconds
+        :returns: bytes granted, at most ``nbytes``; 0 after a timeout
+        :raises Unreachable: the agent is shutting down
+        """
+        deadline = self._clock.monotonic() + timeout
+        while True:
+            check_cancelled()
+            granted, seconds = self.try_acquire(ticket, nbytes)
+            if granted or self._clock.monotonic() >= deadline:
+                return granted
+            self.record_wait(ticket, seconds)
+            if self._clock.wait(self._stopped, seconds):
+                raise errors.Unreachable(
+                    'the transfer was aborted because this agent is '
+                    'shutting down'
+                )
+
+    def record_wait(self, ticket: Ticket, seconds: float) -> None:
+        """Add to the statistics the seconds that a transfer waits for
+        bandwidth.
+        """
+        with self._lock:
+            self._waited[ticket.priority] += seconds
+
+    def record_bytes(self, ticket: Ticket, size: int, granted: int) -> None:
+        """Account for the bytes that a transfer actually sent or received.
+
+        The bytes are added to the statistics. Bandwidth is granted in advance,
+        so any excess is charged to the bandwidth limits, and any unused amount
+        is refunded.
+
+        :param ticket: identifies the transfer, its peer site and its priority
+        :param size: bytes actually transferred
+        :param granted: bytes that the limiter had granted for them
+        """
+        with self._lock:
+            self._transferred[ticket.rates[-1], ticket.priority] += size
+            self._buckets.adjust(ticket, size - granted)
+
+    def record_failure(self, site: str, error: errors.GeoError) -> None:
+        """Count a failed request to a site, by the type of error.
+
+        Paused transfers and local errors are not counted.
+        """
+        reason = next(
+            (
+                text
+                for kind, text in FAILURES.items()
+                if isinstance(error, kind)
+            ),
+            None,
+        )
+        if reason is not None and not isinstance(error, errors.TransferPaused):
+            with self._lock:
+                self._failures[site, reason] += 1
+
+    def release(self, ticket: Ticket) -> None:
+        """Remove a finished transfer from the rate limiter.
+
+        Bandwidth that was reserved for the transfer, but not yet taken by it,
+        becomes available to other transfers.
+
+        :param ticket: the handle with which the transfer requested bandwidth
+        """
+        with self._lock:
+            self._buckets.release(ticket)
+
+    def stop(self) -> None:
+        """Abort all current and future waits for bandwidth, at shutdown."""
+        self._stopped.set()
+
+    def state(self) -> dict[str, Any]:
+        """Return the current limits and the traffic counters for the status
+        report.
+
+        The limits are in bytes per second. The counters cover bytes and
+        failures by site, and waiting transfers and waiting time by priority.
+        """
+        with self._lock:
+            self._refresh_limits(self._clock.monotonic())
+            waiting = Counter(
+                ticket.priority.label for ticket in self._buckets.waiting
+            )
+            return {
+                'rate_limits': dict(self._current_limits),
+                'bytes': _by_site(
+                    {
+                        (site, priority.label): size
+                        for (site, priority), size in self._transferred.items()
+                    }
+                ),
+                'failures': _by_site(self._failures),
+                'waiting': dict(waiting),
+                'waited_seconds': {
+                    priority.label: round(seconds, 1)
+                    for priority, seconds in self._waited.items()
+                    if seconds
+                },
+            }
+
+
+def _by_site(
+    counts: Mapping[tuple[str, str], int],
+) -> dict[str, dict[str, int]]:
+    by_site: dict[str, dict[str, int]] = {}
+    for (site, label), count in sorted(counts.items()):
+        by_site.setdefault(site, {})[label] = count
+    return by_site
+
+
+class _Exchange(NamedTuple):
+    """One call to a ``MeteredProvider``.
+
+    :ivar ticket: None if no bandwidth limit applies
+    """
+
+    image: str
+    manifest: bytes
+    priority: Priority
+    ticket: Ticket | None
+
+
+class MeteredProvider:
+    """Wraps a chunk provider to count its traffic, and to enforce bandwidth
+    limits and pauses.
+
+    Each request asks only for as many chunks as the rate limiter has granted.
+    A transfer that waits for bandwidth therefore holds no connection, and no
+    thread on the other node. If a response is larger than the grant, it is
+    read more slowly, and TCP flow control throttles the sender.
+
+    :param site: the provider's site, which selects the bandwidth limit; None
+        if the provider is exempt from limits and pauses
+    """
+
+    def __init__(
+        self,
+        provider: ChunkProvider,
+        site: str | None,
+        limiter: RateLimiter,
+        tracker: TransferTracker,
+    ):
+        self._provider = provider
+        self._site = site
+        self._limiter = limiter
+        self._tracker = tracker
+
+    @property
+    def label(self) -> str:
+        return self._provider.label
+
+    @contextlib.contextmanager
+    def chunks(
+        self,
+        image: str,
+        manifest: bytes,
+        names: Sequence[bytes],
+        priority: Priority = Priority.READ,
+    ) -> Iterator[Iterator[bytes]]:
+        """Download chunks from the provider within the bandwidth limits.
+
+        :param names: hashes of the chunks
+        :returns: a context manager that yields the chunks' contents in the
+            order of ``names``, with b'' for a chunk that was not sent
+        :raises TransferPaused: an operator has paused this image or site
+        """
+        with self._open(image, manifest, priority) as exchange:
+            frames = (
+                self._scheduled_frames(exchange, names)
+                if isinstance(names, PositionedNames)
+                else self._all_frames(exchange, names)
+            )
+            with contextlib.closing(frames):
+                yield frames
+
+    @contextlib.contextmanager
+    def first_request(
+        self, request: FirstRequest
+    ) -> Iterator[Iterator[bytes]]:
+        """Start reading an image in one round trip, within bandwidth limits.
+
+        :param request: identifies the image and the byte range to read
+        :returns: a context manager that yields the pieces of the manifest that
+            the read needs first, followed by the first chunks
+        :raises UnknownToPeer: the wrapped provider does not support this
+            request
+        """
+        provider = as_first_request_provider(self._provider)
+        with self._open(
+            request.image, request.manifest, request.priority
+        ) as exchange:
+            granted = self._acquire(exchange, (request.limit + 2) * AVERAGE)
+            with self._receive(
+                exchange, provider.first_request(request), granted
+            ) as frames:
+                yield frames
+
+    @contextlib.contextmanager
+    def _open(
+        self, image: str, manifest: bytes, priority: Priority
+    ) -> Iterator[_Exchange]:
+        """Hold a ticket of the rate limiter, and count a failure of the
+        enclosed block.
+        """
+        if self._site is None:
+            yield _Exchange(image, manifest, priority, None)
+            return
+        ticket = self._limiter.create_ticket(self._site, priority, image)
+        try:
+            yield _Exchange(image, manifest, priority, ticket)
+        except errors.UnknownToPeer:
+            raise  # The request is unsupported; the link has not failed.
+        except errors.GeoError as error:
+            # Includes errors of the caller, which verifies the chunks.
+            self._limiter.record_failure(self._site, error)
+            raise
+        finally:
+            self._limiter.release(ticket)
+
+    def _scheduled_frames(
+        self, exchange: _Exchange, names: PositionedNames
+    ) -> Generator[bytes, None, None]:
+        """Yield only the chunks that the bandwidth limit allows now.
+
+        The scheduler requests the rest again, possibly from another provider.
+        Returning early frees the thread for other requests.
+        """
+        self._check_paused(exchange)
+        # A poll for new chunks names none, and needs almost no bandwidth.
+        granted = nbytes = min(names.limit, len(names)) * AVERAGE
+        if exchange.ticket is not None and nbytes:
+            granted, _ = self._limiter.try_acquire(exchange.ticket, nbytes)
+        if granted < nbytes:
+            names.on_throttled()
+            granted = granted or self._acquire(
+                exchange, nbytes, _ACQUIRE_TIMEOUT_SECONDS
+            )
+            if not granted:
+                return
+        limit = min(names.limit, max(1, granted // AVERAGE))
+        request: Sequence[bytes] = (
+            names[:limit]
+            if names.is_by_name
+            else dataclasses.replace(names, limit=limit)
+        )
+        received = skipped = 0
+        with self._request(exchange, request, granted) as frames:
+            for data in frames:
+                if not data:
+                    skipped += 1
+                    continue
+                yield from itertools.repeat(b'', skipped)
+                received, skipped = received + 1, 0
+                yield data
+            # Do this inside the block: the end of the response refers the
+            # caller to other nodes for some of the skipped chunks.
+            if received < limit:
+                yield from itertools.repeat(b'', skipped)
+
+    def _all_frames(
+        self, exchange: _Exchange, names: Sequence[bytes]
+    ) -> Generator[bytes, None, None]:
+        """Yield all chunks, in as many requests as the limit requires."""
+        while names:
+            granted = self._acquire(exchange, len(names) * AVERAGE)
+            batch = names[: max(1, granted // AVERAGE)]
+            received = 0
+            with self._request(exchange, batch, granted) as frames:
+                for data in frames:
+                    received += 1
+                    yield data
+            if received < len(batch):
+                return
+            names = names[len(batch) :]
+
+    def _request(
+        self, exchange: _Exchange, names: Sequence[bytes], granted: int
+    ) -> AbstractContextManager[Iterator[bytes]]:
+        response = self._provider.chunks(
+            exchange.image, exchange.manifest, names, exchange.priority
+        )
+        return self._receive(exchange, response, granted)
+
+    @contextlib.contextmanager
+    def _receive(
+        self,
+        exchange: _Exchange,
+        response: AbstractContextManager[Iterable[bytes]],
+        granted: int,
+    ) -> Iterator[Iterator[bytes]]:
+        """Open a response, for which ``granted`` bytes are already granted."""
+        source = self.label.removeprefix('site ').removeprefix('node ')
+        with (
+            self._tracker.track_request(
+                exchange.image, exchange.manifest, source, exchange.priority
+            ) as on_received,
+            response as frames,
+            contextlib.closing(
+                self._meter(exchange, frames, granted, on_received)
+            ) as metered,
+        ):
+            yield metered
+
+    def _meter(
+        self,
+        exchange: _Exchange,
+        frames: Iterable[bytes],
+        granted: int,
+        on_received: Callable[[int, int], None],
+    ) -> Generator[bytes, None, None]:
+        """Count and yield the frames, waiting for more bandwidth when they
+        exceed the grant.
+        """
+        size = 0
+        try:
+            for data in frames:
+                # Count the compressed size, if the provider reports it.
+                counted = size
+                size = getattr(frames, 'received', size + len(data))
+                on_received(size - counted, len(data))
+                self._check_paused(exchange)
+                while size > granted:
+                    granted += self._acquire(exchange, size - granted)
+                yield data
+            counted, size = size, getattr(frames, 'received', size)
+            on_received(size - counted, 0)
+        finally:
+            if exchange.ticket is not None:
+                self._limiter.record_bytes(exchange.ticket, size, granted)
+
+    def _check_paused(self, exchange: _Exchange) -> None:
+        if self._site is not None:
+            self._limiter.pauses.check(self._site, exchange.image)
+
+    def _acquire(
+        self, exchange: _Exchange, nbytes: int, timeout: float = math.inf
+    ) -> int:
+        if exchange.ticket is None:
+            return nbytes
+        return self._limiter.acquire(
+            exchange.ticket,
+            nbytes,
+            lambda: self._check_paused(exchange),
+            timeout,
+        )
+
+
+class Traffic:
+    """The bandwidth limits, paused transfers and traffic statistics of one
+    node.
+
+    Incoming and outgoing traffic have separate limiters, because links are
+    full duplex.
+
+    :param site: this node's site; traffic within the site is not limited
+    :param notify_nodes: asks the other nodes of the site to reload the pauses
+    :param total_rate: the limit for all other sites together
+    :param site_rates: the limit for each site, by name
+    :ivar incoming: the rate limiter for received chunks
+    :ivar outgoing: the rate limiter for sent chunks
+    :ivar tracker: download statistics for each image
+    :ivar on_resumed: called when paused transfers are resumed
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        site: str,
+        local_state: LocalState,
+        notify_nodes: Callable[[], object],
+        total_rate: RateSchedule,
+        site_rates: Mapping[str, RateSchedule],
+    ):
+        self._site = site
+        self._notify_nodes = notify_nodes
+        self.pauses = Pauses(clock, local_state)
+        rates = {NODE: total_rate, **site_rates}
+        self.incoming = RateLimiter(clock, self.pauses, rates)
+        self.outgoing = RateLimiter(clock, self.pauses, rates)
+        self.tracker = TransferTracker(clock)
+        self.on_resumed: Callable[[], object] = lambda: None
+
+    def set_limits(
+        self, node: RateSchedule, sites: Mapping[str, RateSchedule]
+    ) -> None:
+        """Replace the bandwidth limits, which apply separately to each
+        direction.
+
+        :param node: the limit for all other sites together
+        :param sites: the limit for each site, by name
+        """
+        for limiter in (self.incoming, self.outgoing):
+            limiter.set_limits({NODE: node, **sites})
+
+    def stop(self) -> None:
+        """Abort the downloads that are waiting for bandwidth, at shutdown."""
+        self.incoming.stop()
+
+    def measured(self, provider: ChunkProvider) -> ChunkProvider:
+        """Wrap a chunk provider so that the bytes received from it are
+        counted.
+        """
+        return MeteredProvider(provider, None, self.incoming, self.tracker)
+
+    def limited(self, provider: ChunkProvider, site: str) -> ChunkProvider:
+        """Wrap a provider at ``site`` to count its traffic and enforce limits
+        and pauses.
+
+        A provider at this node's own site is only counted.
+        """
+        if site == self._site:
+            return self.measured(provider)
+        return MeteredProvider(provider, site, self.incoming, self.tracker)
+
+    def reload_pauses(self) -> None:
+        """Reload the paused transfers, which another node of the site may have
+        changed.
+
+        Calls ``on_resumed`` if a pause was removed.
+        """
+        if self.pauses.reload():
+            self.on_resumed()
+
+    # -- handlers for operator commands -----------------------------------
+    def pause(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Pause the transfers of an image or peer site on all local nodes.
+
+        :param request: ``kind`` is ``site`` or ``image``, and ``name``
+            identifies it (an empty site name means all sites). For an image,
+            ``names`` lists the IDs by which chunk requests refer to it.
+        :returns: the paused transfers, bandwidth limits and traffic counters
+        """
+        self.pauses.pause(request['kind'], request['name'], request['names'])
+        self._notify_nodes()
+        return self.state({})
+
+    def resume(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Resume transfers on all nodes of the site, and return the new
+        traffic state.
+
+        :param request: the ``kind`` and ``name`` of one pause; empty to resume
+            all
+        """
+        if request:
+            self.pauses.resume(request['kind'], request['name'])
+        else:
+            self.pauses.resume_all()
+        self.on_resumed()
+        self._notify_nodes()
+        return self.state({})
+
+    def state(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the paused transfers, and the limits and counters of each
+        direction.
+
+        :param request: ignored; present because this is an RPC handler
+        """
+        return {
+            'paused': self.pauses.state(),
+            'received': self.incoming.state(),
+            'sent': self.outgoing.state(),
+        }
