@@ -26,14 +26,15 @@ class Status(output.ShowOne):
 
     def take_action(self, parsed_args):
         self._conf = self.app.configuration(with_glance=False)
-        status = agents.status(local.local_agent(self._conf))
-        return zip(*sorted(status.items()), strict=True)
+        self._status = agents.get_status(local.local_agent(self._conf))
+        fields = agents.status_fields(self._status)
+        return zip(*sorted(fields.items()), strict=True)
 
     def produce_output(self, parsed_args, column_names, data):
         if parsed_args.formatter != 'table' or parsed_args.columns:
             return super().produce_output(parsed_args, column_names, data)
-        status = dict(zip(column_names, data, strict=True))
-        warnings = references.unmatched(self._conf, agents.site_zones(status))
+        status = self._status
+        warnings = references.unmatched(self._conf, status.member_zones)
         problems = [
             *health.find_problems(status),
             *(

@@ -7,13 +7,18 @@ are counted, so the height of the summary does not depend on the cloud's size.
 """
 
 import textwrap
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from glance_geo.cmd import cells
 from glance_geo.cmd.console import printable
 from glance_geo.cmd.output import format_count
 from glance_geo.core import health
+from glance_geo.core.status import (
+    AgentStatus,
+    CertificateStatus,
+    PeerStatus,
+    StoreStatus,
+)
 
 MAX_LINES = 23
 """The height of the summary. The prompt takes the last of 24 lines."""
@@ -24,15 +29,12 @@ _MAX_LINES_PER_PROBLEM = 3
 _PEER_HEADINGS = ('Peer', 'State', 'RTT', 'Last sync')
 _FOOTER = 'Run "glance-geo status -f json" for all details.'
 
-Status = Mapping[str, Any]
-
 
 def format_summary(
-    status: Status, problems: Sequence[health.HealthFinding]
+    status: AgentStatus, problems: Sequence[health.HealthFinding]
 ) -> str:
     """Return the summary of an agent's status, in at most 23 lines.
 
-    :param status: the agent's response to ``/status``
     :param problems: the node's health problems, the most severe first
     """
     lines = [
@@ -70,62 +72,59 @@ def _format_health(problems: Sequence[health.HealthFinding]) -> list[str]:
     return [f'Health: {problems[0].level.name} ({count})', *lines]
 
 
-def _format_figures(status: Status) -> Iterator[tuple[str, str]]:
+def _format_figures(status: AgentStatus) -> Iterator[tuple[str, str]]:
     """Yield the label and the text of each line of key figures."""
-    uptime = cells.duration(status['uptime_seconds'])
-    yield 'Node', f'{status["node"]}, release {status["release"]}, up {uptime}'
-    yield 'Chunk store', _format_store(status['store'])
+    uptime = cells.duration(status.uptime_seconds)
+    yield 'Node', f'{status.node}, release {status.release}, up {uptime}'
+    yield 'Chunk store', _format_store(status.store)
     yield 'Pulls', _format_pulls(status)
     yield 'Replicas', _format_replicas(status)
-    conflicts = format_count(status['conflicts'], 'conflict')
-    quarantined = format_count(
-        len(status['quarantined']), 'quarantined record'
-    )
+    conflicts = format_count(status.conflicts, 'conflict')
+    quarantined = format_count(len(status.quarantined), 'quarantined record')
     yield 'Metadata', f'{conflicts}, {quarantined}'
-    yield 'Certificate', _format_certificate(status['certificate'])
+    yield 'Certificate', _format_certificate(status.certificate)
 
 
-def _format_store(store: Status) -> str:
+def _format_store(store: StoreStatus) -> str:
     """Return the disk usage, or ``-`` for a node without a chunk store."""
     figures = [
-        f'{cells.size(store[key])} {label}'
-        for key, label in (('used_bytes', 'used'), ('free_bytes', 'free'))
-        if store.get(key) is not None
+        f'{cells.size(size)} {label}'
+        for size, label in (
+            (store.used_bytes, 'used'),
+            (store.free_bytes, 'free'),
+        )
+        if size is not None
     ]
-    if store.get('limit_bytes'):
-        figures.append(f'limit {cells.size(store["limit_bytes"])}')
+    if store.limit_bytes:
+        figures.append(f'limit {cells.size(store.limit_bytes)}')
     return ', '.join(figures) or cells.EMPTY
 
 
-def _format_pulls(status: Status) -> str:
+def _format_pulls(status: AgentStatus) -> str:
     counts = [
-        f'{count} {state}'
-        for state, count in status.get('pulls', {}).items()
-        if count
+        f'{count} {state}' for state, count in status.pulls.items() if count
     ]
     return ', '.join(counts) or 'none in progress'
 
 
-def _format_replicas(status: Status) -> str:
-    count = status.get('under_replicated', {}).get('images', 0)
+def _format_replicas(status: AgentStatus) -> str:
+    count = status.under_replicated.images
     text = format_count(count, 'under-replicated image')
-    return (
-        f'{text}; this site is being drained' if status.get('drain') else text
-    )
+    return f'{text}; this site is being drained' if status.drain else text
 
 
-def _format_certificate(certificate: Status | None) -> str:
+def _format_certificate(certificate: CertificateStatus | None) -> str:
     if certificate is None:
         return cells.EMPTY
-    days = certificate['days_left']
+    days = certificate.days_left
     return 'expired' if days < 0 else f'expires in {format_count(days, "day")}'
 
 
-def _format_peers(status: Status, max_lines: int) -> list[str]:
+def _format_peers(status: AgentStatus, max_lines: int) -> list[str]:
     """Return a table of the active peers, the unreachable ones first."""
     peers = sorted(
-        (peer for peer in status['peers'] if not peer['retired']),
-        key=lambda peer: (peer['reachable'] is not False, peer['site']),
+        status.active_peers,
+        key=lambda peer: (peer.reachable is not False, peer.site),
     )
     if not peers:
         return ['This site has no peers.']
@@ -139,10 +138,10 @@ def _format_peers(status: Status, max_lines: int) -> list[str]:
     return lines
 
 
-def _format_peer(peer: Status) -> tuple[str, str, str, str]:
+def _format_peer(peer: PeerStatus) -> tuple[str, str, str, str]:
     return (
-        peer['site'],
-        cells.Cell(peer.get('state')).human_readable(),
-        cells.Cell(peer['rtt_ms'], cells.milliseconds).human_readable(),
-        cells.Cell(peer['last_sync_seconds_ago'], cells.age).human_readable(),
+        peer.site,
+        cells.Cell(peer.state).human_readable(),
+        cells.Cell(peer.rtt_ms, cells.milliseconds).human_readable(),
+        cells.Cell(peer.last_sync_seconds_ago, cells.age).human_readable(),
     )

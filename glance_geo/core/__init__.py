@@ -22,6 +22,7 @@ option.
 - ``failure_detector``: when an unresponsive site is considered down
 - ``errors``: the package's exceptions
 - ``user_messages``: error messages that are safe to show to API users
+- ``status``: the status of an agent
 - ``health``: health checks of an agent's status
 - ``units``: formatting of sizes and times
 - ``progress_context``: progress reports from deeply nested calls

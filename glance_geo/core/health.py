@@ -1,16 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Health checks for monitoring systems and load balancers.
 
-The functions examine the status document of a node's agent, and report each
+The functions examine the status of a node's agent, and report each
 problem with a severity and a short message.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from enum import IntEnum, StrEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from glance_geo.core import units
 from glance_geo.core.replicas.model import ReplicaState
+from glance_geo.core.status import AgentStatus
 
 _MIN_FREE_BYTES = 64 * 1024 * 1024
 
@@ -56,11 +57,8 @@ class HealthFinding(NamedTuple):
     disables: bool = False
 
 
-def find_problems(status: Mapping[str, Any]) -> list[HealthFinding]:
-    """Return the problems that an agent's status shows, the most severe first.
-
-    :param status: the response of the agent's ``/status`` call
-    """
+def find_problems(status: AgentStatus) -> list[HealthFinding]:
+    """Return the problems in an agent's status, the most severe first."""
     problems = [
         *_check_metadata(status),
         *_check_nodes(status),
@@ -84,11 +82,10 @@ def readiness(problems: Sequence[HealthFinding]) -> Readiness:
 
 
 def summary(
-    status: Mapping[str, Any], warnings: Sequence[str] = ()
+    status: AgentStatus, warnings: Sequence[str] = ()
 ) -> tuple[Level, str]:
     """Return the highest severity and a one-line summary of a site's health.
 
-    :param status: the response of the agent's ``/status`` call
     :param warnings: additional warnings from other sources
     """
     problems = find_problems(status)
@@ -97,27 +94,26 @@ def summary(
         return problems[0].level, '; '.join(
             problem.text for problem in problems
         )
-    peers = [peer for peer in status['peers'] if not peer['retired']]
+    peers = status.active_peers
     synced = [
-        peer['last_sync_seconds_ago']
+        peer.last_sync_seconds_ago
         for peer in peers
-        if peer['last_sync_seconds_ago'] is not None
+        if peer.last_sync_seconds_ago is not None
     ]
-    text = f'site {status["site"]}, {len(peers)} peers reachable'
+    text = f'site {status.site}, {len(peers)} peers reachable'
     return Level.OK, text + (
         f', all synced in the last {max(synced):.0f} s' if synced else ''
     )
 
 
-def _check_metadata(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
-    if status['stale_reason']:
+def _check_metadata(status: AgentStatus) -> Iterator[HealthFinding]:
+    if status.stale_reason:
         yield HealthFinding(
             Level.CRITICAL,
-            'this site is rejecting metadata writes: '
-            f'{status["stale_reason"]}',
+            f'this site is rejecting metadata writes: {status.stale_reason}',
             disables=True,
         )
-    free_bytes = status.get('metadata_free_bytes')
+    free_bytes = status.metadata_free_bytes
     if free_bytes is not None and free_bytes < _MIN_FREE_BYTES:
         yield HealthFinding(
             Level.CRITICAL,
@@ -125,86 +121,85 @@ def _check_metadata(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
             'free space',
             disables=True,
         )
-    if status['site'] in status['retired']:
+    if status.site in status.retired:
         yield HealthFinding(
             Level.CRITICAL, 'this site is retired', disables=True
         )
-    if status['unreadable']:
+    if status.unreadable:
         yield HealthFinding(
             Level.CRITICAL,
-            f'{len(status["unreadable"])} metadata records cannot be read '
+            f'{len(status.unreadable)} metadata records cannot be read '
             '(see "glance-geo quarantine list")',
         )
-    if invalid := status.get('invalid_records'):
+    if invalid := status.invalid_records:
         key, reason = next(iter(invalid.items()))
         yield HealthFinding(
             Level.WARNING,
             f'other sites reject {len(invalid)} records of this site as '
             f'invalid, such as {key} ({reason}): correct or delete them',
         )
-    if status['quarantined']:
+    if status.quarantined:
         yield HealthFinding(
             Level.WARNING,
-            f'{len(status["quarantined"])} metadata records are quarantined '
+            f'{len(status.quarantined)} metadata records are quarantined '
             '(see "glance-geo quarantine list")',
         )
 
 
-def _check_nodes(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
-    for node, node_status in status.get('nodes', {}).items():
-        if node_status['state'] == 'down':
+def _check_nodes(status: AgentStatus) -> Iterator[HealthFinding]:
+    for node, node_status in status.nodes.items():
+        if node_status.state == 'down':
             yield HealthFinding(Level.WARNING, f'node {node} is down')
-    for worker in status.get('workers', ()):
-        if worker['name'] == 'nodes' and worker['error']:
+    for worker in status.workers:
+        if worker.name == 'nodes' and worker.error:
             # Another agent is running under this node's or this site's name.
-            yield HealthFinding(Level.CRITICAL, worker['error'], disables=True)
-        if worker['name'] == 'watcher' and worker['error']:
+            yield HealthFinding(Level.CRITICAL, worker.error, disables=True)
+        if worker.name == 'watcher' and worker.error:
             yield HealthFinding(
                 Level.WARNING,
                 'the agent cannot keep its replicas up to date: '
-                f'{worker["error"]}',
+                f'{worker.error}',
             )
 
 
-def _check_links(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
-    peers = [peer for peer in status['peers'] if not peer['retired']]
-    unreachable = [peer for peer in peers if peer['reachable'] is False]
+def _check_links(status: AgentStatus) -> Iterator[HealthFinding]:
+    peers = status.active_peers
+    unreachable = [peer for peer in peers if peer.reachable is False]
     for peer in unreachable:
         # A site is designed to tolerate some failed links, but not the failure
         # of all.
-        relay_site = peer.get('reached_by')
+        relay_site = peer.reached_by
         yield HealthFinding(
             Level.CRITICAL
             if len(unreachable) == len(peers) > 1
             else Level.WARNING,
-            f'site {peer["site"]} is '
-            + ('down' if peer.get('state') == 'down' else 'unreachable')
+            f'site {peer.site} is '
+            + ('down' if peer.state == 'down' else 'unreachable')
             + (
                 f' from this site, but reachable from site {relay_site}'
                 if relay_site
                 else ''
             ),
         )
-    paused = status.get('transfers', {}).get('paused')
-    if paused:
+    if status.transfers.paused:
         yield HealthFinding(
             Level.WARNING,
             'image transfers are paused (see "glance-geo transfer list")',
         )
     for peer in peers:
-        ahead = peer.get('clock_ahead_seconds') or 0
+        ahead = peer.clock_ahead_seconds or 0
         if abs(ahead) > CLOCK_SECONDS:
             yield HealthFinding(
                 Level.WARNING,
-                f'the clock of site {peer["site"]} is {abs(ahead)} s '
+                f'the clock of site {peer.site} is {abs(ahead)} s '
                 f'{"ahead of" if ahead > 0 else "behind"} the local clock',
             )
     # In a large cluster, most sites are not gossip peers and may never be
     # contacted.
     uncontacted = [
-        peer['site']
+        peer.site
         for peer in peers
-        if peer['reachable'] is None and peer.get('gossip_peer', True)
+        if peer.reachable is None and peer.gossip_peer
     ]
     if uncontacted:
         yield HealthFinding(
@@ -212,16 +207,13 @@ def _check_links(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
         )
 
 
-def _check_certificates(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
-    certificate = status['certificate']
+def _check_certificates(status: AgentStatus) -> Iterator[HealthFinding]:
+    certificate = status.certificate
     days = {
-        status['site']: None
-        if certificate is None
-        else certificate['days_left'],
+        status.site: None if certificate is None else certificate.days_left,
         **{
-            peer['site']: peer['certificate_days_left']
-            for peer in status['peers']
-            if not peer['retired']
+            peer.site: peer.certificate_days_left
+            for peer in status.active_peers
         },
     }
     for site, days_left in sorted(days.items()):
@@ -238,75 +230,75 @@ def _check_certificates(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
             )
 
 
-def _check_replicas(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
+def _check_replicas(status: AgentStatus) -> Iterator[HealthFinding]:
     """Report images that have been under-replicated for longer than a normal
     repair takes.
     """
-    under_replicated = status.get('under_replicated', {})
-    if not under_replicated.get('overdue'):
+    under_replicated = status.under_replicated
+    if not under_replicated.overdue:
         return
-    if under_replicated['unavailable']:
+    if under_replicated.unavailable:
         yield HealthFinding(
             Level.CRITICAL,
-            f'{under_replicated["unavailable"]} images have no healthy '
+            f'{under_replicated.unavailable} images have no healthy '
             'replica at any reachable site (see "glance-geo status -f json")',
         )
-    image, oldest = next(iter(under_replicated['oldest'].items()))
+    image, oldest = next(iter(under_replicated.oldest.items()))
     yield HealthFinding(
         Level.WARNING,
-        f'{under_replicated["overdue"]} images are under-replicated, for '
+        f'{under_replicated.overdue} images are under-replicated, for '
         'example '
-        f'{image}: {oldest["healthy_replicas"]} of '
-        f'{oldest["required_replicas"]} '
-        f'replicas, since {oldest["since"]} ({oldest["reason"]})',
+        f'{image}: {oldest.healthy_replicas} of '
+        f'{oldest.required_replicas} '
+        f'replicas, since {oldest.since} ({oldest.reason})',
     )
 
 
-def _check_image_data(status: Mapping[str, Any]) -> Iterator[HealthFinding]:
-    if status['location_keys']['error']:
-        yield HealthFinding(Level.WARNING, status['location_keys']['error'])
-    store = status['store']
-    if store['error']:
-        yield HealthFinding(Level.CRITICAL, f'chunk store: {store["error"]}')
-    if store['damaged']:
+def _check_image_data(status: AgentStatus) -> Iterator[HealthFinding]:
+    if status.location_keys.error:
+        yield HealthFinding(Level.WARNING, status.location_keys.error)
+    store = status.store
+    if store.error:
+        yield HealthFinding(Level.CRITICAL, f'chunk store: {store.error}')
+    if store.damaged:
         yield HealthFinding(
             Level.CRITICAL,
-            f'{len(store["damaged"])} images have damaged data (run '
+            f'{len(store.damaged)} images have damaged data (run '
             '"glance-geo store check --repair")',
         )
-    for node, node_status in (status['ipfs'].get('nodes') or {}).items():
-        if not node_status['reachable']:
+    for node, node_status in (status.ipfs.nodes or {}).items():
+        if not node_status.reachable:
             yield HealthFinding(
                 Level.CRITICAL, f'IPFS node {node} is unreachable'
             )
-    too_large = status.get('pulls', {}).get(ReplicaState.DOES_NOT_FIT, 0)
+    too_large = status.pulls.get(ReplicaState.DOES_NOT_FIT, 0)
     if too_large:
         yield HealthFinding(
             Level.WARNING,
             f'{too_large} images that are required at this site do not fit '
             'in the free space (see "glance-geo status -f json")',
         )
-    if status.get('pulls_failing'):
+    if status.pulls_failing:
         yield HealthFinding(
             Level.WARNING,
-            f'{status["pulls_failing"]} images that are required at this '
+            f'{status.pulls_failing} images that are required at this '
             'site cannot be downloaded (see "glance-geo status -f json")',
         )
-    if status.get('prefetches_late'):
+    if status.prefetches_late:
         yield HealthFinding(
             Level.WARNING,
-            f'{status["prefetches_late"]} images will miss their prefetch '
+            f'{status.prefetches_late} images will miss their prefetch '
             'deadline (see "glance-geo prefetch list")',
         )
-    if status['not_freed']:
+    if status.not_freed:
         yield HealthFinding(
             Level.WARNING,
-            f'the data of {len(status["not_freed"])} deleted images could '
+            f'the data of {len(status.not_freed)} deleted images could '
             'not be removed from their stores',
         )
-    if status.get('not_materialized'):
+    if status.not_materialized:
         yield HealthFinding(
             Level.WARNING,
-            f'{len(status["not_materialized"])} images could not be copied '
+            f'{len(status.not_materialized)} images could not be copied '
             "into this site's site-local stores",
         )

@@ -7,35 +7,31 @@ from typing import Any
 
 from glance_geo.core import errors, health
 from glance_geo.core.interfaces.agent import AgentCalls
+from glance_geo.core.status import AgentStatus, from_document, to_document
 
 
-def status(agent: AgentCalls) -> dict[str, Any]:
-    """Return the agent's status report.
+def get_status(agent: AgentCalls) -> AgentStatus:
+    """Return the status of this node's agent.
+
+    :raises AgentUnavailable: the agent does not respond
+    """
+    return from_document(agent.call('/status', {}), AgentStatus)
+
+
+def status_fields(status: AgentStatus) -> dict[str, Any]:
+    """Return the fields of ``glance-geo status -f json``.
 
     The added key ``unreachable`` lists the unreachable sites and their errors
     in one string, or is None.
     """
-    report: dict[str, Any] = agent.call('/status', {})
     unreachable = [
-        f'{peer["site"]}: {peer["error"]}'
-        for peer in report['peers']
-        if peer['reachable'] is False
+        f'{peer.site}: {peer.error}'
+        for peer in status.peers
+        if peer.reachable is False
     ]
-    return {**report, 'unreachable': ', '.join(unreachable) or None}
-
-
-def site_zones(status: Mapping[str, Any]) -> dict[str, str]:
-    """Return site name -> zone for the sites that are not retired.
-
-    A zone is a named group of sites. It is '' for a site that has no zone, or
-    no metadata record yet.
-
-    :param status: the agent's response to ``/status``
-    """
     return {
-        site: status.get('zones', {}).get(site, '')
-        for site in status['sites']
-        if site not in status['retired']
+        **to_document(status),
+        'unreachable': ', '.join(unreachable) or None,
     }
 
 
@@ -52,8 +48,8 @@ def check(
         name in the node's options that matches no site or zone.
     """
     try:
-        status = agent.call('/status', {})
-        return health.summary(status, list(unmatched(site_zones(status))))
+        status = get_status(agent)
+        return health.summary(status, list(unmatched(status.member_zones)))
     except errors.GeoError as error:
         return health.Level.CRITICAL, str(error)
 
@@ -64,7 +60,7 @@ def sync(agent: AgentCalls) -> list[str]:
     :returns: the names of the peer sites
     """
     agent.call('/sync', {})
-    return [peer['site'] for peer in agent.call('/status', {})['peers']]
+    return [peer.site for peer in get_status(agent).peers]
 
 
 @dataclasses.dataclass(frozen=True)

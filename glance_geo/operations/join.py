@@ -15,6 +15,7 @@ from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.operations import agents
 from glance_geo.replication.cluster import admission, invitations
 from glance_geo.replication.pki import ca, certificates, tokens
 from glance_geo.replication.pki.ca import NodeKeys
@@ -86,7 +87,8 @@ def invite(
             f'site {local_site} does not advertise an address: set '
             '[glance_geo] advertise_address, and restart its agent'
         )
-    trusted = agent.call('/status', {})['certificate']['trusted_cas']
+    certificate = agents.get_status(agent).certificate
+    trusted = certificate.trusted_cas if certificate else ()
     name = ca.authority_name(ca_dir)
     if name not in trusted:
         raise errors.ConfigurationInvalid(

@@ -12,6 +12,7 @@ from glance_geo.core import coordinates, decisions
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
+from glance_geo.core.status import PeerStatus, from_document
 from glance_geo.operations.images import ImageSummary
 from glance_geo.replication.cluster import distances, membership
 
@@ -47,20 +48,21 @@ def list_links(agent: AgentCalls, backlog: bool = True) -> list[SiteLink]:
     :param backlog: also count the metadata writes that remain to be replicated
     :raises AgentAbsent: the agent is not running
     """
+    response = agent.call('/links', {'backlog': backlog})
     return [
         SiteLink(
-            peer['site'],
-            peer['state'] or 'unknown',
-            str(peer['address']),
-            peer['rtt_ms'],
-            peer['bytes_per_s'],
-            peer['last_sync_seconds_ago'],
-            peer.get('writes_to_send'),
-            peer.get('writes_to_receive'),
-            peer['error'],
+            peer.site,
+            peer.state or 'unknown',
+            peer.address,
+            peer.rtt_ms,
+            peer.bytes_per_s,
+            peer.last_sync_seconds_ago,
+            peer.writes_to_send,
+            peer.writes_to_receive,
+            peer.error,
         )
-        for peer in agent.call('/links', {'backlog': backlog})['peers']
-        if not peer['retired']
+        for peer in from_document(response['peers'], list[PeerStatus])
+        if not peer.retired
     ]
 
 

@@ -13,6 +13,8 @@ from typing import Any
 from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
+from glance_geo.core.status import LocationKeysStatus
+from glance_geo.operations import agents
 
 FILE = 'location.keys'
 """Name of the key file, in the CA directory and at each site."""
@@ -24,14 +26,13 @@ class LocationKeyStatus:
     rotation.
 
     :ivar signs: ID of the signing key; None if the site has no key
-    :ivar accepted: key ID -> fingerprint of all accepted keys, signing key
-        first
+    :ivar accepted: IDs of all accepted keys, signing key first
     :ivar mismatches: site -> how its keys differ from this site's
     :ivar next: instructions for the operator's next step
     """
 
     signs: str | None
-    accepted: Mapping[str, str]
+    accepted: Sequence[str]
     mismatches: Mapping[str, Any]
     next: str
 
@@ -40,23 +41,20 @@ def get_status(agent: AgentCalls) -> LocationKeyStatus:
     """Return this site's location signing keys, and the sites whose keys
     differ.
     """
-    status = agent.call('/status', {})['location_keys']
+    status = agents.get_status(agent).location_keys
     return LocationKeyStatus(
-        next(iter(status['accepted']), None),
-        status['accepted'],
-        status['mismatches'],
+        next(iter(status.accepted), None),
+        status.accepted,
+        status.mismatches,
         _next_step(status),
     )
 
 
-def _next_step(status: Mapping[str, Any]) -> str:
-    """Return instructions for the next step of a key rotation.
-
-    :param status: the ``location_keys`` section of the agent's status
-    """
-    if status['error']:
-        return f'Fix the key file: {status["error"]}.'
-    mismatches = status['mismatches'].values()
+def _next_step(status: LocationKeysStatus) -> str:
+    """Return instructions for the next step of a key rotation."""
+    if status.error:
+        return f'Fix the key file: {status.error}.'
+    mismatches = status.mismatches.values()
     if any('unreported' in mismatch for mismatch in mismatches):
         return (
             'Check the sites that are "unreported" first: they have not '
@@ -67,7 +65,7 @@ def _next_step(status: Mapping[str, Any]) -> str:
             f'Copy {FILE} from the CA directory to each of the sites that '
             'differ, or to this site if its file is out of date.'
         )
-    _, *old = status['accepted']
+    _, *old = status.accepted
     if old:
         return (
             'Every site has the new key. Remove the old key with '

@@ -14,6 +14,7 @@ from glance_geo.core.replicas.lookup import is_complete, read_reports
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.operations import agents
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
 
@@ -36,8 +37,8 @@ def list_nodes(agent: AgentCalls) -> list[NodeStatus]:
     agent.
     """
     return [
-        NodeStatus(name, **status)
-        for name, status in agent.call('/status', {})['nodes'].items()
+        NodeStatus(name, node.state, node.address)
+        for name, node in agents.get_status(agent).nodes.items()
     ]
 
 

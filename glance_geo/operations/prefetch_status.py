@@ -33,7 +33,6 @@ from glance_geo.core.replicas.model import (
 )
 from glance_geo.operations.prefetch import list_requests
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.replica_status import ReplicaStatus
 
 # Maximum number of images for which live progress is requested from the agent.
 _MAX_LIVE_QUERIES = 8
@@ -175,17 +174,15 @@ def _get_image_status(
 
     :param live: current replica reports from the agent, if available
     """
-    by_site: dict[str, list[ReplicaStatus]] = defaultdict(list)
-    for replica in replica_status.list_replicas(
+    replicas = replica_status.list_replicas(
         records,
         image_info,
         {site: nodes[site] for site in requests},
         [report for report in live if report.site in requests],
+    )
+    for best in replica_status.by_site(
+        replica for replica in replicas if replica.placement != 'site-local'
     ):
-        if replica.placement != 'site-local':
-            by_site[replica.site].append(replica)
-    for site, entries in by_site.items():
-        best = max(entries, key=_rank_replica)
         excluded_reason = best.reason if best.placement == 'excluded' else None
         progress = best.progress
         if excluded_reason is None and progress.state in (
@@ -199,20 +196,11 @@ def _get_image_status(
         yield PrefetchStatus(
             image_info.image,
             image_info.name,
-            site,
-            requests[site],
+            best.site,
+            requests[best.site],
             progress,
             excluded_reason,
         )
-
-
-def _rank_replica(replica: ReplicaStatus) -> tuple[bool, bool, int]:
-    progress = replica.progress
-    return (
-        progress.state is ReplicaState.COMPLETE,
-        progress.state is ReplicaState.PULLING,
-        progress.present_bytes,
-    )
 
 
 def _add_estimates(statuses: Iterable[PrefetchStatus]) -> list[PrefetchStatus]:

@@ -14,9 +14,10 @@ from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
+from glance_geo.core.status import AgentStatus, PeerStatus
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import quarantine, record_files
+from glance_geo.operations import agents, quarantine, record_files
 from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -57,48 +58,48 @@ def list_sites(agent: AgentCalls) -> list[SiteStatus]:
     several seconds if any of them is down.
     """
     probes = agent.call('/reach', {})
-    status = agent.call('/status', {})
-    peers = {peer['site']: peer for peer in status['peers']}
+    status = agents.get_status(agent)
+    peers = {peer.site: peer for peer in status.peers}
     return [
         dataclasses.replace(
             _make_status(status, site, peers.get(site), probes.get(site)),
-            release=status['releases'].get(site),
+            release=status.releases.get(site),
         )
-        for site in status['sites']
+        for site in status.sites
     ]
 
 
 def _make_status(
-    status: Mapping[str, Any],
+    status: AgentStatus,
     site: str,
-    peer: Mapping[str, Any] | None,
+    peer: PeerStatus | None,
     probe: Mapping[str, Any] | None,
 ) -> SiteStatus:
-    certificate = status['certificate'] if site == status['site'] else None
-    days_left = certificate['days_left'] if certificate else None
-    if site in status['retired']:
+    certificate = status.certificate if site == status.site else None
+    days_left = certificate.days_left if certificate else None
+    if site in status.retired:
         return SiteStatus(site, 'retired', days_left=days_left)
-    if site == status['site']:
+    if site == status.site:
         return SiteStatus(site, 'this site', days_left=days_left)
     if peer is None or probe is None:
-        other_site = status['trusted_sites'].get(site)
+        other_site = status.trusted_sites.get(site)
         return SiteStatus(
             site, f'trusted by {other_site}' if other_site else 'not trusted'
         )
     state, other_site = probe['state'], probe['reached_by']
     return SiteStatus(
         site,
-        'leaving' if state == 'alive' and site in status['leaving'] else state,
-        peer['rtt_ms'],
-        peer['estimated_rtt_ms'],
-        peer['bytes_per_s'],
-        peer['last_sync_seconds_ago'],
-        days_left=peer['certificate_days_left'],
+        'leaving' if state == 'alive' and site in status.leaving else state,
+        peer.rtt_ms,
+        peer.estimated_rtt_ms,
+        peer.bytes_per_s,
+        peer.last_sync_seconds_ago,
+        days_left=peer.certificate_days_left,
         error='; '.join(
             filter(
                 None,
                 [
-                    peer['error'],
+                    peer.error,
                     other_site and f'reachable from site {other_site}',
                 ],
             )

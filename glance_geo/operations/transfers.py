@@ -3,12 +3,13 @@
 
 import dataclasses
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.record import Record
+from glance_geo.core.status import TransfersStatus, from_document
+from glance_geo.operations import agents
 
 _ALL = ''
 
@@ -70,7 +71,7 @@ def pause(
         request = {'kind': 'image', 'name': image.id, 'names': names}
     else:
         if site is not None:
-            known_sites = agent.call('/status', {})['sites']
+            known_sites = agents.get_status(agent).sites
             if site not in known_sites:
                 raise errors.ConfigurationInvalid(
                     f'no site {site} is known; the known sites are: '
@@ -97,8 +98,13 @@ def resume(
             if image is not None
             else {'kind': 'site', 'name': site or _ALL}
         )
-        paused = agent.call('/transfers', {})['paused']
-        if not any(request.items() <= entry.items() for entry in paused):
+        paused = from_document(
+            agent.call('/transfers', {}), TransfersStatus
+        ).paused
+        if not any(
+            (entry.kind, entry.name) == (request['kind'], request['name'])
+            for entry in paused
+        ):
             raise errors.ConfigurationInvalid(
                 f'{request["kind"]} {request["name"]} is not paused '
                 'individually: "glance-geo transfer list" shows what is '
@@ -108,50 +114,37 @@ def resume(
 
 
 def _parse_state(
-    state: Mapping[str, Any],
+    response: object,
 ) -> tuple[list[TransferSummary], TransferQueues]:
-    received, sent = state['received'], state['sent']
+    transfers = from_document(response, TransfersStatus)
     return (
-        list(_summarize(state['paused'], received, sent)),
-        TransferQueues(received['waiting'], sent['waiting']),
+        list(_summarize(transfers)),
+        TransferQueues(transfers.received.waiting, transfers.sent.waiting),
     )
 
 
-def _summarize(
-    paused: list[dict[str, Any]],
-    received: Mapping[str, Any],
-    sent: Mapping[str, Any],
-) -> Iterator[TransferSummary]:
+def _summarize(transfers: TransfersStatus) -> Iterator[TransferSummary]:
+    received, sent = transfers.received, transfers.sent
     since = {
-        (entry['kind'], entry['name']): units.moment(entry['since'])
-        for entry in paused
+        (entry.kind, entry.name): units.moment(entry.since)
+        for entry in transfers.paused
     }
     sites = {
-        *received['bytes'],
-        *sent['bytes'],
-        *received['rate_limits'],
+        *received.bytes,
+        *sent.bytes,
+        *received.rate_limits,
         *(name for kind, name in since if kind == 'site'),
     }
     for site in sorted({_ALL, *sites}):
-        rate = received['rate_limits'].get(site)
+        rate = received.rate_limits.get(site)
         yield TransferSummary(
             'site' if site else 'all',
             site or None,
             since.get(('site', site)),
             None if rate is None else int(rate),
-            _sum_bytes(received['bytes'], site),
-            _sum_bytes(sent['bytes'], site),
+            received.total_bytes(site),
+            sent.total_bytes(site),
         )
     for (kind, name), when in since.items():
         if kind == 'image':
             yield TransferSummary(kind, name, when)
-
-
-def _sum_bytes(
-    bytes_by_site: Mapping[str, Mapping[str, int]], site: str
-) -> int:
-    return sum(
-        sum(by_priority.values())
-        for name, by_priority in bytes_by_site.items()
-        if site in (_ALL, name)
-    )

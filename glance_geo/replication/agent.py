@@ -5,18 +5,19 @@ The agent synchronizes metadata records with other sites, downloads and serves
 chunks, and maintains the replicas that the placement policies require.
 """
 
+import dataclasses
 import functools
 import logging
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 from glance_geo.core import health
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
+from glance_geo.core.status import AgentStatus, from_document
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
 from glance_geo.replication.api.chunk_handlers import ChunkHandlers
@@ -456,7 +457,7 @@ class Agent:
             *([self._expiry.worker] if self._expiry is not None else []),
         ]
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> AgentStatus:
         """Return the agent's status report, as shown by ``glance-geo
         status``.
         """
@@ -482,5 +483,6 @@ class Agent:
             },
             'workers': [worker.status() for worker in self.workers],
         }
-        state = health.readiness(health.find_problems(report))
-        return {**report, 'health': state.value}
+        agent_status = from_document(report, AgentStatus)
+        state = health.readiness(health.find_problems(agent_status))
+        return dataclasses.replace(agent_status, health=state.value)

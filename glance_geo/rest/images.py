@@ -3,14 +3,17 @@
 
 import dataclasses
 import time
-from collections.abc import Iterable
+from collections.abc import Iterator, Sequence
 
 from glance_geo.core import units
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.core.replicas import progress
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.operations import images
-from glance_geo.replication.replicas.replica_status import ReplicaStatus
+from glance_geo.replication.replicas.replica_status import (
+    ReplicaStatus,
+    by_site,
+)
 from glance_geo.rest import placement, policies, sites
 from glance_geo.rest.calls import Call, Document, Image, Routes
 from glance_geo.rest.glance_images import ImageDocument
@@ -220,7 +223,7 @@ def list_replicas(call: Call) -> Document:
         for replica in (
             status.replicas
             if call.sees_details
-            else _most_complete(status.replicas)
+            else _by_site_and_store(status.replicas)
         )
     )
     return {
@@ -231,14 +234,13 @@ def list_replicas(call: Call) -> Document:
     }
 
 
-def _most_complete(
-    replicas: Iterable[ReplicaStatus],
-) -> Iterable[ReplicaStatus]:
-    """Return the most complete replica for each site and store."""
-    ordered = sorted(replicas, key=lambda replica: replica.progress.percent)
-    return {
-        (replica.site, replica.store): replica for replica in ordered
-    }.values()
+def _by_site_and_store(
+    replicas: Sequence[ReplicaStatus],
+) -> Iterator[ReplicaStatus]:
+    for store in {replica.store for replica in replicas}:
+        yield from by_site(
+            replica for replica in replicas if replica.store == store
+        )
 
 
 def _replica(replica: ReplicaStatus, with_details: bool) -> Document:

@@ -15,7 +15,7 @@ import httpx
 import pytest
 import yaml
 
-from glance_geo.replication.monitoring import metric_families
+from glance_geo.replication.monitoring import metrics
 from tests.support import browsers, labs, servers
 from tests.support.labs import wait
 
@@ -177,7 +177,7 @@ def test_every_dashboard_query_returns_data(query, cut):
 
 
 def test_every_metric_has_a_value(query, cut):
-    for family in metric_families.ALL:
+    for family in metrics.FAMILIES:
         if not family.form.startswith(_NOT_HERE):
             wait(lambda its=family: query(its.full_name), 90, family.form)
 

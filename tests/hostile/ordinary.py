@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 from glance_geo.cmd import prefetch as commands
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.status import to_document
 from glance_geo.operations import prefetch_status
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas.reporter import ReplicaReporter
@@ -237,4 +238,4 @@ def run_maintenance(agent):
     calls = SimpleNamespace(call=agent.local_server._dispatch)
     result, _ = prefetch_status.get_status(records, calls)
     as_json([commands._make_detail_row(each) for each in result])
-    return as_json(agent.status())
+    return as_json(to_document(agent.status()))

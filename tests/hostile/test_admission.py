@@ -334,7 +334,7 @@ def test_p7_site_removed_from_all_peer_lists_is_rejected(sites):
     announces(paris, 'rennes')
     # Rennes still lists nantes, and paris lists rennes.
     assert gets_in(paris) and gets_in(rennes)
-    assert paris.agent.status()['trusted_sites'] == {
+    assert paris.agent.status().trusted_sites == {
         'paris': 'paris',
         'rennes': 'paris',
         'nantes': 'rennes',

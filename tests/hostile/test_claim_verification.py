@@ -26,9 +26,9 @@ def quarantine_reasons(site, key):
     quarantined.
     """
     return [
-        entry['reason']
-        for entry in site.agent.status()['quarantined']
-        if entry['peer'] == 'nantes' and entry['key'] == key
+        entry.reason
+        for entry in site.agent.status().quarantined
+        if entry.peer == 'nantes' and entry.key == key
     ]
 
 
@@ -260,11 +260,9 @@ def test_p4_forced_incarnation_renewals_are_bounded(met, monkeypatch):
         exchange(paris.agent.syncs['rennes'])
     assert len(names) == 3 and not good
     (peer_status,) = (
-        peer
-        for peer in paris.agent.status()['peers']
-        if peer['site'] == 'nantes'
+        peer for peer in paris.agent.status().peers if peer.site == 'nantes'
     )
-    assert 'repeatedly claims' in peer_status['error']
+    assert 'repeatedly claims' in peer_status.error
     # The same claim in a request is rejected too.
     own = paris.records.replication.incarnation
     answer = nantes.agent.peers['paris']._http.post(

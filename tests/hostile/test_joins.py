@@ -55,8 +55,8 @@ def test_p6_join_flood_is_reported_and_does_not_block_sync(sites, stranger):
             ends = True
         assert sum(item.result() for item in futures) > 16
     rejections = {
-        (item['client'], item['reason'].partition(':')[0])
-        for item in paris.agent.status()['rejected_requests']
+        (item.client, item.reason.partition(':')[0])
+        for item in paris.agent.status().rejected_requests
     }
     assert rejections == {('lyon', invitations.CALL)}
     assert not paris.records.get('site', 'lyon')

@@ -44,7 +44,7 @@ def test_p7_a_million_entries_are_refused(met):
         assert answer.status_code in (400, 413), path
     assert_healthy(paris, rennes, 1)
     (refused,) = {
-        entry['client'] for entry in paris.agent.status()['rejected_requests']
+        entry.client for entry in paris.agent.status().rejected_requests
     }
     assert refused == 'nantes'
 
@@ -72,6 +72,5 @@ def test_p4_invented_incarnations_hide_no_real_one(met, site, monkeypatch):
     assert_healthy(paris, rennes, 2)
     assert paris.records.replication.vector().get(name)
     assert ('nantes', 'vector') in {
-        (entry['peer'], entry['key'])
-        for entry in paris.agent.status()['quarantined']
+        (entry.peer, entry.key) for entry in paris.agent.status().quarantined
     }

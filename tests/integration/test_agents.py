@@ -352,14 +352,14 @@ def test_p9_an_audit_repairs_the_index_and_status_reports_it(
     assert (result['merged'], result['unreadable']) == (1, 1)
     assert [r.id for r in paris.records.list('image')] == ['a', 'b']
     status = paris.agent.status()
-    assert status['index']['missing_entries'] == ['image/b']
-    assert status['index']['repaired'] == 1
-    assert list(status['unreadable']) == ['image/d']
+    assert status.index.missing_entries == ['image/b']
+    assert status.index.repaired == 1
+    assert list(status.unreadable) == ['image/d']
     # The lost record stays in the status until it is recreated.
     paris.agent.actions.act('/audit')
-    assert paris.agent.status()['index']['lost_records'] == ['image/c']
+    assert paris.agent.status().index.lost_records == ['image/c']
     paris.records.create('image', 'c', lambda present: {'name': 'x'})
     paris.agent.actions.act('/audit')
-    assert paris.agent.status()['index']['lost_records'] == []
-    assert paris.agent.status()['index']['missing_entries'] == []
+    assert paris.agent.status().index.lost_records == []
+    assert paris.agent.status().index.missing_entries == []
     paris.store.close()

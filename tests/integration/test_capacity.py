@@ -61,7 +61,7 @@ def test_p8_a_pull_that_cannot_fit_is_not_started_and_evicts_nothing(
     create(rennes, OTHER, rng.randbytes(5 * MB))
     text = rennes.agent.chunks.puller.attempts.states()[BIG].error
     assert '19.1 MiB more' in text and '9.5 MiB' in text
-    assert rennes.agent.status()['pulls']['does not fit'] == 1
+    assert rennes.agent.status().pulls['does not fit'] == 1
     # The pull starts when there is enough free space.
     rennes.store.limit = 60 * MB
     wait(lambda: is_complete(rennes, BIG, big))

@@ -18,7 +18,7 @@ DATA = data_of(1_500_000)
 
 
 def damaged(site):
-    return site.agent.status()['store']['damaged']
+    return site.agent.status().store.damaged
 
 
 def problems(site):
@@ -95,6 +95,6 @@ def test_p9_a_failing_watcher_degrades_the_agent(sites, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(paris.agent.storage.watcher, '_notify', fail)
         paris.create(DATA)
-        wait(lambda: paris.agent.status()['health'] == 'degraded', 10)
+        wait(lambda: paris.agent.status().health == 'degraded', 10)
         assert 'input/output error' in problems(paris)[0]
     wait(lambda: not problems(paris))

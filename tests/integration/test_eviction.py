@@ -213,7 +213,7 @@ def test_gc_evicts_only_when_the_store_exceeds_its_limit(sites):
     rennes.agent.chunks.collector.collect()
     assert not rennes.store.replicas()
     assert rennes.agent.storage.evictor.stats.replicas == 1
-    assert rennes.agent.status()['evicted']['bytes'] > 1_000_000
+    assert rennes.agent.status().evicted.bytes > 1_000_000
     # Unreferenced data causes no eviction, because compaction frees it.
     assert not rennes.store.used_bytes() > rennes.store.limit
     assert paris.store.limit == 0

@@ -154,7 +154,7 @@ def test_p9_the_reason_for_a_fill_is_reported(sites, caplog):
         'geo_fill=always: the rest of the image is downloaded because part '
         'of it was read at this site'
     )
-    assert IMAGE in rennes.agent.status()['pulling']
+    assert IMAGE in rennes.agent.status().pulling
     slow(rennes, 50_000_000)
     wait(lambda: replica_at(rennes).progress.state is ReplicaState.COMPLETE)
     assert replica_at(rennes).reason.startswith('geo_policy=on-demand')
@@ -213,7 +213,7 @@ def test_p8_a_fill_evicts_no_replica(sites, rng):
         'without evicting other replicas' in replica_at(rennes).progress.error
     )
     # Nobody is woken for it.
-    assert rennes.agent.status()['pulls']['does not fit'] == 0
+    assert rennes.agent.status().pulls['does not fit'] == 0
     rennes.agent.chunks.collector.collect()
     assert rennes.store.find_image_id([SMALL], other)
     assert rennes.agent.storage.evictor.stats.replicas == 0

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9: /healthz, systemd's watchdog, and failure metrics."""
 
+import dataclasses
 import re
 import select
 import socket
@@ -90,7 +91,9 @@ def test_an_untried_site_matters_only_if_it_is_a_gossip_peer(site):
     ],
 )
 def test_a_node_that_rejects_writes_is_failing(site, trouble):
-    code, state, reasons = checked(lambda: site.agent.status() | trouble)
+    code, state, reasons = checked(
+        lambda: dataclasses.replace(site.agent.status(), **trouble)
+    )
     assert (code, state, len(reasons)) == (503, 'failing', 1)
 
 

@@ -51,7 +51,10 @@ class Member(Site):
     def call(self, path, message):
         """Call the agent as commands do."""
         if path == '/status':
-            return {'certificate': self.credentials.status()}
+            return {
+                'site': self.name,
+                'certificate': self.credentials.status(),
+            }
         return self.agent.sync_service.invitations.offer(message)
 
     def invite(self, name, hours=1, ca_dir=None):

@@ -148,8 +148,8 @@ def test_p9_status_and_health_agree_on_liveness(make, monkeypatch):
     def told():
         paris.agent.sync_service.liveness._run()
         return {
-            peer['site']: (peer['reachable'], peer['state'])
-            for peer in paris.agent.status()['peers']
+            peer.site: (peer.reachable, peer.state)
+            for peer in paris.agent.status().peers
         }
 
     wait(
@@ -241,13 +241,13 @@ def test_p9_a_clock_that_jumps_changes_nothing(make, monkeypatch):
         wait(lambda jump=jump: paris.records.get('task', str(jump)))
         assert states(paris) == {'rennes': (LivenessState.ALIVE, None)}
         status = paris.agent.status()
-        (peer,) = status['peers']
-        assert 0 <= peer['last_sync_seconds_ago'] < 60
-        assert 0 <= status['uptime_seconds'] < 600
+        (peer,) = status.peers
+        assert 0 <= peer.last_sync_seconds_ago < 60
+        assert 0 <= status.uptime_seconds < 600
         assert all(
-            0 <= worker['last_run_seconds_ago'] < 600
-            for worker in status['workers']
-            if worker['runs']
+            0 <= worker.last_run_seconds_ago < 600
+            for worker in status.workers
+            if worker.runs
         )
 
 

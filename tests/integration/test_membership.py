@@ -328,17 +328,17 @@ def test_p4_a_damaged_record_is_reported_and_repaired_from_a_peer(sites):
     damage(paris, 'image/i', 'cut short')
     sync(sites, 'nantes', 'paris')
     assert not includes(nantes.replication.vector(), good.seen)
-    assert list(sites['paris'].agent.status()['unreadable']) == ['image/i']
+    assert list(sites['paris'].agent.status().unreadable) == ['image/i']
     assert compare(sites, 'rennes', 'paris', 'nantes')[1] == 0
     assert sites['rennes'].records.get('image', 'i') == good
     sync(sites, 'nantes', 'rennes')
     assert nantes.get('image', 'i') == good
     assert compare(sites, 'paris', 'nantes', 'rennes')[1] == 0
     status = sites['paris'].agent.status()
-    assert not status['unreadable'] and paris.get('image', 'i') == good
-    (entry,) = status['quarantined']
-    assert (entry['kind'], entry['key']) == ('damaged', 'image/i')
-    assert 'checksum' in entry['reason'] or 'cannot decode' in entry['reason']
+    assert not status.unreadable and paris.get('image', 'i') == good
+    (entry,) = status.quarantined
+    assert (entry.kind, entry.key) == ('damaged', 'image/i')
+    assert 'checksum' in entry.reason or 'cannot decode' in entry.reason
 
 
 def test_p4_a_damaged_site_record_is_repaired_from_that_site(sites):

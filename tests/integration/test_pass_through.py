@@ -105,7 +105,7 @@ def test_p3_a_read_succeeds_if_chunks_cannot_be_stored(
         reader = ImageReader(rennes.store, IMAGE, manifest, through)
         stop = None if length is None else start + length
         assert b''.join(reader.read(start, length)[0]) == data[start:stop]
-    assert rennes.agent.status()['chunks_passed_through'] > 100
+    assert rennes.agent.status().chunks_passed_through > 100
     # The chunks are stored as soon as that is possible again.
     monkeypatch.undo()
     rennes.store.limit = 0

@@ -115,14 +115,14 @@ def test_lateness_is_reported_and_cancel_stops_at_once(sites):
         )
     )
     assert seen[-1].is_late and seen[-1].expected > seen[-1].request.by
-    wait(lambda: rennes.agent.status()['prefetches_late'] == 1)
+    wait(lambda: rennes.agent.status().prefetches_late == 1)
     prefetch.cancel(paris.records, [IMAGE], ['rennes'])
     paris.agent.sync_service.written()
     queue = rennes.agent.chunks.puller.queue
     wait(lambda: not queue._working and not queue._waiting, 8)
     assert (
         not has_complete_replica(rennes, manifest)
-        and not rennes.agent.status()['prefetches_late']
+        and not rennes.agent.status().prefetches_late
     )
 
 

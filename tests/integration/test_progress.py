@@ -533,7 +533,7 @@ def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
             is ReplicaState.NONE
         )
     status = rennes.agent.status()
-    assert status['pulls']['failed'] == 1
+    assert status.pulls['failed'] == 1
     assert [
         sample.value
         for metric in StatusCollector(lambda: status).collect()
@@ -572,7 +572,7 @@ def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
             )
         )
     assert replica_status_at(paris, 'rennes').progress.source == 'paris'
-    assert not rennes.agent.status()['pulling']
+    assert not rennes.agent.status().pulling
 
 
 def test_p9_a_partial_read_is_reported_in_bytes(sites):

@@ -121,7 +121,7 @@ def test_p9_status_lists_damaged_images_that_only_this_site_had(sites):
     for path in paris.store.pack_files():
         path.unlink()
     paris.agent.chunks.collector.collect()
-    assert IMAGE in paris.agent.status()['store']['damaged']
+    assert IMAGE in paris.agent.status().store.damaged
     # The status also reports the error that stops garbage collection.
     with paris.store.index.transaction() as connection:
         connection.execute('DELETE FROM packs')
@@ -132,7 +132,7 @@ def test_p9_status_lists_damaged_images_that_only_this_site_had(sites):
         connection.execute('DELETE FROM packs')
     with pytest.raises(errors.StoreUnusable):
         paris.agent.chunks.collector.collect()
-    assert 'rebuild-index' in paris.agent.status()['store']['error']
+    assert 'rebuild-index' in paris.agent.status().store.error
 
 
 @pytest.mark.parametrize('part', ['chunk', 'segment'])

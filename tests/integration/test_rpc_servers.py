@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.status import AgentStatus, Rejections, ServerStatus
 from glance_geo.replication.api.listeners import serve_local, serve_metrics
 from glance_geo.replication.monitoring import metrics
 from glance_geo.replication.pki import ca
@@ -230,23 +231,12 @@ def test_a_second_agent_is_refused(local):
         serve_local(None, local[0])
 
 
-STATUS = {
-    'site': 'paris',
-    'certificate': {'expiry_timestamp': 1_900_000_000},
-    'peers': [],
-    'ipfs': {},
-    'evicted': {'replicas': 0, 'bytes': 0},
-    'store': {},
-    'tombstones': {'waiting': 0, 'blocked_by': {}, 'collected': 0},
-    'servers': {
-        'peers': {
-            'connections': 3,
-            'rejected': [
-                {'client': 'nantes', 'reason': 'too slow', 'count': 7}
-            ],
-        }
+STATUS = AgentStatus(
+    'paris',
+    servers={
+        'peers': ServerStatus(rejected=[Rejections('nantes', 'too slow', 7)])
     },
-}
+)
 
 
 def test_p9_metrics_are_served_beside_silent_connections():

@@ -12,6 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.status import to_document
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.db.backends.memory import MemoryBackend
@@ -100,7 +101,7 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     assert read(b, manifest) == DATA
     # Placement requires a replica on every node of the image's home.
     wait(lambda: has_complete_replica(b, manifest), 60)
-    wait(lambda: b.agent.status()['pulls']['pulling'] == 0, 60)
+    wait(lambda: b.agent.status().pulls['pulling'] == 0, 60)
     assert not b.agent.chunks.inventory.damaged
 
 
@@ -306,11 +307,13 @@ def test_a_node_that_will_not_return_is_removed(make):
         ),
         60,
     )
-    agent = types.SimpleNamespace(call=lambda path, request: a.agent.status())
+    agent = types.SimpleNamespace(
+        call=lambda path, request: to_document(a.agent.status())
+    )
     with pytest.raises(errors.PeerRefused, match='is running'):
         nodes.remove(a.records, agent, 'paris/b', False)
     stop(b)
-    wait(lambda: a.agent.status()['nodes']['paris/b']['state'] == 'down', 60)
+    wait(lambda: a.agent.status().nodes['paris/b'].state == 'down', 60)
     assert nodes.remove(a.records, agent, 'paris/b', False) == []
     assert not _has_reported_replica(a, 'paris/b')
     wait(

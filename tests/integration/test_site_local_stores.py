@@ -328,7 +328,7 @@ def test_a_required_replica_is_materialized_once_complete(sites_of_agents):
 
     def copy(image, store):
         requests.append((image, store))
-        failed.append(rennes.agent.status()['not_materialized'].get(image, ''))
+        failed.append(rennes.agent.status().not_materialized.get(image, ''))
         for refusal in refusals:
             raise refusal
 

@@ -20,6 +20,7 @@ from glance.context import get_admin_context
 
 from glance_geo.core import errors, health
 from glance_geo.db import api
+from glance_geo.operations.agents import get_status
 from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.local_client import LocalAgent
 from tests.support import servers
@@ -498,9 +499,7 @@ def test_p3_the_agent_starts_on_a_read_only_disk_and_reports_it(site, disk):
         data_api.image_update(ADMIN, 'a', {'name': 'x'})
     data_api.close()
     process, agent = running(site)
-    wait(
-        lambda: 'Read-only' in health.summary(agent.call('/status', {}))[1], 60
-    )
+    wait(lambda: 'Read-only' in health.summary(get_status(agent))[1], 60)
     end(process)
 
 

@@ -47,12 +47,13 @@ def start(tmp_path, authority, monkeypatch):
 
 
 def under_replicated(site):
-    return site.agent.status()['under_replicated']
+    return site.agent.status().under_replicated
 
 
 def under_replication_reason(site):
     """Return the reason why the image is under-replicated."""
-    return under_replicated(site)['oldest'].get(IMAGE, {}).get('reason', '')
+    entry = under_replicated(site).oldest.get(IMAGE)
+    return entry.reason if entry else ''
 
 
 def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
@@ -73,7 +74,7 @@ def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
     wait(lambda: len(holders(remaining, manifest)) == 2)
     assert lost.name not in chosen(paris).sites
     assert not membership.retired(paris.records.get('site', lost.name))
-    wait(lambda: not under_replicated(paris)['images'])
+    wait(lambda: not under_replicated(paris).images)
 
     # The site returns with a surplus replica. It may be chosen again, but no
     # data is transferred.
@@ -97,12 +98,12 @@ def test_p8_a_chosen_site_that_never_downloads_is_excluded(start):
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
     wait(lambda: 'lyon: waiting' in under_replication_reason(paris))
-    entry = under_replicated(paris)['oldest'][IMAGE]
+    entry = under_replicated(paris).oldest[IMAGE]
     assert (entry['healthy_replicas'], entry['required_replicas']) == (1, 2)
     paris.agent.peer_table.dead_after = DEAD_AFTER_SECONDS
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
-    wait(lambda: not under_replicated(paris)['images'])
+    wait(lambda: not under_replicated(paris).images)
     # The site is now excluded for other images too.
     uploads.create(
         paris.records,
@@ -131,7 +132,7 @@ def test_p2_disk_damage_is_detected_and_repaired(start):
             # ``Scrubber`` does the same.
             site.agent.chunks.maintenance.task.wake()
             wait(lambda s=site: has_complete_replica(s, manifest))
-    wait(lambda: not paris.agent.status()['store']['damaged'])
+    wait(lambda: not paris.agent.status().store.damaged)
 
 
 def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
@@ -139,7 +140,7 @@ def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
     paris, rennes = sites[:2]
     rennes.agent.chunks.puller.enqueue = lambda *image, **more: None
     paris.create(DATA, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: under_replicated(paris)['images'] == 1)
+    wait(lambda: under_replicated(paris).images == 1)
     for site in sites:
         wait(lambda s=site: s.records.get('image', IMAGE))
         collect = site.agent.storage.cluster_progress.collect_progress
@@ -158,8 +159,8 @@ def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
         assert '1 of 2 replicas are healthy' in first
         assert first.endswith(': rennes: waiting')
     # Only one site reports the image, which is not overdue yet.
-    assert [under_replicated(site)['images'] for site in sites] == [1, 0, 0, 0]
-    assert not under_replicated(paris)['overdue']
+    assert [under_replicated(site).images for site in sites] == [1, 0, 0, 0]
+    assert not under_replicated(paris).overdue
     monkeypatch.setattr(placement_health, '_LONG_SECONDS', 0)
     status = paris.agent.status()
     (found,) = (

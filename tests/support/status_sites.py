@@ -76,12 +76,12 @@ class WatchedSite(agents.Site):
         self.records.update('image', image, lambda _: fields)
         return image
 
-    def holds(self, image, site, percent=100, **pull):
+    def holds(self, image, site, percent=100, node=None, **pull):
         """Write a site's replica report for an image."""
         holding = {
             'image': image,
             'site': site,
-            'node': node_name(site),
+            'node': node_name(site, node),
             'manifest': MANIFEST.hex(),
             'here': percent,
             'total': 100,
@@ -98,7 +98,7 @@ class WatchedSite(agents.Site):
             writer = self.records
         report = writer.update(
             'holding',
-            report_id(image, node_name(site)),
+            report_id(image, node_name(site, node)),
             lambda _: {'holding': holding},
         )
         if writer is not self.records:

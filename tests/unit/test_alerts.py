@@ -10,14 +10,13 @@ import pytest
 import yaml
 from prometheus_client import ProcessCollector
 
-from glance_geo.replication.monitoring import metric_families
+from glance_geo.replication.monitoring import metrics
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS, RULES = ROOT / 'doc' / 'source', ROOT / 'etc' / 'prometheus'
 (GROUP,) = yaml.safe_load((RULES / 'alerts.yml').read_text())['groups']
 LABELS = {
-    family.full_name: {'site', *family.labels}
-    for family in metric_families.ALL
+    family.full_name: {'site', *family.labels} for family in metrics.FAMILIES
 } | {
     sample.name: set()
     for metric in ProcessCollector('glance_geo', registry=None).collect()
@@ -28,7 +27,7 @@ LABELS = {
 def test_every_metric_is_documented_as_it_is():
     text = (DOCS / 'metrics.rst').read_text()
     assert re.findall(r'^``glance_geo_(\S+)``\n  (.*)', text, re.M) == [
-        (family.form, family.text) for family in metric_families.ALL
+        (family.form, family.text) for family in metrics.FAMILIES
     ]
 
 

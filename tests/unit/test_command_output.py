@@ -11,6 +11,7 @@ import pytest
 from glance_geo.cmd import agent_status, cells, main, output, overview
 from glance_geo.cmd.output import Column
 from glance_geo.core import units
+from glance_geo.core.status import AgentStatus, from_document, to_document
 from tests.support.commands import COMMANDS, App, run
 
 SCREEN_LINES = 24
@@ -208,7 +209,13 @@ def test_the_status_fits_on_one_screen_for_any_cloud(status, alive, down):
 
 def test_json_keeps_the_complete_status(status):
     _, text = run(agent_status.Status, '-f', 'json')
-    assert json.loads(text).items() >= status.items()
+    fields = json.loads(text)
+    assert fields.keys() >= status.keys()
+    assert (
+        fields.items()
+        >= to_document(from_document(status, AgentStatus)).items()
+    )
+    assert fields['store'].items() >= status['store'].items()
 
 
 # -- help and usage errors ---------------------------------------------------

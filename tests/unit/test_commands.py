@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from glance_geo.cmd import cells, check, output, sites
 from glance_geo.core import errors, health
 from glance_geo.core.health import Level
+from glance_geo.core.status import AgentStatus, from_document
 from tests.support.commands import COMMANDS, run
 
 
@@ -225,7 +226,9 @@ def status(**changes):
     ],
 )
 def test_check_reports_problems_with_their_severity(changes, level, said):
-    actual_level, text = health.summary(status(**changes))
+    actual_level, text = health.summary(
+        from_document(status(**changes), AgentStatus)
+    )
     assert (actual_level, said in text) == (level, True), text
     assert '\n' not in text
 

@@ -6,6 +6,7 @@ import time
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.status import AgentStatus, from_document
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.store.chunks.null_store import NullChunkStore
@@ -61,15 +62,7 @@ def test_p9_unreachable_node_appears_in_status_and_metrics():
     assert not ipfs_status['nodes']['swarm']['reachable']
     assert 'refused' in ipfs_status['nodes']['swarm']['error']
     assert 'RepoSize' in ipfs_status['nodes']['odd']['error']
-    status = {
-        'site': 'paris',
-        'peers': [],
-        'store': {},
-        'ipfs': ipfs_status,
-        'certificate': None,
-        'evicted': {'replicas': 0, 'bytes': 0},
-        'tombstones': {'waiting': 0, 'blocked_by': {}, 'collected': 0},
-    }
+    status = from_document({'site': 'paris', 'ipfs': ipfs_status}, AgentStatus)
     samples = {
         (sample.name, sample.labels.get('store')): sample.value
         for metric in StatusCollector(lambda: status).collect()

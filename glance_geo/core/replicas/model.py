@@ -11,9 +11,10 @@ validated by ``core.records.fields``.
 """
 
 import dataclasses
+import math
 from collections.abc import Iterable, Mapping
 from enum import Enum, StrEnum
-from typing import Any, Self
+from typing import Any, Protocol, Self, TypeVar
 
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import policy
@@ -309,6 +310,46 @@ class Replica:
             shard_layout=None,
             is_compacted=False,
         )
+
+
+class HasReport(Protocol):
+    """An object that describes a node's replica of an image."""
+
+    @property
+    def report(self) -> Replica | None:
+        """The node's report, or None if the node has reported nothing."""
+
+
+Candidate = TypeVar('Candidate', bound=HasReport)
+
+
+def representative(candidates: Iterable[Candidate]) -> Candidate:
+    """Choose the replica whose state counts as the state of its whole site.
+
+    One usable replica is enough for a site. A complete replica therefore comes
+    first, followed by a complete shard, a running download, and the replica
+    that has the largest part of the image. A node without a report comes last,
+    so that it cannot hide the failure that another node reports.
+
+    :param candidates: one image's replicas at one site; must not be empty
+    """
+    return min(candidates, key=lambda candidate: _rank(candidate.report))
+
+
+def _rank(report: Replica | None) -> tuple[object, ...]:
+    if report is None:
+        return (True,)
+    return (
+        False,
+        not report.is_complete,
+        not report.is_healthy,
+        report.pull_state is not ReplicaState.PULLING,
+        -report.present_chunks / (report.total_chunks or math.inf),
+        # A download that can still succeed determines the site's state.
+        report.is_stuck,
+        report.pull is None,
+        report.node,
+    )
 
 
 def decode_reports(documents: Iterable[object]) -> list[Replica]:

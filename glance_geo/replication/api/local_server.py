@@ -16,6 +16,7 @@ from glance_geo import logs
 from glance_geo.core import errors, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
+from glance_geo.core.status import AgentStatus, to_document
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.site_keys import SiteKeys
@@ -51,7 +52,7 @@ class LocalServer:
         self,
         source: ChunkSource,
         claim: Callable[[str], None],
-        status: Callable[[], dict[str, Any]],
+        status: Callable[[], AgentStatus],
         act: Callable[[str], dict[str, Any]],
         handlers: Mapping[
             str, Callable[[dict[str, Any]], dict[str, Any]]
@@ -109,7 +110,7 @@ class LocalServer:
             self._claim(message['image'])
             return {}
         if path == '/status':
-            return self._status()
+            return to_document(self._status())
         if path in self._handlers:
             return self._handlers[path](message)
         return self._act(path)

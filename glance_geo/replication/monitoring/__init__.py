@@ -5,8 +5,7 @@
 - ``probe``: collects and caches the agent's status
 - ``healthz``: the health check for load balancers
 - ``systemd``: readiness and watchdog notifications
-- ``metrics``: the Prometheus endpoint; ``metric_families`` defines the
-  metrics, and ``samples`` reads their values from the status
+- ``metrics``: the Prometheus endpoint
 - ``catalogue``: an in-memory index of images, transfers and conflicts
 - ``events``: recent changes to images, replicas and links
 - ``page``: the status page's WSGI application, whose files are in static/

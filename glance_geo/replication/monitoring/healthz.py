@@ -9,15 +9,14 @@ import webob.dec
 
 from glance_geo.core import errors, health
 from glance_geo.core.health import Readiness
+from glance_geo.core.status import AgentStatus
 from glance_geo.core.user_messages import shorten
 
 _REASONS = 20
 _REASON_LENGTH = 300
 
 
-def with_healthz(
-    application: Any, status: Callable[[], dict[str, Any]]
-) -> Any:
+def with_healthz(application: Any, status: Callable[[], AgentStatus]) -> Any:
     """Wrap a WSGI application so that it also serves ``/healthz``.
 
     The endpoint returns HTTP 503 if the agent is failing, otherwise 200.
@@ -40,7 +39,7 @@ def with_healthz(
 
 
 def _evaluate(
-    status: Callable[[], dict[str, Any]],
+    status: Callable[[], AgentStatus],
 ) -> tuple[Readiness, list[str]]:
     try:
         problems = health.find_problems(status())

@@ -9,6 +9,7 @@ from glance_geo.core import decisions, errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.sql_events import SQLEvent
+from glance_geo.core.status import AgentStatus
 from glance_geo.replication.monitoring import healthz, metrics, overview
 from glance_geo.replication.monitoring.board import Board
 from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue, View
@@ -38,7 +39,7 @@ class Monitor:
         site: str,
         records: SiteRecords,
         catalogue: Catalogue,
-        status: Callable[[], dict[str, Any]],
+        status: Callable[[], AgentStatus],
         live: Callable[[str], Iterable[Replica]],
     ):
         self._site = site
@@ -128,12 +129,10 @@ class Monitor:
             status = self._probe.status()
         except errors.GeoError as error:
             return {'error': str(error), 'at': time.time()}
-        self._rows.nodes = replica_status.members(
-            self._records, status['sites']
-        )
+        self._rows.nodes = replica_status.members(self._records, status.sites)
         zones = decisions.member_zones(self._records.list('site'))
         transferring = [
-            *list(status['pulling'])[:PAGE],
+            *list(status.pulling)[:PAGE],
             *self.catalogue.transferring(),
         ]
         return {

@@ -6,10 +6,10 @@ import threading
 import time
 from collections.abc import Callable
 from concurrent import futures
-from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.core.status import AgentStatus
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 
 _FRESH_SECONDS = 1.0
@@ -31,7 +31,7 @@ class Probe:
 
     def __init__(
         self,
-        status: Callable[[], dict[str, Any]],
+        status: Callable[[], AgentStatus],
         timeout: float = _TIMEOUT_SECONDS,
         max_age: float = _FRESH_SECONDS,
     ):
@@ -41,14 +41,14 @@ class Probe:
         self._pool = FairThreadPool('probe', 1)
         self._lock = threading.Lock()
         self._incidents = logs.Incidents(logging.getLogger(__name__))
-        self._latest: futures.Future[dict[str, Any]] | None = None
+        self._latest: futures.Future[AgentStatus] | None = None
         self._started = self._ended = self.collected_at = 0.0
 
     def stop(self) -> None:
         """Stop the thread that collects the status."""
         self._pool.stop()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> AgentStatus:
         """Return the agent's status. The result is shared: do not modify it.
 
         :raises GeoError: collecting the status failed or timed out; the
@@ -79,7 +79,7 @@ class Probe:
             return False
         return True
 
-    def _current(self) -> tuple[futures.Future[dict[str, Any]], float]:
+    def _current(self) -> tuple[futures.Future[AgentStatus], float]:
         """Return the current collection and the seconds left until its
         timeout.
         """
@@ -92,7 +92,7 @@ class Probe:
                 self._latest = self._pool.submit('', self._collect)
             return self._latest, max(0, self._started + self._timeout - now)
 
-    def _collect(self) -> dict[str, Any]:
+    def _collect(self) -> AgentStatus:
         try:
             status = self._status()
         except Exception as error:

@@ -23,7 +23,6 @@ from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
 
-_RANK = {state: rank for rank, state in enumerate(ReplicaState)}
 _SECOND = 1_000_000
 # A transfer with no progress report for this long may have stalled.
 _STALLED = 300 * _SECOND
@@ -105,7 +104,7 @@ class Rows:
             self._catalogue.finish_transfer(image, sequence)
             return {'name': '(deleted)', 'cells': []}
         image_info = read_image_info(record)
-        replicas = _most_complete(
+        replicas = replica_status.by_site(
             replica_status.list_replicas(
                 self._records, image_info, self.nodes, self._live(image)
             )
@@ -178,20 +177,6 @@ class Rows:
             for record in self._records.states(keys)
             if isinstance(record, Record)
         ]
-
-
-def _most_complete(replicas: Iterable[ReplicaStatus]) -> list[ReplicaStatus]:
-    """Return the most complete replica of each site."""
-    best: dict[str, ReplicaStatus] = {}
-    for replica in sorted(
-        replicas,
-        key=lambda candidate: (
-            _RANK[candidate.progress.state],
-            -candidate.progress.present_bytes,
-        ),
-    ):
-        best.setdefault(replica.site, replica)
-    return list(best.values())
 
 
 def _fields(record: Record) -> Iterator[str]:

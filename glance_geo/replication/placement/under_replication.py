@@ -15,7 +15,11 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.replicas import lookup
-from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
+from glance_geo.core.replicas.model import (
+    PullStatus,
+    ReplicaState,
+    representative,
+)
 from glance_geo.core.topology import NodeName
 from glance_geo.core.user_messages import shorten
 
@@ -139,19 +143,13 @@ def _best_reports(
     nodes: Nodes,
     sites: Iterable[str],
 ) -> dict[str, lookup.TimedReport]:
-    """Return site -> the report of its node with the most complete replica."""
-    best: dict[str, lookup.TimedReport] = {}
+    """Return site -> the report of the node that represents the site."""
+    by_site: dict[str, list[lookup.TimedReport]] = {}
     for timed in lookup.read_reports(
         records, image_info, [node for site in sites for node in nodes[site]]
     ):
-        site = timed.report.site
-        if site not in best or _rank(best[site].report) < _rank(timed.report):
-            best[site] = timed
-    return best
-
-
-def _rank(report: Replica) -> tuple[bool, int]:
-    return report.is_healthy, report.present_chunks
+        by_site.setdefault(timed.report.site, []).append(timed)
+    return {site: representative(group) for site, group in by_site.items()}
 
 
 def _healthy_sites(

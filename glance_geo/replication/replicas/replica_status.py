@@ -12,7 +12,11 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.replicas import lookup, progress
-from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.replicas.model import (
+    Replica,
+    ReplicaState,
+    representative,
+)
 from glance_geo.core.replicas.progress import Progress
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
@@ -126,6 +130,23 @@ def list_replicas(
             yield _build_status(
                 image_info, placement.at(site, nodes), site, None
             )
+
+
+def by_site(statuses: Iterable[ReplicaStatus]) -> list[ReplicaStatus]:
+    """Reduce an image's replicas to the one that represents each site.
+
+    A copy in a site-local store is always complete, but has no report.
+    """
+    sites: dict[str, list[ReplicaStatus]] = {}
+    for status in statuses:
+        sites.setdefault(status.site, []).append(status)
+    return [
+        representative(
+            [status for status in group if status.placement == 'site-local']
+            or group
+        )
+        for group in sites.values()
+    ]
 
 
 def _build_status(
