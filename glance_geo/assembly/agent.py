@@ -222,8 +222,6 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     )
     agent.contacts.publisher.zone = settings.zone
 
-    agent.chunks.filler.default_mode = settings.default_fill
-
     agent.storage.quota.quotas = settings.replica_quotas
 
     agent.peer_table.dead_after = settings.site_dead_after
@@ -249,7 +247,7 @@ def reload(conf: cfg.ConfigOpts, agent: Agent) -> None:
     except cfg.Error as error:
         raise errors.ConfigurationInvalid(str(error)) from error
     agent.transfers.traffic.set_limits(*transfer_options.transfer_rates(conf))
-    agent.chunks.filler.default_mode = conf[options.GROUP].geo_fill
+    agent.chunks.set_default_fill(conf[options.GROUP].geo_fill)
 
 
 def _nodes(conf: cfg.ConfigOpts) -> SiteNodes | None:

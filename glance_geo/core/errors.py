@@ -253,18 +253,6 @@ class ImageDataUnavailable(GeoError):
     """No reachable node has the image data that a read needs."""
 
 
-class FetchedByOtherNode(ImageDataUnavailable):
-    """A download is postponed because another node of this site is already
-    downloading the image.
-    """
-
-
-class FetchDeferred(ImageDataUnavailable):
-    """A download is postponed because another image has priority on the same
-    link.
-    """
-
-
 class HomeUnreachable(GeoError):
     """A write needs the agreement of the image's home site, which cannot be
     reached.

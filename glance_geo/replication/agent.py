@@ -417,14 +417,14 @@ class Agent:
         """Retry failed downloads, because a site has become reachable
         again.
         """
-        self.chunks.retry_now()
+        self.chunks.controller.retry_now()
         self.storage.ipfs.retry_now()
 
     def _nodes_changed(self) -> None:
         """Handle a new leader, or a node that joined or left this site."""
         self.sync_service.nodes_changed()
         # Take over the downloads that were assigned to a stopped node.
-        self.chunks.retry_now()
+        self.chunks.controller.retry_now()
 
     def on_pull(
         self, site: str, vector: Context, address: Address | None

@@ -5,6 +5,7 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from glance_geo.core import decisions
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ReadPosition
@@ -101,17 +102,10 @@ class ReplicaService:
             self.evictor,
             settings,
             ipfs,
-            transfers.check_sources,
+            transfers.source_finder,
+            traffic,
+            agent_settings.default_fill,
         )
-        self.chunks.filler.is_filled_by_other_node = (
-            transfers.source_finder.is_filled_by_other_node
-        )
-        self.chunks.puller.is_throttled = traffic.incoming.is_throttled
-        self.chunks.puller.ended = traffic.incoming.end_replica_download
-        traffic.incoming.on_throttled = (
-            self.chunks.puller.add_slots_for_throttled
-        )
-        traffic.on_resumed = self.chunks.retry_now
         self.site_local_stores = site_local_stores.SiteLocalStoreCleaner(
             site, records, free, settings.trash_days
         )
@@ -133,11 +127,13 @@ class ReplicaService:
         self.quota = QuotaController(coordinator)
         self.prefetch = PrefetchScheduler(coordinator)
         self.materializer = Materializer(
-            coordinator, self.chunks.puller.is_required
+            coordinator,
+            lambda image_info: (
+                image_info.ready
+                and decisions.decide(records, image_info, site).required
+            ),
         )
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
-        self.chunks.puller.queue.priority_keys = self.prefetch.deadlines
-        self.chunks.puller.has_prefetch_request = self.prefetch.has_request
         self.events = Events(contacts.peers, lambda: self.watcher.has_begun)
         self.watcher: ImageWatcher = ImageWatcher(
             runtime,
@@ -160,9 +156,8 @@ class ReplicaService:
             index,
         )
         self.local_progress = LocalProgress(
-            site, records, self.chunks, ipfs, traffic.tracker
+            runtime.clock, site, records, self.chunks, ipfs, traffic.tracker
         )
-        self.local_progress.deadlines = self.prefetch.deadlines
         self.cluster_progress = ClusterProgress(
             site, records, self.local_progress, contacts.peers, contacts.nodes
         )
@@ -191,6 +186,7 @@ class ReplicaService:
         """Stop the drain, replication, IPFS and verification workers."""
         self.drain.worker.stop()
         self.watcher.stop()
+        self.chunks.controller.stop()
         self.ipfs.stop()
         self.leases.stop()
 
@@ -215,7 +211,7 @@ class ReplicaService:
             read-ahead
         :returns: the data, by hash, of the chunks that were not stored locally
         """
-        with self.chunks.filler.track_read(image_id, manifest, priority):
+        with self.chunks.reads.track(image_id, manifest, priority):
             unstored = self._fetcher.read(
                 image_id, manifest, names, use_store, priority, reading
             )

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import Candidate
@@ -99,9 +98,13 @@ class TransferService:
             agent_settings.site_transfer_rates,
         )
         self.source_finder = SourceFinder(
-            contacts.node, records, contacts.peers, nodes
+            runtime.clock,
+            contacts.node,
+            records,
+            contacts.peers,
+            nodes,
+            self.traffic.incoming,
         )
-        self.source_finder.is_full = self.traffic.incoming.is_saturated
         self.sources = SourceResolver(
             site, records, self.source_finder, site_wide
         )
@@ -146,23 +149,6 @@ class TransferService:
             for peer in self.sources.order(image, manifest)
             if peer.site in members
         ]
-
-    def check_sources(self, image_info: ImageInfo, manifest: bytes) -> None:
-        """Check, without contacting a peer, that this node should download an
-        image now.
-
-        :raises ImageDataUnavailable: no source of the image is available
-        :raises FetchedByOtherNode: another node of this site downloads it
-            first
-        :raises FetchDeferred: the download has to wait, as for a saturated
-            link
-        """
-        self.source_finder.check_turn(image_info, manifest)
-        if not self._ipfs.has_chunks:
-            self.source_finder.check(image_info, manifest)
-            self.source_finder.check_links(
-                image_info, manifest, self.traffic.incoming.saturating_image
-            )
 
     # -- status -----------------------------------------------------------
     def status(self) -> dict[str, Any]:

@@ -160,8 +160,8 @@ def test_p8_full_disk_triggers_eviction_without_a_limit(
         create(paris, BIG, rng.randbytes(150 * MB), geo_policy='everywhere')
         wait(
             lambda: (
-                BIG in rennes.agent.chunks.puller.attempts.states()
-                and rennes.agent.chunks.puller.attempts.states()[BIG].error
+                (status := agents.fetches_of(rennes).status(BIG))
+                and status.error
             )
         )
         assert rennes.store.find_image_id([OTHER], kept)

@@ -17,6 +17,7 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import MAXIMUM
 from glance_geo.core.images.manifest import name_of
+from glance_geo.core.replicas.plan import LocalReplica
 from glance_geo.core.transfer import bitmaps
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.store.chunks.directory import RESERVE
@@ -182,11 +183,7 @@ def petabyte(stage):
         yield from itertools.repeat(chunk, count - 1)
 
     # Keep the helper's own, honest agent from pulling the image.
-    puller = helper.agent.chunks.puller
-    is_required, puller.is_required = (
-        puller.is_required,
-        lambda image_info: False,
-    )
+    helper.agent.chunks.observe = lambda image_info: LocalReplica()
     with _Rogue(stage, frames, image) as rogue:
         uploads.record(
             helper.records,
@@ -202,7 +199,7 @@ def petabyte(stage):
         yield stage.some_seconds(_LONGEST)
         delete(helper, image)
         helper.agent.sync_service.written()
-    puller.is_required = is_required
+    del helper.agent.chunks.observe
 
 
 # -- links --------------------------------------------------------------------

@@ -14,6 +14,7 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.transfer.stats import TransferTracker
 from glance_geo.store.download import ImageReader
 from tests.support import agents
@@ -38,15 +39,15 @@ def disable_backoff(site):
     """Disable a site's pull backoff; return a list that collects its
     failures.
     """
-    failures, puller = [], site.agent.chunks.puller
-    puller.queue._retry = puller.queue._max_backoff = 0.001
-    record_failure = puller._failed
+    failures, backend = [], site.agent.chunks
+    agents.fetches_of(site)._backoff = Backoff(0.001, 0.001)
+    explain = backend._explain
 
-    def failed(image, error):
-        failures.append(image)
-        record_failure(image, error)
+    def failed(image_info, request, error):
+        failures.append(image_info.image)
+        return explain(image_info, request, error)
 
-    puller._failed = failed
+    backend._explain = failed
     return failures
 
 

@@ -11,13 +11,13 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
+from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.operations import transfers
 from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.replicas import puller
 from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.transfer.throttle import ALL, Pauses
 from tests.support import agents
@@ -256,7 +256,7 @@ def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
     """Large images are pulled one after another, and the number of concurrent
     pulls is limited.
     """
-    monkeypatch.setattr(puller, '_LARGE_BYTES', 1000)
+    monkeypatch.setattr(fetch_order, 'LARGE_BYTES', 1000)
     paris, rennes, nantes = sites
     rennes.agent.transfers.traffic.set_limits(
         RateSchedule(), {'paris': RateSchedule(1000)}
@@ -279,12 +279,8 @@ def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
     slow = [IMAGE[:-1] + str(digit) for digit in range(6)]
     for at, image in enumerate(slow):
         create(paris, image, 1_000_000 + at)
-    wait(
-        lambda: (
-            rennes.agent.transfers.traffic.incoming.saturating_image('paris')
-            in slow
-        )
-    )
+    limiter = rennes.agent.transfers.traffic.incoming
+    wait(lambda: limiter.saturating_images().get('paris') in slow)
     other = IMAGE.replace('1', '2')
     manifest = create(nantes, other, 3_000_000)
 
@@ -293,15 +289,8 @@ def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
         return total and here == total
 
     wait(has_come, 120)
-    assert rennes.agent.chunks.puller.is_throttled(
-        rennes.agent.transfers.traffic.incoming.saturating_image('paris')
-    )
-    assert len(rennes.agent.chunks.puller.queue.workers) < 12
+    fetches = agents.fetches_of(rennes)
+    assert fetches.is_running(limiter.saturating_images()['paris'])
+    assert len(fetches.running()) <= 3
     rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
-    wait(
-        lambda: (
-            not rennes.agent.chunks.puller.attempts.states()
-            and not len(rennes.agent.chunks.puller.queue)
-        ),
-        120,
-    )
+    wait(lambda: not fetches, 120)

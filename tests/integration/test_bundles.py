@@ -8,7 +8,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.operations import bundle_files, bundle_import, site_inventory
 from glance_geo.operations.bundles import BundleBuilder
 from glance_geo.replication.replicas import replica_status
-from tests.support import bundles, deletions
+from tests.support import agents, bundles, deletions
 from tests.support.agents import (
     IMAGE,
     Site,
@@ -150,13 +150,13 @@ def test_p5_an_import_ends_a_pending_pull(sites, tmp_path):
     ask = rennes.agent.local_server._dispatch
     ask('/pause', {'kind': 'site', 'name': '', 'names': []})
     manifest = paris.create(data_of(1_000_000), geo_policy='everywhere')
-    wait(lambda: rennes.agent.chunks.puller.attempts.has_failed(IMAGE))
+    wait(lambda: agents.fetch_state(rennes) == 'failed')
     assert not has_complete_replica(rennes, manifest)
     make(paris, rennes, tmp_path / 'usb')
     assert import_at(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]
     wait(lambda: knows_replica(paris, 'rennes', IMAGE))
     ask('/resume', {'kind': 'site', 'name': ''})
-    wait(lambda: not rennes.agent.chunks.puller.attempts.states())
+    wait(lambda: not agents.fetches_of(rennes))
     assert not paris.agent.chunk_handlers.sent
 
 

@@ -41,11 +41,6 @@ def is_complete(site, image, manifest):
     return bool(total) and here == total
 
 
-def state(site, image):
-    attempt = site.agent.chunks.puller.attempts.states().get(image)
-    return attempt and attempt.state
-
-
 def test_p8_a_pull_that_cannot_fit_is_not_started_and_evicts_nothing(
     sites, rng
 ):
@@ -54,18 +49,18 @@ def test_p8_a_pull_that_cannot_fit_is_not_started_and_evicts_nothing(
     fetch(rennes, SMALL, cached_manifest)
     rennes.store.limit = 10 * MB
     big = create(paris, BIG, rng.randbytes(20 * MB), geo_policy='everywhere')
-    wait(lambda: state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
+    wait(lambda: agents.fetch_state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
     rennes.agent.chunks.collector.collect()
     assert rennes.store.used_bytes() < 4 * MB, 'it was not begun'
     assert is_complete(rennes, SMALL, cached_manifest)
     create(rennes, OTHER, rng.randbytes(5 * MB))
-    text = rennes.agent.chunks.puller.attempts.states()[BIG].error
+    text = agents.fetches_of(rennes).status(BIG).error
     assert '19.1 MiB more' in text and '9.5 MiB' in text
     assert rennes.agent.status().pulls['does not fit'] == 1
     # The pull starts when there is enough free space.
     rennes.store.limit = 60 * MB
     wait(lambda: is_complete(rennes, BIG, big))
-    wait(lambda: state(rennes, BIG) is None)
+    wait(lambda: agents.fetch_state(rennes, BIG) is None)
 
 
 def test_p8_a_pull_evicts_only_as_much_as_it_needs(sites, rng):
@@ -143,7 +138,7 @@ def test_a_pull_stops_when_an_upload_uses_the_free_space(
     paris, rennes, _ = sites
     rennes.store.limit = 20 * MB
     rennes.store._upload_share = 0.25
-    check = rennes.agent.chunks.puller.capacity.check
+    check = rennes.agent.chunks.capacity.check
     uploads = []
 
     def late(image_info, manifest, part):
@@ -151,9 +146,9 @@ def test_a_pull_stops_when_an_upload_uses_the_free_space(
         if rennes.store.view([BIG], manifest).coverage().size and not uploads:
             uploads.append(create(rennes, OTHER, rng.randbytes(12 * MB)))
 
-    monkeypatch.setattr(rennes.agent.chunks.puller.capacity, 'check', late)
+    monkeypatch.setattr(rennes.agent.chunks.capacity, 'check', late)
     create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
-    wait(lambda: state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
+    wait(lambda: agents.fetch_state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
     assert rennes.store.capacity().free_for_uploads > 2 * MB
     # The partial replica is useless, and is evicted to free space for uploads.
     wait(lambda: rennes.store.capacity().free_for_uploads > 7 * MB)

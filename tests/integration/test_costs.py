@@ -37,6 +37,7 @@ from glance_geo.store.chunks.database import IndexDatabase
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
 from tests.support.lease_requests import grant_lease
+from tests.support.polling import poll
 from tests.support.report_helpers import watch
 
 BIG = (
@@ -364,6 +365,9 @@ def new_chunk_backend(node):
         node.agent.storage.evictor,
         ReplicaSettings(),
         node.agent.storage.ipfs,
+        node.agent.transfers.source_finder,
+        node.agent.transfers.traffic,
+        'never',
     )
 
 
@@ -652,7 +656,9 @@ def test_p9_pull_progress_is_reported_without_recounting_chunks(
             )
         ],
     )
-    assert chunk_backend.puller._pull(image_id(1), manifest)
+    chunk_backend.controller.start()
+    assert poll(lambda: not chunk_backend.controller.fetches, 60, 0.01)
+    chunk_backend.controller.stop()
     chunk_backend.inventory.report_touched()
     given()
     total = reports[-1][1]

@@ -6,10 +6,15 @@ reads or evicting other replicas (P5, P6, P8).
 import pytest
 
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.replicas import plan
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.transfer import schedule
 from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.replication.replicas import fill, replica_status, watcher
+from glance_geo.replication.replicas import (
+    chunk_backend,
+    replica_status,
+    watcher,
+)
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import (
@@ -31,8 +36,8 @@ SIZE = 6_000_000
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
-    monkeypatch.setattr(fill, '_CHECK_SECONDS', 0.05)
+    monkeypatch.setattr(chunk_backend, '_QUIET_SECONDS', 0.3)
+    monkeypatch.setattr(plan, 'FILL_CHECK_SECONDS', 0.05)
     # Otherwise read-ahead would fetch the whole image for an aborted read.
     monkeypatch.setattr(schedule, '_READ_AHEAD_MIN', 8)
 
@@ -60,14 +65,17 @@ def break_off(site, manifest):
 
 def record_decisions(site):
     """Return a list that collects the site's fill decisions."""
-    filler, decisions = site.agent.chunks.filler, []
-    wanted = filler._fill_mode
+    controller, decisions = site.agent.chunks.controller, []
+    observe = controller._observe
 
-    def decide(*arguments):
-        decisions.append(wanted(*arguments))
-        return decisions[-1]
+    def decide(image):
+        observed = observe(image)
+        if observed.local.read:
+            fetch = plan.desired_fetch(observed)
+            decisions.append(fetch and fetch.fill)
+        return observed
 
-    filler._fill_mode = decide
+    controller._observe = decide
     return decisions
 
 
@@ -118,7 +126,7 @@ def test_p5_the_fill_follows_the_image_property(sites, fill, do, comes):
     if comes:
         slow(rennes, 50_000_000)
         wait(lambda: has_complete_replica(rennes, manifest))
-        wait(lambda: not rennes.agent.chunks.filler.attempts.states())
+        wait(lambda: not agents.fetches_of(rennes))
         assert filled_bytes(rennes) > 0
     else:
         assert filled_bytes(rennes) == 0
@@ -129,7 +137,7 @@ def test_the_site_default_applies_to_an_image_without_geo_fill(sites):
     _, rennes, nantes = sites
     manifest = create_image(sites)
     wait(lambda: nantes.records.get('image', IMAGE))
-    rennes.agent.chunks.filler.default_mode = 'always'
+    rennes.agent.chunks.set_default_fill('always')
     read_part(rennes, manifest)
     decisions = record_decisions(nantes)
     read_part(nantes, manifest)
@@ -137,7 +145,7 @@ def test_the_site_default_applies_to_an_image_without_geo_fill(sites):
     wait(lambda: decisions)
     assert decisions == [None]
     # A filled replica can be evicted like any cached replica.
-    wait(lambda: not rennes.agent.chunks.filler.attempts.states())
+    wait(lambda: not agents.fetches_of(rennes))
     assert rennes.agent.storage.evictor.evictable()
 
 
@@ -170,11 +178,11 @@ def test_p6_a_fill_stops_when_it_is_no_longer_required(sites, how):
     read_part(rennes, manifest)
     wait(lambda: filled_bytes(rennes) > 0)
     traffic = rennes.agent.transfers.traffic
-    attempts = rennes.agent.chunks.filler.attempts
+    fetches = agents.fetches_of(rennes)
     if how == 'pause':
         traffic.pause({'kind': 'image', 'name': IMAGE, 'names': [IMAGE]})
-        wait(lambda: replica_at(rennes).progress.state is ReplicaState.FAILED)
-        assert 'paused' in attempts.states()[IMAGE].error
+        wait(lambda: replica_at(rennes).progress.state is ReplicaState.PAUSED)
+        assert 'paused' in fetches.status(IMAGE).error
         slow(rennes, 50_000_000)
         traffic.resume({})
         wait(lambda: has_complete_replica(rennes, manifest))
@@ -185,7 +193,7 @@ def test_p6_a_fill_stops_when_it_is_no_longer_required(sites, how):
     }[how]
     paris.records.update('image', IMAGE, lambda present: change)
     paris.agent.sync_service.written()
-    wait(lambda: not attempts.states())
+    wait(lambda: not fetches)
     # Requests in flight may still complete.
     slow(rennes, 50_000_000)
     wait(
@@ -218,5 +226,5 @@ def test_p8_a_fill_evicts_no_replica(sites, rng):
     assert rennes.store.find_image_id([SMALL], other)
     assert rennes.agent.storage.evictor.stats.replicas == 0
     rennes.store.limit = 20_000_000
-    rennes.agent.chunks.retry_now()
+    rennes.agent.chunks.controller.retry_now()
     wait(lambda: has_complete_replica(rennes, manifest))

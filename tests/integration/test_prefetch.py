@@ -14,9 +14,10 @@ from geolab import uploads
 from glance_geo.cmd import prefetch as commands
 from glance_geo.core import errors
 from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import prefetch, prefetch_status
-from glance_geo.replication.replicas import puller as replicas_puller
+from glance_geo.replication.replicas import chunk_backend
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.commands import answer, at_site
@@ -118,8 +119,8 @@ def test_lateness_is_reported_and_cancel_stops_at_once(sites):
     wait(lambda: rennes.agent.status().prefetches_late == 1)
     prefetch.cancel(paris.records, [IMAGE], ['rennes'])
     paris.agent.sync_service.written()
-    queue = rennes.agent.chunks.puller.queue
-    wait(lambda: not queue._working and not queue._waiting, 8)
+    fetches = agents.fetches_of(rennes)
+    wait(lambda: not fetches and not fetches.running(), 8)
     assert (
         not has_complete_replica(rennes, manifest)
         and not rennes.agent.status().prefetches_late
@@ -137,8 +138,8 @@ def test_narrower_zones_stop_a_prefetch(sites):
     wait(lambda: rennes.store.replicas())
     paris.place(geo_zones='paris,nantes')
     wait(lambda: prefetch_statuses(rennes)['rennes'].excluded_reason)
-    queue = rennes.agent.chunks.puller.queue
-    wait(lambda: not queue._working, 8)
+    fetches = agents.fetches_of(rennes)
+    wait(lambda: not fetches.running(), 8)
     assert not has_complete_replica(rennes, manifest)
     with pytest.raises(errors.ConfigurationInvalid, match='geo_zones=paris'):
         request_prefetch(paris, 'rennes')
@@ -220,17 +221,18 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
     """The order holds even if the first image completes while the thread of
     another stalls.
     """
-    monkeypatch.setattr(replicas_puller, '_LARGE_BYTES', 1000)
-    caplog.set_level('INFO', replicas_puller.LOG.name)
+    monkeypatch.setattr(fetch_order, 'LARGE_BYTES', 1000)
+    caplog.set_level('INFO', chunk_backend.LOG.name)
     paris, rennes, _ = sites
     images = {by: f'11111111-2222-3333-4444-{by:012}' for by in (9, 5, 1, 7)}
     for by, image in images.items():
         data = random.Random(by).randbytes(2_000_000 if by == 1 else 600_000)
         uploads.create(paris.records, paris.store, 'paris', image, data)
-    traffic, puller = (
+    traffic, capacity = (
         rennes.agent.transfers.traffic,
-        rennes.agent.chunks.puller,
+        rennes.agent.chunks.capacity,
     )
+    fetches = agents.fetches_of(rennes)
     traffic.incoming.set_limits({'paris': RateSchedule(500_000)})
     traffic.pause({'kind': 'site', 'name': '', 'names': []})
     for by, image in images.items():
@@ -239,24 +241,33 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
             paris.records, result, ['rennes'], request(by=by)
         )
     paris.agent.sync_service.written()
-    wait(lambda: all(map(puller.attempts.has_failed, images.values())))
-    wait(lambda: list(puller.queue.priority_keys()) == sorted(images.values()))
-    wait(lambda: not puller.pulled)
-    check = puller.capacity.check
+    wait(
+        lambda: (
+            {
+                (fetch.request.deadline is not None, status and status.state)
+                for fetch, status in fetches.snapshot()
+            }
+            == {(True, 'paused')}
+            and len(fetches) == len(images)
+        )
+    )
+    wait(lambda: not fetches.running())
+    check = capacity.check
 
     def check_late(image_info, *others):
-        if image_info.image == images.get(stalls) and puller.is_throttled(
-            images[1]
+        if (
+            image_info.image == images.get(stalls)
+            and images[1] in traffic.incoming.saturating_images().values()
         ):
-            wait(lambda: not puller.queue.has(images[1]))
+            wait(lambda: images[1] not in fetches)
         check(image_info, *others)
 
-    monkeypatch.setattr(puller.capacity, 'check', check_late)
+    monkeypatch.setattr(capacity, 'check', check_late)
     traffic.resume({})
     # An update to the last image does not move it ahead of the paused ones.
     paris.records.update('image', images[9], lambda _: {'name': 'renamed'})
     paris.agent.sync_service.written()
-    wait(lambda: not any(map(puller.queue.has, images.values())), 40)
+    wait(lambda: not fetches and not fetches.running(), 40)
     completed = [
         record.getMessage().split()[1]
         for record in caplog.records

@@ -32,13 +32,15 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.replicas import (
-    puller,
+    chunk_backend,
     replica_status,
     reporter,
     watcher,
 )
+from glance_geo.replication.replicas import progress as local_progress
 from glance_geo.replication.replicas.inventory import ChunkCountCache
 from glance_geo.replication.replicas.reporter import EventRateLimiter
+from glance_geo.replication.runtime.backoff import Backoff
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
@@ -397,7 +399,7 @@ def test_sizes_and_spans_are_short():
 @pytest.fixture(autouse=True)
 def _short_intervals(monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(puller, '_RETRY_SECONDS', 0.2)
+    monkeypatch.setattr(chunk_backend, '_BACKOFF', Backoff(0.2, 3600))
 
 
 @pytest.fixture
@@ -427,7 +429,7 @@ def half(sites, monkeypatch):
 
     monkeypatch.setattr(peer, 'chunks', chunks)
     paris.create(data_of(9_000_000), geo_policy='sites', geo_sites='rennes')
-    wait(lambda: rennes.agent.chunks.puller.attempts.has_failed(IMAGE))
+    wait(lambda: agents.fetch_state(rennes) is ReplicaState.FAILED)
     return sites, left
 
 
@@ -575,6 +577,49 @@ def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
     assert not rennes.agent.status().pulling
 
 
+@pytest.mark.parametrize(
+    ('kind', 'name'), [('site', ''), ('site', 'paris'), ('image', IMAGE)]
+)
+def test_p9_a_paused_pull_is_shown_as_paused_and_raises_no_alert(
+    sites, monkeypatch, kind, name
+):
+    monkeypatch.setattr(local_progress, '_LONG_SECONDS', 0)
+    paris, rennes, _ = sites
+    traffic = rennes.agent.transfers.traffic
+    traffic.pause({'kind': kind, 'name': name, 'names': [IMAGE]})
+    paris.create(data_of(100_000), geo_policy='sites', geo_sites='rennes')
+
+    def state_at(site):
+        replica = replica_status_at(site, 'rennes')
+        return replica and replica.progress.state
+
+    for site in sites:
+        wait(lambda s=site: state_at(s) not in (None, 'waiting', 'pulling'))
+        assert state_at(site) == 'paused'
+    status = rennes.agent.status()
+    assert (status['pulls']['paused'], status['pulls']['failed']) == (1, 0)
+    assert not status['pulls_failing']
+    assert 'glance-geo transfer resume' in status['pulling'][IMAGE]['error']
+    traffic.resume({})
+    wait(lambda: state_at(paris) is ReplicaState.COMPLETE)
+
+
+def test_p9_a_failed_pull_ends_with_its_image(half):
+    (paris, rennes, _), _ = half
+    wait(lambda: replica_status_at(paris, 'rennes').progress.error)
+    deletion = {'deletion': {'status': 'deleted', 'deleted': True}}
+    paris.records.update('image', IMAGE, lambda present: deletion)
+    paris.agent.sync_service.written()
+    wait(lambda: not any(rennes.agent.status()['pulls'].values()))
+    assert not rennes.agent.status()['pulling']
+
+    def is_reported():
+        record = rennes.records.get('holding', f'{IMAGE}.rennes/rennes')
+        return record and resolved_values(record)['holding'].get('pull')
+
+    wait(lambda: not is_reported())
+
+
 def test_p9_a_partial_read_is_reported_in_bytes(sites):
     paris, rennes, nantes = sites
     manifest = paris.create(data_of(9_000_000))
@@ -600,14 +645,14 @@ def test_p9_a_failed_pull_is_retried_after_a_relevant_change(
     half, monkeypatch, news
 ):
     (paris, rennes, nantes), _ = half
-    queue, tries = rennes.agent.chunks.puller.queue, []
+    fetches, tries = agents.fetches_of(rennes), []
 
     def postpone():
-        with queue._lock:
-            result = queue._waiting.get(IMAGE)
-            if result is not None:
-                result.due += 3600
-            return result
+        with fetches._lock:
+            entry = fetches._entries[IMAGE]
+            if entry.retry_at is not None:
+                fetches._retry_later(entry, entry.retry_at + 3600)
+            return entry.retry_at
 
     wait(postpone)
     monkeypatch.setattr(
@@ -644,10 +689,12 @@ def test_a_site_that_is_cut_off_is_not_asked_for_each_image(sites):
     wait(lambda: rennes.records.get('image', IMAGE))
     image_info = read_image_info(rennes.records.get('image', IMAGE))
     (manifest,) = image_info.manifests
-    rennes.agent.transfers.check_sources(image_info, manifest)
+    rennes.agent.transfers.source_finder.reachable_sites(image_info, manifest)
     paris.serving.stop()
     paris.serving = None
     wait(lambda: rennes.agent.peer_table['paris'].reachable is False)
     with pytest.raises(errors.ImageDataUnavailable, match='paris') as caught:
-        rennes.agent.transfers.check_sources(image_info, manifest)
+        rennes.agent.transfers.source_finder.reachable_sites(
+            image_info, manifest
+        )
     assert caught.value.plain == 'site paris is unreachable'

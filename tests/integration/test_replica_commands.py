@@ -14,7 +14,10 @@ from glance_geo.cmd.links import LinkList
 from glance_geo.cmd.prefetch import ImagePull, PrefetchCancel
 from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
 from glance_geo.core import errors
-from glance_geo.operations import pulls, transfers
+from glance_geo.core.replicas.fetch_order import Obstacle
+from glance_geo.core.replicas.model import ReplicaState
+from glance_geo.operations import pulls
+from glance_geo.replication.runtime.backoff import Backoff
 from tests.support import agents, commands
 from tests.support.agents import IMAGE, data_of, has_complete_replica, read
 
@@ -95,9 +98,10 @@ def test_p8_concurrent_evictions_keep_one_of_the_last_two_replicas(sites):
 def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
     rennes = sites[1]
     # Only the command can trigger a retry.
-    rennes.agent.chunks.puller.queue._retry = 1e6
-    rennes.agent.transfers.traffic.on_resumed = lambda: None
-    transfers.pause(agent_of(rennes))
+    agents.fetches_of(rennes)._backoff = Backoff(1e6, 1e6)
+    rennes.agent.chunks.fetch = lambda *arguments: Obstacle(
+        ReplicaState.FAILED, 'the link is cut'
+    )
     manifest = created(sites, geo_policy='sites', geo_sites='rennes')
     wait(lambda: run(PullList, rennes, '--failed'))
     wait(lambda: run(ImageList, rennes, '--site', 'paris'))
@@ -119,7 +123,7 @@ def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
     } == {'rennes': len(DATA), 'nantes': 0}
     assert run(PullRetry, rennes, IMAGE) == {'retried': 1}
     wait(lambda: run(PullList, rennes)[0]['next_attempt'])
-    transfers.resume(agent_of(rennes))
+    del rennes.agent.chunks.fetch
     wait(lambda: run(PullRetry, rennes) == {'retried': 0})
     wait(
         lambda: (

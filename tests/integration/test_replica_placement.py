@@ -112,7 +112,7 @@ def test_p9_placement_respects_zones_and_free_space(start):
 
 def test_p9_another_site_is_chosen_if_the_image_does_not_fit(start):
     sites = start(nantes=1 << 27, lyon=0)  # so rennes is the first choice
-    full = sites[1].agent.chunks.puller.capacity
+    full = sites[1].agent.chunks.capacity
 
     def check(image_info, manifest, part):
         full.space_needed[image_info.image] = 1 << 60

@@ -12,6 +12,7 @@ from geolab import uploads
 from glance_geo.operations import backups
 from glance_geo.operations import restore as operations_restore
 from glance_geo.replication.replicas.release import Releaser
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.upload import upload
 from tests.support.backups import Paris
@@ -28,7 +29,9 @@ def paris(tmp_path):
 def collect(paris):
     """Release obsolete data and run garbage collection, as the agent does."""
     inventory = types.SimpleNamespace(withdraw=lambda image: None)
-    releaser = Releaser(paris.records, paris.store, inventory, 0)
+    releaser = Releaser(
+        SystemClock(), paris.records, paris.store, inventory, 0
+    )
     for _ in range(2):
         list(releaser.release_due(True))
         paris.store.collect()

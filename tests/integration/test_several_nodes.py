@@ -11,6 +11,7 @@ from glance_geo.cmd import images
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info, report_id
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import plan
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.status import to_document
 from glance_geo.core.topology import Address
@@ -18,7 +19,11 @@ from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.operations import nodes
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas import fill, remote_progress, watcher
+from glance_geo.replication.replicas import (
+    chunk_backend,
+    remote_progress,
+    watcher,
+)
 from glance_geo.replication.rpc import http_client
 from tests.support import agents
 from tests.support.agents import (
@@ -256,9 +261,11 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
     ).values():
         peer.last_error, peer._failed_at = 'timed out', time.monotonic()
     with pytest.raises(errors.ImageDataUnavailable, match='paris'):
-        rennes.agent.transfers.check_sources(image_info, manifest)
+        rennes.agent.transfers.source_finder.reachable_sites(
+            image_info, manifest
+        )
     monkeypatch.setattr(http_client, '_UNRESPONSIVE_SECONDS', 0.0)
-    rennes.agent.transfers.check_sources(image_info, manifest)
+    rennes.agent.transfers.source_finder.reachable_sites(image_info, manifest)
 
 
 def test_p7_a_node_cannot_impersonate_another(make):
@@ -355,8 +362,8 @@ def test_a_pause_applies_to_all_nodes_of_the_site(make):
 
 def test_p5_only_one_node_fills_a_partly_read_image(make, monkeypatch):
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(fill, '_QUIET_SECONDS', 0.3)
-    monkeypatch.setattr(fill, '_CHECK_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_QUIET_SECONDS', 0.3)
+    monkeypatch.setattr(plan, 'FILL_CHECK_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     (
         wait_for_neighbours(a),
@@ -372,5 +379,5 @@ def test_p5_only_one_node_fills_a_partly_read_image(make, monkeypatch):
     for site in (b, a):
         assert read(site, manifest, start=10, length=5) == DATA[10:15]
     wait(lambda: has_complete_replica(a, manifest), 60)
-    wait(lambda: not b.agent.chunks.filler.attempts.states())
+    wait(lambda: not agents.fetches_of(b))
     assert not has_complete_replica(b, manifest)

@@ -94,7 +94,7 @@ def test_p8_a_chosen_site_that_never_downloads_is_excluded(start):
     """The site reports the most free space, and a zone of its own."""
     sites = start(lyon='moon')
     paris, lyon = sites[0], sites[3]
-    lyon.agent.chunks.puller.enqueue = lambda *image, **more: None
+    lyon.agent.chunks.controller.fetches.submit = lambda image, request: None
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
     wait(lambda: 'lyon: waiting' in under_replication_reason(paris))
@@ -138,7 +138,7 @@ def test_p2_disk_damage_is_detected_and_repaired(start):
 def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
     sites = start()
     paris, rennes = sites[:2]
-    rennes.agent.chunks.puller.enqueue = lambda *image, **more: None
+    rennes.agent.chunks.controller.fetches.submit = lambda image, request: None
     paris.create(DATA, geo_policy='sites', geo_sites='rennes')
     wait(lambda: under_replicated(paris).images == 1)
     for site in sites:

@@ -247,6 +247,17 @@ def has_complete_replica(site, manifest):
     return total and present == total
 
 
+def fetches_of(site):
+    """Return the unfinished background fetches of a site's chunk store."""
+    return site.agent.chunks.controller.fetches
+
+
+def fetch_state(site, image=IMAGE):
+    """Return the state of an image's background fetch, or None."""
+    status = fetches_of(site).status(image)
+    return status and status.state
+
+
 def data_of(size):
     import random
 

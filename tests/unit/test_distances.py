@@ -16,6 +16,7 @@ from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.leader import leader_only
 from glance_geo.replication.replicas.source_finder import SourceFinder
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.peers import peer_table
 
 # Positions on a line, in milliseconds. The last site was never reached.
@@ -90,7 +91,14 @@ def test_p9_nearest_source_is_tried_first(log, peers):
     nodes = mock.Mock()
     nodes.same_site.return_value = {}
     nodes.for_site = lambda peer: {f'{peer.site}/{peer.site}': peer}
-    finder = SourceFinder('paris/paris', log, peers, nodes)
+    finder = SourceFinder(
+        SystemClock(),
+        'paris/paris',
+        log,
+        peers,
+        nodes,
+        mock.Mock(is_saturated=lambda site: False),
+    )
     image_info = mock.Mock(image='x', home='s4')
     finder._read_reports = lambda *_: {}
     order = [peer.site for peer in finder.order(image_info, b'')]

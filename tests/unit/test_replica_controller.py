@@ -53,7 +53,7 @@ class Node(ReplicaBackend):
                 self.records,
                 [self.records.get('image', image)],
                 ['rennes'],
-                PrefetchRequest(1 << 60, deadline),
+                PrefetchRequest(self.clock.time_us() * 2, deadline),
             )
         self.controller.reconcile_now(image)
 

@@ -12,6 +12,7 @@ from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.shards import Shard
+from glance_geo.core.transfer.priority import Priority
 
 DataId = bytes | str
 """Identifies image data within one backend: the hash of a manifest, the
@@ -95,14 +96,19 @@ class StartFetch:
     deadline: int | None = None
     fill: str | None = None
 
+    @property
+    def priority(self) -> Priority:
+        """The priority with which the fetch obtains bandwidth."""
+        return Priority.PLACEMENT if self.fill is None else Priority.PREFETCH
+
     def has_same_transfer(self, other: 'StartFetch') -> bool:
         """Return True if a running fetch for this action also serves another
         one, because both need the same chunks at the same priority.
         """
-        return (self.data, self.shard, self.fill is None) == (
+        return (self.data, self.shard, self.priority) == (
             other.data,
             other.shard,
-            other.fill is None,
+            other.priority,
         )
 
 
@@ -152,14 +158,15 @@ def plan_replica(observed: ObservedImage) -> ReplicaPlan:
     Every action is idempotent. ``Release`` and ``Report`` are planned for each
     image with a record, and the backend skips them if nothing has changed.
     """
+    if observed.image_info is None:
+        # A missing record is no evidence of a deletion, so the data is kept.
+        return ReplicaPlan((CancelFetch(),))
     fetch = desired_fetch(observed)
     actions: list[Action] = []
     if fetch is None and (observed.has_fetch or observed.local.read):
         actions.append(CancelFetch())
-    # A missing record is no evidence of a deletion, so the data is kept.
-    if observed.image_info is not None:
-        actions.append(Release(observed.image_info))
-        actions.append(Report(observed.image_info, observed.has_fetch))
+    actions.append(Release(observed.image_info))
+    actions.append(Report(observed.image_info, observed.has_fetch))
     if fetch is None:
         return ReplicaPlan(tuple(actions))
     # No event announces that another node has taken over a fill.

@@ -7,8 +7,7 @@
 - ``coordinator`` selects the site that coordinates an image
 - ``chunk_backend`` manages replicas in the chunk store; ``ipfs_backend``,
   ``pins`` and ``publisher`` manage those in IPFS
-- ``puller`` downloads required replicas, and ``fill`` completes partially read
-  ones; ``capacity`` checks for space, and ``attempts`` tracks their state
+- ``capacity`` checks for space, and ``attempts`` tracks unfinished IPFS pins
 - ``sources`` and ``source_finder`` select the nodes to download from
 - ``release``, ``eviction`` and ``maintenance`` free space
 - ``leases`` grants and requests commitments to keep replicas

@@ -1,26 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Manages the image replicas in one node's chunk store.
+"""Stores replicas in the node's chunk store, for the replica controller.
 
-For each changed image, the backend releases data that the metadata no longer
-lists, pulls data that the placement policy requires, and reports the state of
-the local replica.
+The backend also turns the events of the chunk store into work for its
+controller: finished reads, freed space, new sources and resumed transfers.
 """
 
+import contextlib
 import dataclasses
 import logging
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+import threading
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Any, Protocol
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageInfo, chunk_project
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    chunk_project,
+    find_by_manifest,
+)
+from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
-from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas.fetch_order import Obstacle, ThrottledLinks
+from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.replicas.plan import (
+    FILL_CHECK_SECONDS,
+    FinishedRead,
+    LocalReplica,
+    StartFetch,
+)
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.replicas.capacity import CapacityChecker
+from glance_geo.replication.replicas.controller import (
+    ReplicaBackend,
+    ReplicaController,
+)
 from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.replication.replicas.fill import Filler
 from glance_geo.replication.replicas.inventory import (
     ChunkCountCache,
     ReplicaInventory,
@@ -29,17 +46,26 @@ from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.maintenance import (
     BackgroundScrubber,
     ChunkGarbageCollector,
+    SessionOwner,
     StoreMaintenance,
 )
-from glance_geo.replication.replicas.puller import Puller
 from glance_geo.replication.replicas.release import Releaser
+from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.runtime.backoff import Backoff
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
-from glance_geo.replication.transfer.fetcher import Fetcher
+from glance_geo.replication.transfer.throttle import Traffic
 
-INCIDENTS = logs.Incidents(logging.getLogger(__name__))
+LOG = logging.getLogger(__name__)
+
+# A node that obtains an image normally reports it, which triggers a retry
+# before the maximum backoff has passed.
+_BACKOFF = Backoff(5.0, 3600.0)
+# A read is considered finished or aborted after this long without a request.
+_QUIET_SECONDS = 10.0
 
 ARRIVED = '/arrived'
 """Local RPC path that announces images stored without the agent's help."""
@@ -67,13 +93,115 @@ class ReplicaSettings:
     scrub_rate: float = 0.0
 
 
-class ChunkBackend(ImageController):
+class BackgroundFetcher(SessionOwner, Protocol):
+    """The part of the chunk fetcher that the backend uses.
+
+    :ivar on_stored: called with (image ID, manifest, chunk count, stored
+        bytes, source) as soon as chunks are durable
+    """
+
+    on_stored: Callable[[str, bytes, int, int, str | None], None]
+
+    def pull(
+        self,
+        image: str,
+        name: bytes,
+        stopped: Callable[[], bool],
+        check_capacity: Callable[[], None],
+        priority: Priority,
+        keeps: ChunkFilter,
+        /,
+    ) -> None:
+        """Download a manifest and its chunks, and block until they are stored.
+
+        :param stopped: polled during the download; True ends it early
+        :param check_capacity: called once the manifest is stored
+        :param keeps: selects the chunks to download
+        """
+
+    def close_idle_sessions(self) -> None:
+        """Release the resources of downloads that have become idle."""
+
+
+@dataclasses.dataclass(slots=True)
+class _Read:
+    """The reads of one image that needed chunks from other nodes.
+
+    :ivar waiting: number of requests that are waiting for chunks
+    :ivar is_full_read: whether any read was for the entire image
+    :ivar last: monotonic time at which the last request ended
+    """
+
+    waiting: int = 0
+    is_full_read: bool = False
+    last: float = 0.0
+
+
+class ReadTracker:
+    """Notices when clients have stopped reading an image. Thread-safe.
+
+    The rest of the image may then be downloaded, if ``geo_fill`` asks for it.
+    Reads are not stored on disk: after a restart, the next read triggers the
+    fill again.
+    """
+
+    def __init__(self, clock: Clock):
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._reads: dict[tuple[str, bytes], _Read] = {}
+
+    @contextlib.contextmanager
+    def track(
+        self, image: str, manifest: bytes, priority: Priority
+    ) -> Iterator[None]:
+        """Track the enclosed block as a request that waits for chunks.
+
+        Requests with background priority, such as repairs, are ignored.
+        """
+        if priority > Priority.READ:
+            yield
+            return
+        with self._lock:
+            read = self._reads.setdefault((image, manifest), _Read())
+            read.waiting += 1
+            read.is_full_read |= priority is Priority.READ
+        try:
+            yield
+        finally:
+            with self._lock:
+                read.waiting -= 1
+                read.last = self._clock.monotonic()
+
+    def pop_finished(self) -> tuple[str, bytes, bool] | None:
+        """Remove and return one finished read, if there is one.
+
+        :returns: (image ID, manifest, whether it was for the entire image)
+        """
+        before = self._clock.monotonic() - _QUIET_SECONDS
+        with self._lock:
+            for key, read in self._reads.items():
+                if not read.waiting and read.last < before:
+                    del self._reads[key]
+                    return *key, read.is_full_read
+        return None
+
+
+def _manifest_of(request: StartFetch) -> bytes:
+    assert isinstance(request.data, bytes)
+    return request.data
+
+
+class ChunkBackend(ImageController, ReplicaBackend):
     """Keeps a node's chunk store consistent with image metadata and placement.
 
-    :param check_sources: raises ImageDataUnavailable if no node that has the
-        image is reachable; must not use the network
-    :ivar puller: downloads the images that placement requires
-    :ivar filler: downloads the rest of partially read images
+    A pull may evict other replicas to obtain space. No client waits for a
+    fill, so a fill never evicts, and its result is evicted like any cached
+    replica.
+
+    :param default_fill: the ``geo_fill`` value of images that do not set it
+    :ivar controller: decides which images are fetched, and when
+    :ivar reads: the client reads that may trigger a fill
+    :ivar capacity: tracks the images that do not fit
     :ivar inventory: reports the local replicas to other sites
     :ivar collector: frees the space of unneeded data
     :ivar maintenance: schedules garbage collection and compaction
@@ -87,41 +215,38 @@ class ChunkBackend(ImageController):
         node: str,
         records: SiteRecords,
         store: LocalChunks,
-        fetcher: Fetcher,
+        fetcher: BackgroundFetcher,
         evictor: Evictor,
         settings: ReplicaSettings,
         ipfs: IPFSBackend,
-        check_sources: Callable[[ImageInfo, bytes], None] = (
-            lambda image_info, manifest: None
-        ),
+        sources: SourceFinder,
+        traffic: Traffic,
+        default_fill: str,
     ):
+        self._clock = runtime.clock
+        self._node = node
+        self._records = records
         self._store = store
         self._fetcher = fetcher
+        self._ipfs = ipfs
+        self._sources = sources
+        self._traffic = traffic
+        self._default_fill = default_fill
         self._site_wide = settings.site_wide
+        self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._counts = ChunkCountCache(runtime.clock, store)
         self._is_checked = False
+        self._seen_pauses = traffic.pauses.state()
+        # Image ID -> (manifest, is full read), until the image is reconciled
+        # or its fill ends.
+        self._finished_reads: dict[str, tuple[bytes, bool]] = {}
         fetcher.on_stored = self._on_chunks_stored
-        capacity = CapacityChecker(records, store)
-        self.puller = Puller(
-            site,
-            node,
-            records,
-            fetcher,
-            self._counts,
-            capacity,
-            check_sources,
-            touched=lambda *image: self.inventory.mark_changed(*image),
-            # Garbage collection determines what can be evicted.
-            on_store_full=lambda: self.maintenance.task.wake(),
+        self.reads = ReadTracker(runtime.clock)
+        self.capacity = CapacityChecker(records, store)
+        self.controller = ReplicaController(
+            runtime, 'replicas', site, records, self, _BACKOFF
         )
-        self.filler = Filler(
-            site,
-            records,
-            fetcher,
-            self._counts,
-            capacity,
-            touched=lambda *image: self.inventory.mark_changed(*image),
-        )
+        self._fetches = self.controller.fetches
         self.inventory = ReplicaInventory(
             runtime.clock,
             site,
@@ -129,24 +254,23 @@ class ChunkBackend(ImageController):
             records,
             store,
             self._counts,
-            [self.puller.attempts, self.filler.attempts],
+            self._fetches,
             changed=ipfs.replica_changed,
         )
-        self.puller.has_complete_shard = self.inventory.has_complete_shard
         self._evictor = evictor
         evictor.on_evicted = self.inventory.report_evicted
         self._releaser = Releaser(
-            records, store, self.inventory, settings.trash_days
+            runtime.clock, records, store, self.inventory, settings.trash_days
         )
         self.collector = ChunkGarbageCollector(
             store,
             fetcher,
             evictor,
-            self.puller.capacity,
+            self.capacity,
             self.inventory,
             self._releaser,
             released=ipfs.reconcile_soon,
-            incomplete=self._on_incomplete,
+            incomplete=self.controller.enqueue,
         )
         self.maintenance = StoreMaintenance(
             runtime,
@@ -162,19 +286,215 @@ class ChunkBackend(ImageController):
     @property
     def workers(self) -> Sequence[Worker | PeriodicTask]:
         return [
-            *self.puller.queue.workers,
-            *self.filler.queue.workers,
+            *self.controller.tasks,
             self.maintenance.task,
             *self.scrubber.tasks,
         ]
 
-    def retry_now(self) -> None:
-        """Retry failed downloads soon, for example after a peer has
-        reconnected.
-        """
-        self.puller.queue.retry_now()
-        self.filler.queue.retry_now()
+    def set_default_fill(self, mode: str) -> None:
+        """Change the ``geo_fill`` value of images that do not set it."""
+        self._default_fill = mode
 
+    # -- actions of the controller ----------------------------------------
+    def observe(self, image_info: ImageInfo) -> LocalReplica:
+        missing = tuple(
+            manifest
+            for manifest in image_info.manifests
+            if not self._counts.is_complete(image_info.names, manifest)
+            and not self.inventory.has_complete_shard(image_info, manifest)
+        )
+        finished_read = self._finished_reads.get(image_info.image)
+        if finished_read is None:
+            return LocalReplica(missing)
+        manifest, is_full_read = finished_read
+        return LocalReplica(
+            missing,
+            FinishedRead(
+                manifest,
+                is_full_read,
+                self._default_fill,
+                not self.inventory.has_replica(image_info, manifest),
+                self._sources.is_filled_by_other_node(image_info, manifest),
+            ),
+        )
+
+    def release(self, image_info: ImageInfo) -> None:
+        try:
+            for name in image_info.names:
+                self._releaser.release(name)
+            if not image_info.deleted:
+                project = chunk_project(image_info, self._site_wide)
+                for name in image_info.names:
+                    self._store.share(name, project)
+            self._evictor.track_shard(image_info)
+            for name in image_info.names:
+                self.collector.update_evictable(name)
+        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+            # Another record that the image's locations refer to is unreadable.
+            self._incidents.failed(
+                f'Replica update of image {image_info.image}', error
+            )
+            self._releaser.postpone(image_info.names)
+
+    def report(self, image_info: ImageInfo, is_batched: bool) -> None:
+        if is_batched and image_info.deleted:
+            # The report of a fetch exists even if no data has arrived.
+            self.inventory.withdraw(image_info.image)
+        for manifest in image_info.manifests:
+            if is_batched:
+                self.inventory.mark_changed(image_info.image, manifest)
+            else:
+                self.inventory.report(image_info, manifest)
+
+    def prepare(
+        self, image_info: ImageInfo, request: StartFetch
+    ) -> Obstacle | Collection[str]:
+        if request.fill is not None:
+            return ()
+        manifest = _manifest_of(request)
+        try:
+            self._check_capacity(image_info, request)
+            if first := self._sources.awaited_node(image_info, manifest):
+                return self._find_pause(image_info, manifest) or Obstacle(
+                    ReplicaState.WAITING,
+                    f'the pull of image {image_info.image} is deferred: node '
+                    f'{first} fetches it first for all nodes of this site',
+                    f'waiting for node {first} to fetch the image first',
+                )
+            if self._ipfs.has_chunks:
+                return ()
+            return self._sources.reachable_sites(image_info, manifest)
+        except (errors.StoreFull, errors.ImageDataUnavailable) as error:
+            return self._explain(image_info, request, error)
+
+    def fetch(
+        self,
+        image_info: ImageInfo,
+        request: StartFetch,
+        is_cancelled: Callable[[], bool],
+    ) -> Obstacle | None:
+        try:
+            self._download(image_info, request, is_cancelled)
+        except (
+            errors.StoreFull,
+            errors.ImageDataUnavailable,
+            errors.TransferPaused,
+        ) as error:
+            return self._explain(image_info, request, error)
+        present, total, _ = self._counts.count(
+            image_info.names, _manifest_of(request)
+        )
+        # The controller can cancel a fetch just after its last chunk arrived.
+        if 0 < total == present or (request.shard and not is_cancelled()):
+            self._log_completion(image_info, request)
+        return None
+
+    def forget(self, image: str) -> None:
+        self._finished_reads.pop(image, None)
+        self.capacity.discard(image)
+
+    def throttled_links(self) -> ThrottledLinks:
+        return self._traffic.incoming.saturating_images()
+
+    # -- fetching ---------------------------------------------------------
+    def _check_capacity(
+        self, image_info: ImageInfo, request: StartFetch
+    ) -> None:
+        """Raise ``InsufficientSpace`` unless the missing chunks fit."""
+        manifest = _manifest_of(request)
+        if request.fill is not None:
+            self.capacity.check_free(image_info, manifest)
+        else:
+            fraction = request.shard.fraction if request.shard else 1.0
+            self.capacity.check(image_info, manifest, fraction)
+
+    def _download(
+        self,
+        image_info: ImageInfo,
+        request: StartFetch,
+        is_cancelled: Callable[[], bool],
+    ) -> None:
+        is_fill = request.fill is not None
+        next_check = self._clock.monotonic() + FILL_CHECK_SECONDS
+
+        def is_stopped() -> bool:
+            nonlocal next_check
+            if is_fill and self._clock.monotonic() >= next_check:
+                next_check = self._clock.monotonic() + FILL_CHECK_SECONDS
+                self.capacity.check_free()
+            return is_cancelled()
+
+        name = image_info.location_image_id
+        try:
+            self._fetcher.pull(
+                name,
+                _manifest_of(request),
+                is_stopped,
+                lambda: self._check_capacity(image_info, request),
+                request.priority,
+                request.shard.has if request.shard else all_chunks,
+            )
+        except errors.InsufficientSpace:
+            raise
+        except errors.StoreFull:
+            # Other data used the space meanwhile; find out how much is needed.
+            self._check_capacity(image_info, request)
+            raise
+        finally:
+            self._traffic.incoming.end_replica_download(name)
+
+    def _log_completion(
+        self, image_info: ImageInfo, request: StartFetch
+    ) -> None:
+        summary = self._traffic.tracker.end(
+            image_info.location_image_id, request.priority
+        )
+        LOG.info(
+            'Image %s is %s on this node%s: %s',
+            image_info.image,
+            'stored as a shard' if request.shard else 'complete',
+            ', as the placement policy requires'
+            if request.fill is None
+            else f' after a background fill (geo_fill={request.fill})',
+            summary or 'no download was needed',
+        )
+
+    def _explain(
+        self, image_info: ImageInfo, request: StartFetch, error: Exception
+    ) -> Obstacle:
+        """Return the obstacle behind an error, and request space if needed."""
+        if not isinstance(error, errors.StoreFull):
+            pause = self._find_pause(image_info, _manifest_of(request))
+            return pause or Obstacle.from_error(error)
+        if request.fill is None:
+            # Garbage collection determines what can be evicted.
+            self.maintenance.task.wake()
+            if self.capacity.may_fit(image_info.image):
+                return Obstacle.from_error(error, ReplicaState.WAITING)
+        return Obstacle.from_error(error)
+
+    def _find_pause(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> Obstacle | None:
+        """Return an obstacle if an operator of this site has paused the image,
+        or the transfers with a site that is known to have it.
+        """
+        # Notice the pause now, or it could end unnoticed between two checks.
+        self._check_pauses()
+        if not self._seen_pauses:
+            return None
+        for site in self._sources.remote_sites(image_info, manifest):
+            try:
+                self._traffic.pauses.check(site, image_info.location_image_id)
+            except errors.TransferPaused as pause:
+                return Obstacle(
+                    ReplicaState.PAUSED,
+                    str(pause),
+                    'an operator paused the transfer',
+                )
+        return None
+
+    # -- events -----------------------------------------------------------
     def _on_chunks_stored(
         self,
         image: str,
@@ -189,8 +509,7 @@ class ChunkBackend(ImageController):
         self._counts.add_received(image, manifest, chunks, stored)
         if source is not None:
             self.inventory.record_source(manifest, source)
-        self.puller.record_progress(manifest)
-        self.filler.record_progress(manifest)
+        self._fetches.record_progress(manifest)
         self.inventory.mark_changed(image, manifest)
 
     def handle_imported(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -205,7 +524,7 @@ class ChunkBackend(ImageController):
         """
         for image, manifest in request['images']:
             self.inventory.mark_changed(image, manifest)
-            self.puller.queue.retry_now(image)
+            self.controller.enqueue(image)
         return {}
 
     def evict(self, request: dict[str, Any]) -> dict[str, Any]:
@@ -219,42 +538,55 @@ class ChunkBackend(ImageController):
         self.maintenance.task.wake()
         return {'stored': stored}
 
-    # -- change notifications ---------------------------------------------
     def report_changed(self, report: Replica | None) -> None:
-        self.puller.report_changed(report)
+        """Retry a fetch when another node may now supply the data."""
+        if report is None or report.node == self._node:
+            return
+        status = self._fetches.status(report.image)
+        if status is None:
+            return
+        if status.state is ReplicaState.WAITING:
+            # The fetch may be waiting for this very node, or for a busy link.
+            is_relevant = report.is_complete or report.is_stuck
+        else:
+            is_relevant = bool(report.present_chunks) and status.state in (
+                ReplicaState.FAILED,
+                ReplicaState.PAUSED,
+            )
+        if is_relevant:
+            self._fetches.retry(report.image)
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
-        try:
-            self._reconcile(image_info)
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            # Another record that the image's locations refer to is unreadable.
-            INCIDENTS.failed(f'Replica update of image {record.id}', error)
-            self._releaser.postpone(image_info.names)
+        self._fetches.retry(record.id, immediately=True)
+        self.controller.reconcile_now(record.id)
 
-    def _reconcile(self, image_info: ImageInfo) -> None:
-        for name in image_info.names:
-            self._releaser.release(name)
-        if not image_info.deleted:
-            for name in image_info.names:
-                self._store.share(
-                    name, chunk_project(image_info, self._site_wide)
-                )
-        if not self.puller.is_required(image_info):
-            self.puller.dismiss(image_info.image)
-        self._evictor.track_shard(image_info)
-        self.filler.image_changed(image_info.image)
-        for manifest in image_info.manifests:
-            if not self.inventory.report(
-                image_info, manifest
-            ) and self.puller.is_required(image_info):
-                self.puller.enqueue(image_info, manifest)
-        for name in image_info.names:
-            self.collector.update_evictable(name)
+    def _check_reads(self) -> None:
+        """Reconcile the images whose reads have ended, to start fills."""
+        while (finished := self.reads.pop_finished()) is not None:
+            name, manifest, is_full_read = finished
+            image_info = find_by_manifest(
+                self._records.images_of(name), manifest
+            )
+            if image_info is None:
+                continue
+            image = image_info.image
+            # A later range read must not cancel the fill of a full read.
+            is_full_read |= self._finished_reads.get(image) == (manifest, True)
+            self._finished_reads[image] = manifest, is_full_read
+            self._fetches.retry(image)
+            self.controller.enqueue(image)
 
-    def _on_incomplete(self, image_info: ImageInfo, manifest: bytes) -> None:
-        """Pull a replica again that lost chunks, if placement requires it."""
-        if self.puller.is_required(image_info):
-            self.puller.enqueue(image_info, manifest, is_news=False)
+    def _check_space(self) -> None:
+        """Retry the pulls that lacked space and now fit into the store."""
+        for image in self.capacity.find_fitting():
+            self._fetches.retry(image)
+
+    def _check_pauses(self) -> None:
+        """Retry all fetches if an operator has paused or resumed transfers."""
+        pauses = self._traffic.pauses.state()
+        if pauses != self._seen_pauses:
+            self._seen_pauses = pauses
+            self._fetches.resume()
 
     def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
         if not self._is_checked:
@@ -267,9 +599,7 @@ class ChunkBackend(ImageController):
                 'Checking for disk pressure',
                 self.maintenance.check_disk_pressure,
             ),
-            ('Retrying pulls that lacked space', self.puller.retry_fitting),
-            (
-                'Scheduling fills of partially read images',
-                self.filler.schedule_fills,
-            ),
+            ('Retrying pulls that lacked space', self._check_space),
+            ('Resuming paused downloads', self._check_pauses),
+            ('Scheduling fills of partially read images', self._check_reads),
         ]

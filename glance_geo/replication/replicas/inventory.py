@@ -27,7 +27,7 @@ from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.replicas.attempts import PullAttempts
+from glance_geo.replication.replicas.fetch_queue import FetchQueue
 from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.runtime.clock import Clock
 
@@ -301,7 +301,7 @@ class ReplicaInventory:
     """Reports how much of each image this node stores. Thread-safe.
 
     :param counts: cached chunk counts of the local replicas
-    :param attempts: the trackers of unfinished downloads
+    :param fetches: the unfinished downloads, whose state is reported
     :param changed: called with an image ID when its local data changes
     """
 
@@ -313,7 +313,7 @@ class ReplicaInventory:
         records: SiteRecords,
         store: LocalChunks,
         counts: ChunkCountCache,
-        attempts: Sequence[PullAttempts],
+        fetches: FetchQueue,
         changed: Callable[[str], None],
     ):
         self._site = site
@@ -321,7 +321,7 @@ class ReplicaInventory:
         self._records = records
         self._store = store
         self._counts = counts
-        self._attempts = attempts
+        self._fetches = fetches
         self._changed = changed
         self._reporter = ReplicaReporter(clock, records, node)
         # Manifest -> the site that sent its latest chunks.
@@ -407,22 +407,12 @@ class ReplicaInventory:
         if report.is_complete:
             return report
         shard = self._complete_shard(image_info, manifest, tally)
-        pull = next(
-            filter(
-                None,
-                (
-                    tracker.report_fields(image_info.image)
-                    for tracker in self._attempts
-                ),
-            ),
-            None,
-        )
         return dataclasses.replace(
             report,
             present_bytes=self._counts.present_bytes(
                 image_info.names, manifest
             ),
-            pull=pull,
+            pull=self._fetches.pull_status(image_info.image),
             shard_layout=(
                 None
                 if shard is None
@@ -541,11 +531,7 @@ class ReplicaInventory:
             image_info = find_by_manifest(self.images_of(image), manifest)
             if image_info is not None:
                 self.report(image_info, manifest)
-                if not self._counts.is_exact(
-                    image_info.names, manifest
-                ) or any(
-                    tracker.is_retrying(image) for tracker in self._attempts
-                ):
+                if not self._counts.is_exact(image_info.names, manifest):
                     self._touched.add((image, manifest))
         self._reporter.flush()
         self._recheck_damage()

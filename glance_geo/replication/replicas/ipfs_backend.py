@@ -13,7 +13,7 @@ from glance_geo import logs
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.replication.replicas.attempts import PullAttempt
+from glance_geo.replication.replicas.fetch_queue import FetchStatus
 from glance_geo.replication.replicas.pins import PinBackend
 from glance_geo.replication.replicas.publisher import ReplicaPublisher
 from glance_geo.replication.runtime.worker import Worker
@@ -172,9 +172,13 @@ class IPFSBackend:
                 self.retry_now()
         return _PROBE_SECONDS
 
-    def attempts(self) -> dict[str, PullAttempt]:
+    def attempts(self) -> dict[str, FetchStatus]:
         """Return image ID -> state of its unfinished IPFS pin."""
-        return {} if self._pins is None else self._pins.attempts.states()
+        pins = {} if self._pins is None else self._pins.attempts.states()
+        return {
+            image: FetchStatus(pin.state, pin.since, pin.error, pin.brief)
+            for image, pin in pins.items()
+        }
 
     def current_reports(self, image: str) -> list[Replica]:
         """Describe the progress of pinning an image in IPFS at this site.

@@ -12,7 +12,7 @@ import math
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
@@ -30,7 +30,6 @@ from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.transfer.fetcher import Fetcher
 
 LOG = logging.getLogger(__name__)
 
@@ -90,6 +89,13 @@ class _ReplicaKeys:
         )
 
 
+class SessionOwner(Protocol):
+    """A component that keeps write sessions of the chunk store open."""
+
+    def close_sessions(self) -> None:
+        """Commit and close all write sessions."""
+
+
 class ChunkGarbageCollector:
     """Runs garbage collection on a node's chunk store.
 
@@ -99,21 +105,21 @@ class ChunkGarbageCollector:
 
     :param released: called in each run, after data that the metadata no longer
         lists has been marked as garbage
-    :param incomplete: called with (image, manifest) for each replica that
-        turns out to be incomplete
+    :param incomplete: called with the image ID of each replica that turns out
+        to be incomplete
     :ivar error: why the last garbage collection or check failed, or None
     """
 
     def __init__(
         self,
         store: LocalChunks,
-        fetcher: Fetcher,
+        fetcher: SessionOwner,
         evictor: Evictor,
         capacity: CapacityChecker,
         inventory: ReplicaInventory,
         releaser: Releaser,
         released: Callable[[], None],
-        incomplete: Callable[[ImageInfo, bytes], None],
+        incomplete: Callable[[str], None],
     ):
         self._store = store
         self._fetcher = fetcher
@@ -213,7 +219,7 @@ class ChunkGarbageCollector:
         ):
             for manifest in image_info.manifests:
                 if not self._inventory.report(image_info, manifest):
-                    self._incomplete(image_info, manifest)
+                    self._incomplete(image_info.image)
 
     def recheck_replicas(self) -> None:
         """Find incomplete local replicas, and have them downloaded again.
@@ -221,8 +227,8 @@ class ChunkGarbageCollector:
         Also updates this node's reports to other sites on how much of each
         image it stores.
         """
-        for image_info, manifest in self._inventory.refresh_reports():
-            self._incomplete(image_info, manifest)
+        for image_info, _ in self._inventory.refresh_reports():
+            self._incomplete(image_info.image)
 
     def _evict_unreadable(self, blocked: Collection[str]) -> None:
         """Evict replicas with an unreadable manifest, unless they are

@@ -6,9 +6,7 @@ commands.
 import collections
 import dataclasses
 import heapq
-import itertools
-import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import decisions
@@ -17,29 +15,31 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas import progress
-from glance_geo.core.replicas.model import PULL_STATES, Replica, ReplicaState
+from glance_geo.core.replicas.model import (
+    PULL_STATES,
+    STUCK_STATES,
+    Replica,
+    ReplicaState,
+)
 from glance_geo.core.transfer.stats import TransferStats
-from glance_geo.replication.replicas.attempts import PullAttempt
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
+from glance_geo.replication.replicas.fetch_queue import FetchStatus
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.transfer.stats import TransferTracker
 
 # Maximum number of images listed in the status, failed ones first.
 _MAX_LISTED = 100
 # A shorter failure may be just a brief link outage.
 _LONG_SECONDS = 900
-_STUCK = (ReplicaState.FAILED, ReplicaState.DOES_NOT_FIT)
 
 
 class LocalProgress:
-    """Reports the progress of the images that this node is downloading.
-
-    :ivar deadlines: returns image ID -> prefetch deadline in microseconds
-        since the Unix epoch, earliest first
-    """
+    """Reports the progress of the images that this node is downloading."""
 
     def __init__(
         self,
+        clock: Clock,
         site: str,
         records: RecordReader,
         chunks: ChunkBackend,
@@ -51,7 +51,8 @@ class LocalProgress:
         self._chunks = chunks
         self._ipfs = ipfs
         self._tracker = tracker
-        self.deadlines: Callable[[], Mapping[str, int]] = dict
+        self._clock = clock
+        self._fetches = chunks.controller.fetches
         self._speed = 0
 
     def current_reports(self, image: str) -> list[Replica]:
@@ -80,37 +81,36 @@ class LocalProgress:
         unfinished downloads. Optional background fills are listed but not
         counted, so that they raise no alerts.
         """
-        attempts = {
-            **self._ipfs.attempts(),
-            **self._chunks.puller.attempts.states(),
-        }
-        states = collections.Counter(
-            str(attempt.state) for attempt in attempts.values()
-        )
-        states[str(ReplicaState.WAITING)] += self._chunks.puller.queued
-        before = time.time_ns() // 1000 - _LONG_SECONDS * 1_000_000
+        pulls = list(self._ipfs.attempts().values())
+        untried = 0
+        for fetch, status in self._fetches.snapshot():
+            if status is None:
+                untried += 1
+            elif not fetch.is_fill:
+                pulls.append(status)
+        states = collections.Counter(status.state for status in pulls)
+        states[ReplicaState.WAITING] += untried
+        before = self._clock.time_us() - _LONG_SECONDS * 1_000_000
         return {
-            'pulls': {str(state): states[str(state)] for state in PULL_STATES},
+            'pulls': {str(state): states[state] for state in PULL_STATES},
             'pulls_failing': sum(
-                attempt.state is ReplicaState.FAILED and attempt.since < before
-                for attempt in attempts.values()
+                status.state is ReplicaState.FAILED and status.since < before
+                for status in pulls
             ),
             'prefetches_late': self._count_late(),
-            'pulling': self._describe_oldest(
-                {**self._chunks.filler.attempts.states(), **attempts}
-            ),
+            'pulling': self._describe_oldest(self._attempts(failed=False)),
         }
 
-    def _attempts(self, failed: bool) -> dict[str, PullAttempt]:
-        attempts = {
-            **self._chunks.filler.attempts.states(),
-            **self._ipfs.attempts(),
-            **self._chunks.puller.attempts.states(),
+    def _attempts(self, failed: bool) -> dict[str, FetchStatus]:
+        attempts = self._ipfs.attempts() | {
+            fetch.image: status
+            for fetch, status in self._fetches.snapshot()
+            if status is not None
         }
         return {
             image: attempt
             for image, attempt in attempts.items()
-            if not failed or attempt.state in _STUCK
+            if not failed or attempt.state in STUCK_STATES
         }
 
     def pulls(self, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -146,8 +146,7 @@ class LocalProgress:
         :returns: ``{'retried': number of failed downloads that matched}``
         """
         image, failed = request['of'], self._attempts(failed=True)
-        self._chunks.puller.queue.retry_now(image, immediately=True)
-        self._chunks.filler.queue.retry_now(image, immediately=True)
+        self._fetches.retry(image, immediately=True)
         self._ipfs.retry_now()
         return {
             'retried': sum(image in (None, image_id) for image_id in failed)
@@ -157,10 +156,14 @@ class LocalProgress:
         """Estimate how many of the next 100 prefetches will miss their
         deadline.
         """
-        puller, now = self._chunks.puller, time.time_ns() // 1000
-        due = self.deadlines()
-        queued = itertools.islice(filter(puller.queue.has, due), _MAX_LISTED)
-        missing = dict.fromkeys(queued, 0)
+        now = self._clock.time_us()
+        due = {
+            fetch.image: fetch.request.deadline
+            for fetch, _ in self._fetches.snapshot()
+            if fetch.request.deadline is not None
+        }
+        earliest = heapq.nsmallest(_MAX_LISTED, due, key=due.__getitem__)
+        missing = dict.fromkeys(earliest, 0)
         for record in self._records.states(
             [f'image/{image_id}' for image_id in missing]
         ):
@@ -178,8 +181,10 @@ class LocalProgress:
         self._speed = (
             sum(
                 stats.speed
-                for stats in map(self._tracker.get_stats, puller.pulled)
-                if stats
+                for fetch in self._fetches.running()
+                if not fetch.is_fill
+                and isinstance(fetch.request.data, bytes)
+                and (stats := self._tracker.get_stats(fetch.request.data))
             )
             or self._speed
         )
@@ -192,7 +197,7 @@ class LocalProgress:
         )
 
     def _describe_oldest(
-        self, attempts: Mapping[str, PullAttempt]
+        self, attempts: Mapping[str, FetchStatus]
     ) -> dict[str, Any]:
         first = sorted(
             attempts,
@@ -205,7 +210,7 @@ class LocalProgress:
         return self._describe(first[:_MAX_LISTED], attempts)
 
     def _describe(
-        self, images: Iterable[str], attempts: Mapping[str, PullAttempt]
+        self, images: Iterable[str], attempts: Mapping[str, FetchStatus]
     ) -> dict[str, Any]:
         details = {}
         for image in images:
@@ -213,7 +218,7 @@ class LocalProgress:
             if record is None:
                 continue
             image_info = read_image_info(record)
-            now = time.time_ns() // 1000
+            now = self._clock.time_us()
             for report in self.current_reports(image):
                 if report.pull:
                     details[image] = {

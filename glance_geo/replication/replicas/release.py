@@ -6,7 +6,6 @@ rotating scan over all stored images.
 """
 
 import logging
-import time
 from collections.abc import Collection, Iterable, Iterator
 
 from glance_geo.core import errors
@@ -20,6 +19,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.inventory import ReplicaInventory
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -50,11 +50,13 @@ class Releaser:
 
     def __init__(
         self,
+        clock: Clock,
         records: RecordReader,
         store: LocalChunks,
         inventory: ReplicaInventory,
         trash_days: float,
     ):
+        self._clock = clock
         self._records = records
         self._store = store
         self._inventory = inventory
@@ -86,7 +88,7 @@ class Releaser:
         """
         image_records = self._records.images_of(name)
         images, deleted = read_images_under_id(
-            image_records, time.time_ns() // 1000 - self._trash_us
+            image_records, self._clock.time_us() - self._trash_us
         )
         deleted |= not image_records and has_only_deletion_marker(
             self._records, name

@@ -1,15 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ranks the nodes from which an image can be downloaded, from local state."""
 
-import hashlib
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple, Protocol
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.replicas.fetch_order import first_node
 from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
@@ -17,6 +16,7 @@ from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.clock import Clock
 
 # Cache time of a ranking. Reading hundreds of peers' reports takes 50 ms.
 _SECONDS = 2.0
@@ -43,6 +43,13 @@ class _Node(NamedTuple):
     is_down: bool
 
 
+class LinkLoad(Protocol):
+    """Knows how busy the incoming links from other sites are."""
+
+    def is_saturated(self, site: str) -> bool:
+        """Return True if a transfer recently waited for a site's limit."""
+
+
 class SourceFinder:
     """Ranks other nodes as download sources for an image, without network
     calls.
@@ -50,21 +57,23 @@ class SourceFinder:
     :param node: name of this node
     :param peers: the other sites, with their reachability
     :param nodes: clients for the individual nodes of multi-node sites
-    :ivar is_full: returns True if the link to a site is saturated
     """
 
     def __init__(
         self,
+        clock: Clock,
         node: NodeName,
         records: RecordReader,
         peers: Mapping[str, Peer],
         nodes: NodeClients,
+        links: LinkLoad,
     ):
+        self._clock = clock
         self._node = node
         self._records = records
         self._peers = peers
         self._nodes = nodes
-        self.is_full: Callable[[str], bool] = lambda site: False
+        self._links = links
         self._last: tuple[tuple[str, bytes], float, dict[NodeName, int]] = (
             ('', b''),
             0.0,
@@ -126,12 +135,12 @@ class SourceFinder:
         cached_key, until, rank = self._last
         if (
             cached_key != (image_info.image, manifest)
-            or time.monotonic() >= until
+            or self._clock.monotonic() >= until
         ):
             rank = self._rank(image_info, manifest)
             self._last = (
                 (image_info.image, manifest),
-                time.monotonic() + _SECONDS,
+                self._clock.monotonic() + _SECONDS,
                 rank,
             )
         return rank
@@ -183,7 +192,7 @@ class SourceFinder:
                 node.is_suspect,
                 not node.is_same_site,
                 rank.get(node.name, _UNKNOWN),
-                self.is_full(node.peer.site),
+                self._links.is_saturated(node.peer.site),
                 node.distance,
                 node.name,
             ),
@@ -200,20 +209,40 @@ class SourceFinder:
             node for node in ranked if node not in unproven[_MAX_UNPROVEN:]
         ]
 
-    def check(self, image_info: ImageInfo, manifest: bytes) -> None:
-        """Raise an error if every site known to have an image's data is down.
-
-        Makes no network calls, so that many pulls do not queue up behind
-        timeouts.
-
-        :raises ImageDataUnavailable: the message names the unreachable sites
-        """
+    def _likely_sources(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[_Node]:
+        """Return the home site's nodes and those that report a replica."""
         rank = self._rank(image_info, manifest)
-        likely = [
+        return [
             node
             for node in self._others()
             if rank.get(node.name, _UNKNOWN) != _UNKNOWN
         ]
+
+    def remote_sites(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[str]:
+        """Return the other sites that are known to have an image's data, or
+        all other sites if none is known to have it.
+        """
+        nodes = self._likely_sources(image_info, manifest) or self._others()
+        return sorted(
+            {node.peer.site for node in nodes if not node.is_same_site}
+        )
+
+    def reachable_sites(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[str]:
+        """Return the reachable sites that are known to have an image's data.
+
+        Makes no network calls, so that many pulls do not queue up behind
+        timeouts.
+
+        :returns: an empty list if no site is known to have the data
+        :raises ImageDataUnavailable: all such sites are down
+        """
+        likely = self._likely_sources(image_info, manifest)
         # A node that responds with an error may still have the data.
         if likely and all(
             node.is_down and node.peer.last_error is not None
@@ -227,48 +256,9 @@ class SourceFinder:
                     f'site {site} is unreachable' for site in down_sites
                 ),
             )
-
-    def check_links(
-        self,
-        image_info: ImageInfo,
-        manifest: bytes,
-        copy_by: Callable[[str], str | None],
-    ) -> None:
-        """Defer an image download if the links to all its sources are busy.
-
-        A link is busy if the download of another image uses up its bandwidth
-        limit.
-
-        :param copy_by: given a site name, returns the ID of the image whose
-            download saturates the link to that site, or None
-        :raises FetchDeferred: the message names the image to wait for
-        """
-        rank = self._rank(image_info, manifest)
-        taken = {
-            node.peer.site: copy_by(node.peer.site)
-            for node in self._others()
-            if rank.get(node.name, _UNKNOWN) != _UNKNOWN and not node.is_down
-        }
-        first = next(iter(taken.values()), None)
-        if first and first not in image_info.names and all(taken.values()):
-            raise errors.FetchDeferred(
-                f'the pull of image {image_info.image} is deferred: image '
-                f'{first} is using the link to site {next(iter(taken))}',
-                f'waiting for image {first}',
-            )
+        return sorted({node.peer.site for node in likely if not node.is_down})
 
     # -- other nodes of this site -----------------------------------------
-    def is_on_other_node(self, image_info: ImageInfo, manifest: bytes) -> bool:
-        """Return True if another node of this site reports a complete
-        replica.
-        """
-        return any(
-            report.is_complete
-            for report in self._read_reports(
-                self._nodes.same_site(), image_info, manifest
-            ).values()
-        )
-
     def is_filled_by_other_node(
         self, image_info: ImageInfo, manifest: bytes
     ) -> bool:
@@ -293,35 +283,24 @@ class SourceFinder:
             ).items()
         )
 
-    def check_turn(self, image_info: ImageInfo, manifest: bytes) -> None:
-        """Raise an error if another node of this site should fetch the image
-        first.
+    def awaited_node(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> NodeName | None:
+        """Return the other node of this site that pulls an image first.
 
-        One node, chosen by hash, downloads an image from other sites, and the
-        rest copy it locally. So the image crosses the WAN only once.
-
-        :raises FetchedByOtherNode: the chosen node is still downloading it
+        :returns: None if this node need not wait: it is the first one, a node
+            of the site has the image, or the first node's pull is stuck
         """
-        nodes = [
-            self._node,
-            *(
-                node
-                for node, peer in self._nodes.same_site().items()
-                if peer.last_error is None
-            ),
+        same_site = self._nodes.same_site()
+        responsive = [
+            node for node, peer in same_site.items() if peer.last_error is None
         ]
-        first = min(
-            nodes,
-            key=lambda node: hashlib.blake2b(
-                f'{image_info.image} {node}'.encode()
-            ).digest(),
-        )
-        if first == self._node or self.is_on_other_node(image_info, manifest):
-            return
-        report = self._read_reports([first], image_info, manifest).get(first)
-        if report is None or not report.is_stuck:
-            raise errors.FetchedByOtherNode(
-                f'the pull of image {image_info.image} is deferred: node '
-                f'{first} fetches it first for all nodes of this site',
-                f'waiting for node {first} to fetch the image first',
-            )
+        first = first_node(image_info.image, [self._node, *responsive])
+        if first == self._node:
+            return None
+        reports = self._read_reports(same_site, image_info, manifest)
+        if any(report.is_complete for report in reports.values()) or (
+            first in reports and reports[first].is_stuck
+        ):
+            return None
+        return first

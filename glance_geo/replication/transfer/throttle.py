@@ -176,8 +176,6 @@ class RateLimiter:
     :param rates: the limit for each site name; the key ``NODE`` limits the
         total
     :ivar pauses: the sites and images whose transfers are paused
-    :ivar on_throttled: called when the download of a required replica starts
-        to wait for the bandwidth limit of a site
     """
 
     def __init__(
@@ -191,7 +189,6 @@ class RateLimiter:
         self._current_limits: dict[str, float] = {}
         self._next_refresh_at = float('-inf')
         self._stopped = threading.Event()
-        self.on_throttled: Callable[[], object] = lambda: None
         # For each site, the last time that a transfer waited for its limit.
         self._saturated_at: dict[str, float] = {}
         # For each site, the image whose replica download waits for its limit,
@@ -254,23 +251,13 @@ class RateLimiter:
                 return granted, 0.0
             seconds, rate = self._buckets.retry_delay(ticket)
             self._saturated_at[rate] = now
-            is_newly_throttled = (
+            if (
                 rate != NODE
                 and ticket.priority is Priority.PLACEMENT
-                and self._record_throttled(rate, ticket.image, now)
-            )
-        if is_newly_throttled:
-            self.on_throttled()
+                and self._saturating_image(rate, now) in (None, ticket.image)
+            ):
+                self._throttled_replicas[rate] = ticket.image, now
         return 0, seconds
-
-    def _record_throttled(self, site: str, image: str, now: float) -> bool:
-        """Record that a replica download waits for a site; return True if it
-        is the first.
-        """
-        current = self._saturating_image(site, now)
-        if current in (None, image):
-            self._throttled_replicas[site] = image, now
-        return current is None
 
     def _saturating_image(self, site: str, now: float) -> str | None:
         image, last = self._throttled_replicas.get(site, ('', float('-inf')))
@@ -284,14 +271,17 @@ class RateLimiter:
             last = self._saturated_at.get(site, float('-inf'))
             return self._clock.monotonic() - last < _SATURATED_SECONDS
 
-    def saturating_image(self, site: str) -> str | None:
-        """Return the image whose replica download uses up the site's bandwidth
-        limit.
-
-        :returns: the image ID, or None if there is no such download
+    def saturating_images(self) -> dict[str, str]:
+        """Return site name -> ID of the image whose replica download uses up
+        the site's bandwidth limit.
         """
         with self._lock:
-            return self._saturating_image(site, self._clock.monotonic())
+            now = self._clock.monotonic()
+            return {
+                site: image
+                for site in self._throttled_replicas
+                if (image := self._saturating_image(site, now)) is not None
+            }
 
     def end_replica_download(self, image: str) -> None:
         """Record that an image's replica download has ended.
@@ -305,17 +295,6 @@ class RateLimiter:
                 for site, entry in self._throttled_replicas.items()
                 if entry[0] != image
             }
-
-    def is_throttled(self, image: str) -> bool:
-        """Return True if the image's replica download is waiting for a
-        bandwidth limit.
-        """
-        with self._lock:
-            now = self._clock.monotonic()
-            return any(
-                self._saturating_image(s, now) == image
-                for s in self._throttled_replicas
-            )
 
     def acquire(
         self,
@@ -689,7 +668,6 @@ class Traffic:
     :ivar incoming: the rate limiter for received chunks
     :ivar outgoing: the rate limiter for sent chunks
     :ivar tracker: download statistics for each image
-    :ivar on_resumed: called when paused transfers are resumed
     """
 
     def __init__(
@@ -708,7 +686,6 @@ class Traffic:
         self.incoming = RateLimiter(clock, self.pauses, rates)
         self.outgoing = RateLimiter(clock, self.pauses, rates)
         self.tracker = TransferTracker(clock)
-        self.on_resumed: Callable[[], object] = lambda: None
 
     def set_limits(
         self, node: RateSchedule, sites: Mapping[str, RateSchedule]
@@ -745,11 +722,8 @@ class Traffic:
     def reload_pauses(self) -> None:
         """Reload the paused transfers, which another node of the site may have
         changed.
-
-        Calls ``on_resumed`` if a pause was removed.
         """
-        if self.pauses.reload():
-            self.on_resumed()
+        self.pauses.reload()
 
     # -- handlers for operator commands -----------------------------------
     def pause(self, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -775,7 +749,6 @@ class Traffic:
             self.pauses.resume(request['kind'], request['name'])
         else:
             self.pauses.resume_all()
-        self.on_resumed()
         self._notify_nodes()
         return self.state({})
 
