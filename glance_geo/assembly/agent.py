@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
     from glance_geo.replication.rpc.limits import Limits
     from glance_geo.replication.rpc.peer_client import PeerClient
+    from glance_geo.replication.rpc.transport import Transport
     from glance_geo.replication.settings import AgentSettings
 
 
@@ -154,16 +155,27 @@ def _client(
 ) -> PeerClient:
     """Return an RPC client for a site's agent at the given address."""
     from glance_geo.replication.cluster import admission
-    from glance_geo.replication.rpc.peer_client import PeerClient
+    from glance_geo.replication.runtime.clock import SystemClock
 
-    return PeerClient(
-        site,
-        *address,
+    local_site = conf[options.GROUP].site_name
+    return admission.ClientFactory(
+        SystemClock(),
+        records(conf),
+        admission.Admission(records(conf), local_site, [site]),
+        functools.partial(_transport, conf, node_credentials),
+        lambda: agent_options.advertised(conf, node_credentials.addresses),
+    ).connect(site, address)
+
+
+def _transport(
+    conf: cfg.ConfigOpts, node_credentials: Credentials
+) -> Transport:
+    from glance_geo.replication.rpc.transport import HTTPSTransport
+
+    return HTTPSTransport(
         node_credentials.client,
         conf[options.GROUP].peer_timeout,
         limits(conf).pace,
-        functools.partial(admission.check_peer, records(conf)),
-        lambda: agent_options.advertised(conf, node_credentials.addresses),
     )
 
 
@@ -209,16 +221,17 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         settings,
         records(conf),
         chunks,
-        [
-            _client(conf, node_credentials, site, Address(host, port))
+        {
+            site: Address(host, port)
             for site, host, port in agent_options.peers(conf)
-        ],
+        },
+        functools.partial(_transport, conf, node_credentials),
         ipfs.assemble(conf, records(conf), chunks),
         site_local_stores.location_deleter(conf),
         location_keys.of(conf).status,
         lambda: agent_options.advertised(conf, node_credentials.addresses),
-        functools.partial(_client, conf, node_credentials),
-        _nodes(conf),
+        discovers=True,
+        nodes=_nodes(conf),
     )
     agent.contacts.publisher.zone = settings.zone
 

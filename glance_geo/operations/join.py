@@ -22,7 +22,7 @@ from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.pki.tokens import Token
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 
 HOURS = 1.0
 """Default validity period of an invitation, in hours."""
@@ -173,7 +173,7 @@ def _fetch(token: Token, site: str) -> NodeKeys:
     with tempfile.TemporaryDirectory() as directory:
         paths = [f'{directory}/{name}' for name in NodeKeys._fields]
         ca.write_keys(token.keys, *paths)
-        peer = PeerClient(
+        peer = direct_client(
             token.inviter,
             *token.address,
             Credentials(site, *paths[:3]).client,

@@ -9,7 +9,7 @@ import dataclasses
 import functools
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from glance_geo.core import health
@@ -34,6 +34,7 @@ from glance_geo.replication.api.local_server import LocalActions, LocalServer
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
 from glance_geo.replication.cluster import site_keys
+from glance_geo.replication.cluster.admission import Admission, ClientFactory
 from glance_geo.replication.cluster.certificate_expiry import (
     CertificateMonitor,
 )
@@ -53,8 +54,8 @@ from glance_geo.replication.rpc.local_client import (
     notification_path,
     retired_path,
 )
-from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
@@ -71,6 +72,10 @@ class Agent:
 
     ``start`` launches the background threads and returns. ``stop`` shuts them
     down.
+
+    :param peers: the addresses of the sites in the ``peers`` option
+    :param new_transport: creates the connections of one RPC client
+    :param discovers: also connect to the sites and nodes in the site records
     """
 
     def __init__(
@@ -78,12 +83,13 @@ class Agent:
         settings: AgentSettings,
         records: SiteRecords,
         store: LocalChunks,
-        peers: Sequence[PeerClient],
+        peers: Mapping[str, Address],
+        new_transport: Callable[[], Transport],
         swarm: IPFSBackend | None = None,
         free: site_local_stores.DeleteLocation = site_local_stores.no_stores,
         location_keys: site_keys.Keys = site_keys.no_keys,
         address: Callable[[], Address | None] = lambda: None,
-        connect: Connect | None = None,
+        discovers: bool = False,
         nodes: SiteNodes | None = None,
         runtime: Runtime | None = None,
     ):
@@ -96,22 +102,28 @@ class Agent:
         self._intervals = intervals
         self._started_at = time.monotonic()
         swarm = swarm or IPFSBackend()
+        admission = Admission(records, site, peers)
+        self.clients = ClientFactory(
+            runtime.clock, records, admission, new_transport, address
+        )
         self.peer_table = PeerTable(
             runtime.clock,
             site,
             records,
-            peers,
+            [self.clients.connect(*peer) for peer in peers.items()],
             intervals.silence,
             intervals.sync,
         )
         self.peer_table.recovered.subscribe(self._on_site_reachable)
         self.contacts = PeerDirectory(
+            runtime,
             site,
             node,
             records,
+            admission,
             self.peer_table,
             address,
-            connect,
+            self.clients.connect if discovers else None,
             nodes,
             self._nodes_changed,
         )

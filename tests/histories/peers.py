@@ -5,19 +5,17 @@ Bodies and frames are encoded and decoded as on a real link.
 """
 
 import contextlib
-import types
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgpack
-import webob
+from benchlib import inprocess
 
 from glance_geo.core import errors
-from glance_geo.replication.pki import certificates
-from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.vector_cache import PeerVectorCache
-from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
+from glance_geo.core.topology import Address
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import EmptyDirectory, PeerClient
+from glance_geo.replication.runtime.clock import SystemClock
 
 FrameCallback = Callable[[str, bytes], None]
 
@@ -27,32 +25,7 @@ def certificate(site: str, issued: int = 1) -> dict[str, Any]:
 
     :param issued: issue time in microseconds since 1970
     """
-    return {
-        'subjectAltName': (('URI', certificates.uri(site, site, issued)),),
-        'notBefore': 'Jan  1 00:00:00 2020 GMT',
-        'notAfter': 'Jan  1 00:00:00 2120 GMT',
-    }
-
-
-class FakeResponse:
-    """A server response with the interface that ``PeerClient`` reads."""
-
-    def __init__(self, shown: dict[str, Any], response: webob.Response):
-        self.status_code = response.status_int
-        tls = types.SimpleNamespace(getpeercert=lambda: shown)
-        self.extensions = {
-            'network_stream': types.SimpleNamespace(
-                get_extra_info=lambda name: tls
-            )
-        }
-        # As in HTTP, where an empty chunk would end the body.
-        self._pieces = filter(None, response.app_iter)
-
-    def read(self) -> bytes:
-        return b''.join(self._pieces)
-
-    def iter_raw(self) -> Iterator[bytes]:
-        return self._pieces
+    return inprocess.certificate(site, site, issued)
 
 
 class ObservedFrames:
@@ -108,47 +81,37 @@ class InProcessPeer(PeerClient):
         passed: Callable[[], tuple[str, int]],
         shows: Callable[[str], dict[str, Any]] = certificate,
     ):
-        # Skip PeerClient.__init__, which opens a connection pool.
-        self.site, self.address, self.label = site, site, f'site {site}'
-        self.rtt = self.rate = self.last_error = None
-        self.bytes_received = self.frames_received = 0
+        super().__init__(
+            site,
+            Address(site, 9494),
+            inprocess.InProcessTransport(self._exchange),
+            SystemClock(),
+            EmptyDirectory(),
+        )
+        self.frames_received = 0
         self.torn: int | None = None
         self._here, self._server = here, server
-        self._peer_vector = PeerVectorCache()
         self._linked, self._on_frame = linked, took
         self._passed = passed
         self._shows = shows
-        self.certificate, self.certificate_expired = None, False
-        self._check_peer = lambda its: None
-        self._local_address = lambda: None
-        self.node = None
 
-    def close(self) -> None:
-        pass
-
-    @contextlib.contextmanager
-    def _request(self, path: str, document: Any) -> Iterator[Any]:
+    def _exchange(self, path: str, body: bytes) -> tuple[dict[str, Any], Any]:
         if not self._linked():
             raise errors.Unreachable(f'{self.site} is cut off')
-        request = webob.Request.blank(
-            path, method='POST', body=messages.encode(document)
+        return self._shows(self.site), inprocess.deliver(
+            self._server(), self._shows(self._here), path, body
         )
-        request.environ[PEER_ENVIRON] = self._shows(self._here)
-        answer = FakeResponse(
-            self._shows(self.site), request.get_response(self._server())
-        )
-        self._check(answer)
-        yield answer
 
     @contextlib.contextmanager
     def _frames(
         self,
-        path: str,
+        route: Any,
         document: Any,
         maximum: int,
         passes: int = 0,
         most: int | None = None,
     ) -> Iterator[Any]:
+        path = route.path
         torn, self.torn = self.torn, None
         waiting: list[bytes] = []
         own, number = self._passed()
@@ -161,7 +124,7 @@ class InProcessPeer(PeerClient):
             else:
                 self._on_frame(path, frame)
 
-        with super()._frames(path, document, maximum, passes, most) as reader:
+        with super()._frames(route, document, maximum, passes, most) as reader:
             watched = ObservedFrames(reader, took, torn)
             try:
                 yield watched

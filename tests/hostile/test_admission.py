@@ -28,7 +28,7 @@ from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import malicious_clients
 from tests.support import manual_sync
-from tests.support.agents import IMAGE, wait
+from tests.support.agents import IMAGE, post, wait
 from tests.support.lease_requests import request_lease
 from tests.support.manual_sync import (
     client,
@@ -65,9 +65,8 @@ def accepted_paths(at, key):
     paths = set()
     for path in messages.PEER_ROUTES:
         for begins in ({}, {'bootstrap': True}, {'bootstrap': framing.FETCH}):
-            answer = peer._http.post(
-                path,
-                content=framing.pack({**DOCUMENTS.get(path, {}), **begins}),
+            answer = post(
+                peer, path, framing.pack({**DOCUMENTS.get(path, {}), **begins})
             )
             if answer.status_code not in (403, 410):
                 paths.add(path)

@@ -16,6 +16,7 @@ from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
+from tests.support.agents import post
 from tests.support.false_claims import inject_records, written
 
 pytestmark = pytest.mark.system
@@ -265,8 +266,10 @@ def test_p4_forced_incarnation_renewals_are_bounded(met, monkeypatch):
     assert 'repeatedly claims' in peer_status.error
     # The same claim in a request is rejected too.
     own = paris.records.replication.incarnation
-    answer = nantes.agent.peers['paris']._http.post(
-        '/v1/records', content=framing.pack({'vector': more({})})
+    answer = post(
+        nantes.agent.peers['paris'],
+        '/v1/records',
+        framing.pack({'vector': more({})}),
     )
     assert (
         answer.status_code == 400

@@ -9,6 +9,7 @@ import pytest
 from glance_geo.replication.rpc import framing
 from tests.hostile import ordinary
 from tests.hostile.members import assert_healthy, exchange
+from tests.support.agents import post
 
 pytestmark = pytest.mark.system
 
@@ -82,11 +83,10 @@ def test_p4_forged_rounds_do_not_block_sync(met, lie):
         write(paris, number)
         sync_all(met, 1)
         honest = peer.ask('/v1/round', {'base': None, 'round': None})
-        peer._http.post(
+        post(
+            peer,
             '/v1/round',
-            content=framing.pack(
-                {'base': None, 'round': lie(*honest['round'])}
-            ),
+            framing.pack({'base': None, 'round': lie(*honest['round'])}),
         )
     assert_healthy(paris, rennes, 1)
     nantes.lies.clear()

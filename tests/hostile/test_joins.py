@@ -10,7 +10,7 @@ from glance_geo.replication.cluster import invitations
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 from tests.support.agents import IMAGE, wait
 
 
@@ -20,7 +20,7 @@ def stranger(sites, authority, tmp_path):
     keys, _ = ca.invite(authority, 'lyon', ['127.0.0.1'], 1, 1)
     files = [str(tmp_path / name) for name in NodeKeys._fields]
     ca.write_keys(keys, *files)
-    client = PeerClient(
+    client = direct_client(
         'paris',
         '127.0.0.1',
         sites[0].port,

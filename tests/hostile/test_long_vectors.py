@@ -13,6 +13,7 @@ import pytest
 from glance_geo.core.records import validation
 from glance_geo.replication.rpc import framing
 from tests.hostile.members import assert_healthy, exchange
+from tests.support.agents import post
 from tests.support.false_claims import inject_records
 
 pytestmark = pytest.mark.system
@@ -35,12 +36,12 @@ def test_p7_a_million_entries_are_refused(met):
     # The agent stops reading, so the sender may miss the response.
     with contextlib.suppress(httpx.NetworkError):
         body = framing.pack({'vector': many})
-        assert peer._http.post('/v1/records', content=body).status_code == 400
+        assert post(peer, '/v1/records', body).status_code == 400
     for path, document in (
         ('/v1/records', {'vector': dict(list(many.items())[:100_000])}),
         ('/v1/hint', {'news': dict(list(many.items())[:1000])}),
     ):
-        answer = peer._http.post(path, content=framing.pack(document))
+        answer = post(peer, path, framing.pack(document))
         assert answer.status_code in (400, 413), path
     assert_healthy(paris, rennes, 1)
     (refused,) = {

@@ -23,7 +23,7 @@ from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
 from glance_geo.replication.rpc import framing, messages
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
-from tests.support.agents import IMAGE, data_of, read
+from tests.support.agents import IMAGE, data_of, post, read
 
 pytestmark = pytest.mark.system
 
@@ -81,7 +81,7 @@ def test_p7_malformed_requests_do_no_harm(met, share, rng):
     for number, (path, description, make) in enumerate(
         sample(rng, mutated_requests(paris.heard), share * 4)
     ):
-        answer = peer._http.post(path, content=mutations.packed(make()))
+        answer = post(peer, path, mutations.packed(make()))
         # The server may reject the request but must not crash.
         assert answer.status_code < 500, (path, description, answer.text)
         if number % 100 == 0:

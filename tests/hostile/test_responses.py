@@ -11,7 +11,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 from tests.hostile import malicious_servers
 from tests.support.agents import IMAGE, wait
 from tests.support.lease_requests import request_lease
@@ -54,7 +54,7 @@ def ask(make):
     def one(answer, timeout=_TIMEOUT):
         nodes.append(malicious_servers.Node(there, answer))
         peers.append(
-            PeerClient(
+            direct_client(
                 'nantes',
                 '127.0.0.1',
                 nodes[-1].port,

@@ -15,7 +15,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import agents
 from tests.support.agents import (
@@ -23,6 +23,7 @@ from tests.support.agents import (
     Site,
     data_of,
     has_complete_replica,
+    post,
     read,
     wait,
 )
@@ -182,7 +183,7 @@ def test_p7_a_node_without_our_certificate_gets_nothing(sites, tmp_path):
         *(str(stranger / f) for f in ('ca.crt', 'site.crt', 'site.key')),
     )
     with pytest.raises(errors.Unreachable):
-        PeerClient('paris', '127.0.0.1', paris.port, tls, 5).notify()
+        direct_client('paris', '127.0.0.1', paris.port, tls, 5).notify()
     plain = ssl.create_default_context(cafile=str(paris.keys / 'ca.crt'))
     with pytest.raises(httpx.TransportError):
         httpx.post(
@@ -196,7 +197,7 @@ def test_p7_a_peer_with_an_unexpected_site_name_is_rejected(sites):
     paris, rennes, _ = sites
     tls = rennes.context(ssl.Purpose.SERVER_AUTH)
     with pytest.raises(errors.PeerRefused, match='is site paris'):
-        PeerClient('nantes', '127.0.0.1', paris.port, tls, 5).notify()
+        direct_client('nantes', '127.0.0.1', paris.port, tls, 5).notify()
 
 
 @pytest.mark.parametrize(
@@ -226,8 +227,7 @@ def test_p7_a_peer_with_an_unexpected_site_name_is_rejected(sites):
 )
 def test_p7_malformed_requests_are_refused(sites, path, body):
     paris, rennes, _ = sites
-    http = rennes.agent.peers['paris']._http
-    response = http.post(path, content=body)
+    response = post(rennes.agent.peers['paris'], path, body)
     assert 400 <= response.status_code < 500, response.text
     assert 'Traceback' not in response.text
 

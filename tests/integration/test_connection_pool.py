@@ -19,7 +19,7 @@ from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
 
@@ -69,7 +69,7 @@ def proxied(tmp_path, application):
         5.0,
     )
     proxy = StaleProxy(serving.address[:2])
-    client = PeerClient(
+    client = direct_client(
         'paris',
         '127.0.0.1',
         proxy.port,

@@ -13,6 +13,7 @@ import threading
 import time
 
 import pytest
+from benchlib import inprocess
 from geolab import uploads
 
 from glance_geo.core.interfaces.sources import Candidate
@@ -74,7 +75,8 @@ class Node:
             ),
             self.records,
             self.store,
-            [],
+            {},
+            inprocess.no_transport,
         )
 
     def create(

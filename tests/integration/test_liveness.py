@@ -13,9 +13,9 @@ import pytest
 
 from glance_geo.core import errors, health
 from glance_geo.replication.api import peer_server
+from glance_geo.replication.api.peer_server import format_date
 from glance_geo.replication.cluster import liveness
 from glance_geo.replication.cluster.peers import LivenessState, Peer
-from glance_geo.replication.rpc.http_client import format_date
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, wait
 

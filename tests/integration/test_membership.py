@@ -234,10 +234,10 @@ def test_a_thousand_records_cross_in_one_request(sites, monkeypatch):
         create(sites['paris'], f'i{number}', name=f'image {number}')
     requests = []
     peer = client(sites, 'rennes', 'paris')
-    send = peer._http.stream
+    send = peer._transport.post
     monkeypatch.setattr(
-        peer._http,
-        'stream',
+        peer._transport,
+        'post',
         lambda *a, **o: (requests.append(a), send(*a, **o))[1],
     )
     assert sync(sites, 'rennes', 'paris') >= 1000

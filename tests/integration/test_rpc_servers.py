@@ -134,7 +134,7 @@ def test_p5_a_short_request_is_sent_in_one_write():
             received.append(sock.recv(4096))
             sock.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n')
 
-    transport = rpc_transport.Transport(
+    transport = rpc_transport.TimedTransport(
         None, rpc_transport.RequestTimers(), 1, 0.0
     )
     with socket.create_server(('127.0.0.1', 0)) as listener:

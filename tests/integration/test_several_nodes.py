@@ -24,7 +24,7 @@ from glance_geo.replication.replicas import (
     remote_progress,
     watcher,
 )
-from glance_geo.replication.rpc import http_client
+from glance_geo.replication.rpc import peer_client
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -264,7 +264,7 @@ def test_p3_a_node_that_did_not_answer_once_is_asked_again(make, monkeypatch):
         rennes.agent.transfers.source_finder.reachable_sites(
             image_info, manifest
         )
-    monkeypatch.setattr(http_client, '_UNRESPONSIVE_SECONDS', 0.0)
+    monkeypatch.setattr(peer_client, '_UNRESPONSIVE_SECONDS', 0.0)
     rennes.agent.transfers.source_finder.reachable_sites(image_info, manifest)
 
 

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sites whose agents run in this process and connect over TLS."""
 
-import functools
 import math
 
 import pytest
@@ -18,7 +17,10 @@ from glance_geo.replication.cluster import admission
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials, create_context
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.limits import MinimumRatePolicy
+from glance_geo.replication.rpc.messages import PeerPool
+from glance_geo.replication.rpc.transport import HTTPSTransport
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.gossip import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -45,6 +47,12 @@ def disable_hedging(monkeypatch):
     monkeypatch.setattr(hedges, '_GAIN_SECONDS', math.inf)
     monkeypatch.setattr(stragglers, 'WINDOW_SECONDS', math.inf)
     monkeypatch.setattr(provider, '_STALL_SECONDS', math.inf)
+
+
+def post(peer, path, body):
+    """Send raw bytes over a client's connection; return httpx's response."""
+    http = peer._transport._pools[PeerPool.METADATA]
+    return http.post(f'https://{peer.address}{path}', content=body)
 
 
 class Commands:
@@ -110,13 +118,10 @@ class Site:
             ),
             self.records,
             self.store,
-            [self.client(peer.name, peer.port) for peer in peers],
+            {peer.name: Address('127.0.0.1', peer.port) for peer in peers},
+            self.transport,
             address=self.address,
-            connect=(
-                (lambda site, at: self.client(site, at.port))
-                if finds
-                else None
-            ),
+            discovers=finds,
             nodes=(
                 BackendNodeRegistry(
                     self.records.local_state, node, node, Heartbeat(0.2)
@@ -132,16 +137,19 @@ class Site:
     def address(self):
         return Address('127.0.0.1', self.port) if self.finds else None
 
-    def client(self, site, port):
-        return PeerClient(
-            site,
-            '127.0.0.1',
-            port,
-            self.credentials.client,
-            5.0,
-            check=functools.partial(admission.check_peer, self.records),
-            local_address=self.address,
+    def transport(self):
+        return HTTPSTransport(
+            self.credentials.client, 5.0, MinimumRatePolicy()
         )
+
+    def client(self, site, port):
+        return admission.ClientFactory(
+            SystemClock(),
+            self.records,
+            admission.Admission(self.records, self.name, [site]),
+            self.transport,
+            self.address,
+        ).connect(site, Address('127.0.0.1', port))
 
     def renew_keys(self):
         """Renew the keys, as ``site init --overwrite`` does."""

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 
 
 def pieces(data, size):
@@ -76,7 +76,7 @@ def test_a_message_does_not_grow_when_it_is_unpacked(empty):
 
 def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
     """Otherwise a 100 Mbit/s link would not use delta encoding."""
-    client = PeerClient('paris', '127.0.0.1', 1, None, 5)
+    client = direct_client('paris', '127.0.0.1', 1, None, 5)
     client._measure(36_000_000, 3.0, False)
     for is_least in (False, True, True):
         client._measure(400_000, 0.01, is_least)

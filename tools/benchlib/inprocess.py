@@ -1,7 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A peer server that serves only metadata, for use without an agent."""
+"""A server for metadata, and a transport that calls it without sockets."""
 
-from collections.abc import Iterable
+import contextlib
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, NoReturn
+
+import webob
 
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
@@ -9,6 +13,10 @@ from glance_geo.core.topology import Address
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
 from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.pki import certificates
+from glance_geo.replication.rpc.messages import PeerRoute
+from glance_geo.replication.rpc.transport import RawResponse
+from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
@@ -39,3 +47,53 @@ def record_server(
     return PeerServer(
         SystemClock(), Admission(records, site, members), handlers.endpoints()
     )
+
+
+def certificate(site: str, node: str, issued: int = 1) -> dict[str, Any]:
+    """Return a node's certificate as ``getpeercert`` would.
+
+    :param issued: issue time in microseconds since 1970
+    """
+    return {
+        'subjectAltName': (('URI', certificates.uri(site, node, issued)),),
+        'notBefore': 'Jan  1 00:00:00 2020 GMT',
+        'notAfter': 'Jan  1 00:00:00 2120 GMT',
+    }
+
+
+def deliver(
+    server: Any, caller: dict[str, Any], path: str, body: bytes
+) -> webob.Response:
+    """Call a peer server as the holder of a certificate."""
+    request = webob.Request.blank(path, method='POST', body=body)
+    request.environ[PEER_ENVIRON] = caller
+    return request.get_response(server)
+
+
+class InProcessTransport:
+    """A ``Transport`` that calls a function instead of using the network.
+
+    :param exchange: takes a request's path and body; returns the server's
+        certificate and response
+    """
+
+    def __init__(
+        self, exchange: Callable[[str, bytes], tuple[dict[str, Any], Any]]
+    ):
+        self._exchange = exchange
+
+    @contextlib.contextmanager
+    def post(
+        self, address: str, route: PeerRoute[Any, Any], body: bytes
+    ) -> Iterator[RawResponse]:
+        server, response = self._exchange(route.path, body)
+        pieces = filter(None, response.app_iter)
+        yield RawResponse(response.status_int, server, None, 0.0, pieces)
+
+    def close(self) -> None:
+        pass
+
+
+def no_transport() -> NoReturn:
+    """The transport factory of an agent that has no peers."""
+    raise AssertionError('the agent has no peers')

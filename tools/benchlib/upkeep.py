@@ -19,20 +19,20 @@ import uuid
 from pathlib import Path
 from typing import Any
 
-import webob
 from geolab import synthetic, uploads
 
+from benchlib import inprocess
 from benchlib.inprocess import record_server
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder
-from glance_geo.core.topology import node_name
+from glance_geo.core.topology import Address, node_name
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.peer_client import EmptyDirectory, PeerClient
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, bootstrap
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -58,7 +58,8 @@ class Node:
             AgentSettings(self.site, node_name(self.site)),
             self.records,
             self.store,
-            [],
+            {},
+            inprocess.no_transport,
         )
 
     def close(self):
@@ -120,37 +121,30 @@ class _Peer(PeerClient):
     """
 
     def __init__(self, here, node):
-        no_tls: Any = None
-        super().__init__(node.records.site, 'here', 9494, no_tls, 5.0)
+        super().__init__(
+            node.records.site,
+            Address('here', 9494),
+            inprocess.InProcessTransport(self._exchange),
+            SystemClock(),
+            EmptyDirectory(),
+        )
         self.longest, self.requests = 0.0, 0
         self.cut, self.frames = None, 0
         self._here = here
         self._server = record_server(self.site, node.records, [here])
 
-    @contextlib.contextmanager
-    def _request(self, path, document):
-        request = webob.Request.blank(
-            path, method='POST', body=messages.encode(document)
-        )
-        request.environ[PEER_ENVIRON] = {
-            'subjectAltName': (
-                ('URI', f'glance-geo://{self._here}/n?issued=1'),
-            ),
-            'notBefore': 'Jan  1 00:00:00 2020 GMT',
-            'notAfter': 'Jan  1 00:00:00 2120 GMT',
-        }
+    def _exchange(self, path, body):
+        caller = inprocess.certificate(self._here, 'n')
         started = time.process_time()
-        response = request.get_response(self._server)
-        pieces = list(filter(None, response.app_iter))
+        response = inprocess.deliver(self._server, caller, path, body)
+        response.app_iter = list(response.app_iter)
         self.longest = max(self.longest, time.process_time() - started)
         self.requests += 1
-        if response.status_int >= 400:
-            raise errors.Unreachable(f'{response.status} {pieces}')
-        yield _Answer(pieces)
+        return inprocess.certificate(self.site, 'n'), response
 
     @contextlib.contextmanager
-    def _frames(self, path, document, maximum, passes=0, most=None):
-        with super()._frames(path, document, maximum, passes, most) as reader:
+    def _frames(self, route, document, maximum, passes=0, most=None):
+        with super()._frames(route, document, maximum, passes, most) as reader:
             yield self._counted(reader)
 
     def _counted(self, reader):
@@ -168,15 +162,6 @@ class _Peer(PeerClient):
                     yield frame
 
         return Counted()
-
-
-class _Answer:
-    def __init__(self, pieces):
-        self._pieces = pieces
-        self.extensions: dict[str, Any] = {}
-
-    def iter_raw(self):
-        return iter(self._pieces)
 
 
 def _timed(action):

@@ -30,7 +30,7 @@ _CONF = """\
 enabled_backends = geo:geo
 log_file = {folder}/agent.log
 # Only this logger, which has a line for each exchange.
-default_log_levels = glance_geo.replication.rpc.http_client=DEBUG
+default_log_levels = glance_geo.replication.rpc.peer_client=DEBUG
 logging_debug_format_suffix =
 
 [glance_geo]

@@ -17,7 +17,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import direct_client
 from studylib.relay import Crossed, Relay
 
 _ROUNDS = 20
@@ -61,7 +61,7 @@ def _run(folder: Path) -> dict[str, Any]:
         bodies, ('127.0.0.1', 0), credentials['paris'].server, 5.0
     )
     relay = Relay(lambda near, far: 'nantes')
-    client = PeerClient(
+    client = direct_client(
         'paris',
         *relay.serve('paris', serving.address[:2]),
         credentials['nantes'].client,

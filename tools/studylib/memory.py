@@ -26,7 +26,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.rpc.peer_client import PeerClient, direct_client
 from glance_geo.replication.sync import bootstrap
 from studylib.cloud import Progress
 
@@ -99,7 +99,7 @@ class _Running:
     def client(self, site: str) -> Iterator[PeerClient]:
         """Yield a client that connects to the agent as ``site``."""
         keys = self.folder / site
-        client = PeerClient(
+        client = direct_client(
             self.names[0],
             '127.0.0.1',
             self._port,

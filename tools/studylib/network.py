@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The simulated network, and an adapter for the agents' real RPC client.
+"""The simulated network, and a transport for the agents' real RPC client.
 
 Bodies are encoded as on a real link. The bytes that HTTP, TLS and TCP/IP add
 are estimated from measurements between two real agents (``overhead``).
@@ -13,13 +13,13 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import httpx
 import webob
+from benchlib import inprocess
 
 from glance_geo.core.topology import Address, NodeName, node_name
-from glance_geo.replication.pki import certificates
-from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
+from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.messages import FrameStream, PeerRoute
+from glance_geo.replication.rpc.transport import RawResponse
 from studylib import overhead
 from studylib.clock import Clock
 
@@ -95,13 +95,16 @@ class Network:
         (x, y), (a, b) = self._places[one], self._places[other]
         return _NEAR_SECONDS + _FAR_SECONDS * math.hypot(x - a, y - b)
 
-    def call(self, here: str, host: str, path: str, body: bytes) -> 'Answer':
+    def call(
+        self, here: str, host: str, path: str, body: bytes
+    ) -> RawResponse:
         """Deliver a request and return the response.
 
-        :raises httpx.TimeoutException: the link is cut or a host is down
+        :raises TimeoutError: the link is cut or a host is down
         """
         caller, callee = _node_at(here)[0], _node_at(host)[0]
         one_way = self.latency(caller, callee)
+        started_at = self.clock.now
         last_used = self._used.get((here, host), -math.inf)
         if self.clock.now - last_used > _IDLE_CONNECTION_SECONDS:
             self._reach(here, host)
@@ -109,9 +112,9 @@ class Network:
             self.clock.wait(4 * one_way)  # TCP's, then TLS's
         self.clock.wait(one_way + len(body) / _BYTES_PER_SECOND)
         self._reach(here, host)
-        request = webob.Request.blank(path, method='POST', body=body)
-        request.environ[PEER_ENVIRON] = _certificate(here)
-        response = request.get_response(self.servers[host])
+        response = inprocess.deliver(
+            self.servers[host], _certificate(here), path, body
+        )
         content = b''.join(response.app_iter)
         self._count(
             caller,
@@ -122,7 +125,13 @@ class Network:
         self.clock.wait(one_way + len(content) / _BYTES_PER_SECOND)
         self._reach(here, host)
         self._used[here, host] = self.clock.now
-        return Answer(_certificate(host), response.status_int, content)
+        return RawResponse(
+            response.status_int,
+            _certificate(host),
+            None,
+            self.clock.now - started_at,
+            filter(None, [content]),
+        )
 
     def _reach(self, here: str, host: str) -> None:
         if (_node_at(here)[0], _node_at(host)[0]) in self.cuts or (
@@ -130,7 +139,7 @@ class Network:
         ):
             self._used.pop((here, host), None)
             self.clock.wait(TIMEOUT_SECONDS)
-            raise httpx.ConnectTimeout('timed out')
+            raise TimeoutError('timed out')
 
     def _count(
         self, here: str, site: str, path: str, took: tuple[int, int]
@@ -149,77 +158,32 @@ class Network:
 
 @functools.lru_cache(4096)
 def _certificate(host: str) -> dict[str, Any]:
-    return {
-        'subjectAltName': (
-            ('URI', certificates.uri(*_node_at(host), issued=1)),
-        ),
-        'notBefore': 'Jan  1 00:00:00 2020 GMT',
-        'notAfter': 'Jan  1 00:00:00 2120 GMT',
-    }
+    return inprocess.certificate(*_node_at(host))
 
 
-class Answer:
-    """The parts of an httpx response that ``PeerClient`` uses."""
-
-    def __init__(self, shown: dict[str, Any], status: int, content: bytes):
-        self.status_code = status
-        self.num_bytes_downloaded = len(content)
-        self.headers: dict[str, str] = {}
-        self.extensions: dict[str, Any] = {'network_stream': self}
-        self._shown, self._content = shown, content
-
-    def get_extra_info(self, name: str) -> 'Answer':
-        return self
-
-    def getpeercert(self) -> dict[str, Any]:
-        return self._shown
-
-    def read(self) -> bytes:
-        return self._content
-
-    def iter_raw(self) -> Iterator[bytes]:
-        if self._content:
-            yield self._content
-
-
-class OverNetwork:
-    """Mixin that connects any release's ``PeerClient`` to the simulation.
+class SimulatedTransport:
+    """A ``Transport`` that sends one host's requests over a ``Network``.
 
     :param here: the calling host
     """
 
-    site: str
-    address: str
-    _http: Any
-
-    def __init__(
-        self, network: Network, here: str, site: str, host: str, **more: Any
-    ):
+    def __init__(self, network: Network, here: str):
         self._network, self._here = network, here
-        no_tls: Any = None
-        arguments: Any = (site, host, _PORT, no_tls, TIMEOUT_SECONDS)
-        super().__init__(*arguments, **more)
-        self._http = self
 
-    def _client(self, tls: Any, connections: int) -> Any:
-        return self
+    @contextlib.contextmanager
+    def post(
+        self, address: str, route: PeerRoute[Any, Any], body: bytes
+    ) -> Iterator[RawResponse]:
+        host = address.partition(':')[0]
+        response = self._network.call(self._here, host, route.path, body)
+        if route.response is not FrameStream or response.status != 200:
+            yield response
+            return
+        pieces = list(response.pieces)
+        yield response._replace(pieces=iter(pieces))
+        reader = framing.FrameReader(pieces, framing.RECORD_MAXIMUM)
+        if next(iter(reader), None) is not None:
+            self._network.came(_node_at(self._here)[0], _node_at(host)[0])
 
     def close(self) -> None:
         pass
-
-    @contextlib.contextmanager
-    def stream(
-        self, method: str, path: str, content: bytes
-    ) -> Iterator[Answer]:
-        """Do what httpx's client does."""
-        host = self.address.partition(':')[0]
-        yield self._network.call(self._here, host, path, content)
-
-    def _log_request(self, path: str, answer: Any, seconds: float) -> None:
-        frames: int | None = answer.extensions.get('frames')
-        if frames:
-            self._network.came(_node_at(self._here)[0], self.site)
-
-
-class SimulatedClient(OverNetwork, PeerClient):
-    """A ``PeerClient`` on the simulated network."""

@@ -23,22 +23,20 @@ from glance_geo.replication.cluster.leader import (
     SingleNodeRegistry,
     leader_only,
     own_nodes,
-    with_node_failover,
 )
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.rpc.node_clients import NodeClients
-from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import leader_tasks
 from glance_geo.replication.sync.attestations import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
 from glance_geo.replication.sync.tombstone_gc import TombstoneStats
-from studylib.clock import AgentClock, Clock, Process, SimulatedPool
+from studylib.clock import Clock, Process, SimulatedPool
 from studylib.layers import LayeredBackend
-from studylib.network import Network, SimulatedClient, nodes_of
+from studylib.network import Network, SimulatedTransport, nodes_of
 from studylib.records import SimulatedRecords
 
 _TRASH_DAYS = 0.0
@@ -121,21 +119,26 @@ class Node:
         )
         self.presence.worker = pool.worker('nodes', self.presence._run)
         admitted = Admission(self.records, site, others)
+        runtime = clock.runtime(self.process)
+        clients = admission.ClientFactory(
+            runtime.clock,
+            self.records,
+            admitted,
+            lambda: SimulatedTransport(network, self._host),
+            lambda: None,
+        )
         self._beside = NodeClients(
+            runtime,
             site,
             name,
             functools.partial(own_nodes, site, admitted, self.presence),
             admitted.nodes_of,
-            with_node_failover(admitted, self._client),
+            clients.connect,
         )
-        self._beside.worker = pool.worker('same-site', self._beside._notify)
-        peers = [self._client(*each) for each in others.items()]
-        for peer in peers:
-            peer.others = functools.partial(admitted.reached, peer.site)
+        peers = [clients.connect(*each) for each in others.items()]
         attested = Attestations(site, self._check)
         signer = SimulatedSigner(site)
         attested.signer = lambda: signer
-        runtime = clock.runtime(self.process)
         self.peers = PeerTable(
             runtime.clock,
             site,
@@ -179,12 +182,7 @@ class Node:
             site, self.records, None, attested, self
         )
         self._server = PeerServer(
-            AgentClock(clock), admitted, self._handlers.endpoints()
-        )
-
-    def _client(self, site: str, address: Address) -> PeerClient:
-        return SimulatedClient(
-            self._network, self._host, site, address.host, check=self._check
+            runtime.clock, admitted, self._handlers.endpoints()
         )
 
     # -- life cycle -------------------------------------------------------
@@ -217,6 +215,7 @@ class Node:
 
     def start(self) -> None:
         self.serve()
+        self._beside.worker.start()
         self.presence.join()
         self._work.announce()
         self.presence.worker.start()

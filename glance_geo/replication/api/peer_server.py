@@ -5,6 +5,7 @@ The caller's site is taken from its certificate. A handler runs only after the
 caller is authorized and the request has been checked against its class (P7).
 """
 
+import email.utils
 import logging
 from collections.abc import Iterable
 
@@ -19,7 +20,6 @@ from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.http_client import DATE_HEADER, format_date
 from glance_geo.replication.rpc.limits import RejectionCounters
 from glance_geo.replication.rpc.messages import (
     Access,
@@ -72,7 +72,7 @@ class PeerServer:
             response = webob.exc.HTTPServiceUnavailable(str(error))
         else:
             INCIDENTS.succeeded(f'Request {path}')
-            response.headers[DATE_HEADER] = format_date(self._clock.time())
+            response.headers['date'] = format_date(self._clock.time())
             return response
         plain = webob.Response(
             status=response.status, charset='utf-8', content_type='text/plain'
@@ -126,6 +126,13 @@ class PeerServer:
                 and isinstance(document, dict)
                 and document.get('bootstrap') in (True, framing.FETCH),
             )
+
+
+def format_date(now: float) -> str:
+    """Format seconds since 1970 as an HTTP Date header, from which clients
+    compute the clock offset.
+    """
+    return email.utils.formatdate(now, usegmt=True)
 
 
 def _http_response(result: object) -> webob.Response:

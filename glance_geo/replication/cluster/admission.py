@@ -26,12 +26,15 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.core.topology import Address
+from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.membership import Nodes
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.limits import host_key
+from glance_geo.replication.rpc.peer_client import PeerClient, SiteDirectory
+from glance_geo.replication.rpc.transport import Transport
+from glance_geo.replication.runtime.clock import Clock
 
 # How long the site records are cached. The shorter time applies when an
 # untrusted site connects, because it may just have been admitted.
@@ -420,3 +423,43 @@ class Admission:
             },
         }
         self._read_at = self._clock()
+
+
+class ClientFactory(SiteDirectory):
+    """Creates RPC clients that reject revoked certificates, and fail over
+    between the nodes of a site.
+
+    :param new_transport: creates the connections of one client
+    :param address: returns this node's advertised address, if any
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        records: SiteRecords,
+        admission: Admission,
+        new_transport: Callable[[], Transport],
+        address: Callable[[], Address | None],
+    ):
+        self._clock = clock
+        self._records = records
+        self._admission = admission
+        self._new_transport = new_transport
+        self._address = address
+
+    def connect(
+        self, site: str, address: Address, node: NodeName | None = None
+    ) -> PeerClient:
+        """Return a new client for a site, or for one of its nodes."""
+        return PeerClient(
+            site, address, self._new_transport(), self._clock, self, node
+        )
+
+    def check_peer(self, certificate: Certificate) -> None:
+        check_peer(self._records, certificate)
+
+    def failover_addresses(self, site: str) -> Sequence[Address]:
+        return self._admission.reached(site)
+
+    def local_address(self) -> Address | None:
+        return self._address()

@@ -97,8 +97,7 @@ class DuplicateSiteDetector:
         """Ask the node at an address for this site's nodes; see
         ``_nodes_at``.
         """
-        peer = self._connect(self._site, address)
-        peer.node = name
+        peer = self._connect(self._site, address, name)
         try:
             return self._nodes_at(peer)
         finally:

@@ -5,7 +5,6 @@ election.
 The leader runs the tasks that a site needs only once.
 """
 
-import functools
 from collections.abc import Callable, Mapping
 from typing import Any, cast
 
@@ -16,8 +15,6 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.rpc.node_clients import Connect
-from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.worker import Worker
 
 # Retry delay after a failed heartbeat.
@@ -150,19 +147,6 @@ def own_nodes(
         },
         **presence.list_nodes(),
     }
-
-
-def with_node_failover(admission: Admission, connect: Connect) -> Connect:
-    """Wrap a client factory so that its clients can fail over to the other
-    nodes of a site.
-    """
-
-    def connected(site: str, address: Address) -> PeerClient:
-        peer = connect(site, address)
-        peer.others = functools.partial(admission.reached, site)
-        return peer
-
-    return connected
 
 
 def check_certificate(

@@ -3,7 +3,6 @@
 and the other nodes of its site.
 """
 
-import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -20,12 +19,13 @@ from glance_geo.replication.cluster.leader import (
     check_certificate,
     leader_only,
     own_nodes,
-    with_node_failover,
 )
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_status import SiteRecordPublisher
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.node_clients import Connect, NodeClients
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 
 _STATES = {True: 'running', False: 'down', None: 'unknown'}
@@ -55,9 +55,11 @@ class PeerDirectory:
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         node: str,
         records: SiteRecords,
+        admission: Admission,
         peers: PeerTable,
         address: Callable[[], Address | None],
         connect: Connect | None,
@@ -67,14 +69,10 @@ class PeerDirectory:
         self.site, self.node = site, NodeName(node)
         self.peers = peers
         named = list(peers)
-        self.admission = Admission(records, site, named)
+        self.admission = admission
         self.admission.expect(
             (peer.site, peer.client.host) for peer in peers.values()
         )
-        for peer in peers.values():
-            peer.client.others = functools.partial(
-                self.admission.reached, peer.site
-            )
         self.duplicate_detector = (
             DuplicateSiteDetector(records, peers, self.node, connect)
             if shared is None and connect is not None
@@ -88,12 +86,9 @@ class PeerDirectory:
         self.heartbeat = NodeHeartbeat(
             shared or SingleNodeRegistry(self.node, check), address, changed
         )
-        self.connect = (
-            None
-            if connect is None
-            else with_node_failover(self.admission, connect)
-        )
+        self.connect = connect
         self.nodes = NodeClients(
+            runtime,
             site,
             self.node,
             self._own_nodes,
@@ -136,7 +131,7 @@ class PeerDirectory:
         self.heartbeat.stop()
 
     @property
-    def workers(self) -> Sequence[Worker]:
+    def workers(self) -> Sequence[Worker | PeriodicTask]:
         return [self.heartbeat.worker, self.nodes.worker]
 
     def status(self) -> dict[str, Any]:

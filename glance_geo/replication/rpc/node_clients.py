@@ -7,17 +7,23 @@ the node that stores it.
 
 import threading
 from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from glance_geo.core.interfaces.nodes import Node
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.runtime import Runtime
 
 _DEBOUNCE_SECONDS = 0.05
 _RETRY_SECONDS = 2.0
 
-Connect = Callable[[str, Address], PeerClient]
-"""A function that creates a client for the agent of a site at an address."""
+
+class Connect(Protocol):
+    """Creates a client for the agent of a site, or of one of its nodes."""
+
+    def __call__(
+        self, site: str, address: Address, node: NodeName | None = None
+    ) -> PeerClient: ...
 
 
 class NodeClients:
@@ -34,6 +40,7 @@ class NodeClients:
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         node: NodeName,
         local_nodes: Callable[[], Mapping[NodeName, Node]],
@@ -47,7 +54,7 @@ class NodeClients:
         self._connect = connect
         self._lock = threading.Lock()
         self._clients: dict[NodeName, PeerClient] = {}
-        self.worker = Worker(
+        self.worker = runtime.task(
             'same-site', self._notify, debounce=_DEBOUNCE_SECONDS
         )
 
@@ -109,9 +116,7 @@ class NodeClients:
             cached = self._clients.get(node)
             if cached is not None and cached.address == str(address):
                 return cached
-            client = connect(site, address)
-            client.node, client.others = node, tuple
-            client.label = f'node {node}'
+            client = connect(site, address, node)
             self._clients[node] = client
         if cached is not None:
             cached.close()

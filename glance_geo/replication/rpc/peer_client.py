@@ -2,11 +2,12 @@
 """The client side of the peer protocol, with one method for each RPC."""
 
 import contextlib
+import email.utils
+import logging
 import math
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
@@ -14,7 +15,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.stability_rounds import Round
-from glance_geo.core.topology import Address
+from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import (
     DeltaBase,
@@ -22,19 +23,21 @@ from glance_geo.core.transfer.requests import (
     PositionedNames,
     SwarmInfo,
 )
+from glance_geo.core.user_messages import shorten
+from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.pki.tls import TLS
+from glance_geo.replication.pki.tls import (
+    TLS,
+    is_certificate_error,
+    is_expiry_error,
+)
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.framing import DeltaFrameReader
-from glance_geo.replication.rpc.http_client import (
-    DEFAULT_RATE_POLICY,
-    TEXT_MAXIMUM,
-    PeerHTTPClient,
-)
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import (
     ChunksRequest,
     Empty,
+    FrameStream,
     ImageRequest,
     Notification,
     PartsRequest,
@@ -46,10 +49,36 @@ from glance_geo.replication.rpc.messages import (
     StatesRequest,
     SwarmSize,
 )
+from glance_geo.replication.rpc.transport import (
+    HTTPSTransport,
+    Transport,
+    TransportClosed,
+)
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
+from glance_geo.replication.runtime.clock import Clock, SystemClock
 
+LOG = logging.getLogger(__name__)
+
+# Some requests take the peer long to process, so the round-trip time is the
+# minimum of this many samples.
+_RTT_SAMPLES = 8
+# Bytes allowed after the final frame, for the end of the transfer coding.
+_TRAILER_MAXIMUM = 4096
+# A node counts as unresponsive for this long after a failure. It must then be
+# tried again, or its recovery would never be noticed.
+_UNRESPONSIVE_SECONDS = 60.0
+# Maximum size in bytes of an error response or an ignored response body.
+_TEXT_MAXIMUM = 64 * 1024
+_TEXT_SHOWN = 500
+
+_ERRORS_BY_STATUS: dict[int, type[errors.PeerRefused]] = {
+    404: errors.UnknownToPeer,
+    409: errors.VectorNotCached,
+    410: errors.SiteRetired,
+}
 # Factor by which each new rate sample reduces the weight of earlier ones.
 _RATE_DECAY = 0.7
+_DEFAULT_PACE = MinimumRatePolicy()
 # Smaller transfers (in bytes) are too short to measure the link's rate.
 _MEASURABLE = 256 * 1024
 
@@ -67,11 +96,82 @@ def parse_swarm_info(trailer: bytes) -> SwarmInfo:
     return SwarmInfo(page.given, page.seen)
 
 
-class PeerClient(PeerHTTPClient):
+def _clock_offset(date_header: str | None, now: float) -> int | None:
+    """Return the number of seconds by which a peer's clock is ahead of the
+    local one. Replication does not depend on the result, which is only
+    reported to operators.
+
+    :param date_header: HTTP Date header of the peer's response
+    :param now: local time in seconds since 1970
+    :returns: a negative number if the peer is behind; None if the header is
+        absent or malformed
+    """
+    if date_header is None:
+        return None
+    try:
+        return int(
+            email.utils.parsedate_to_datetime(date_header).timestamp() - now
+        )
+    except (ValueError, OverflowError):
+        return None
+
+
+class SiteDirectory(Protocol):
+    """The knowledge about the cluster that a client needs."""
+
+    def check_peer(self, certificate: Certificate) -> None:
+        """Raise ``PeerRefused`` if a certificate is no longer accepted."""
+
+    def failover_addresses(self, site: str) -> Sequence[Address]:
+        """Return the addresses of a site's nodes, if it has several."""
+
+    def local_address(self) -> Address | None:
+        """Return the address that this node advertises to its peers."""
+
+
+class EmptyDirectory(SiteDirectory):
+    """The directory of a process without site records, such as a site that is
+    joining. Every certificate from a trusted CA is accepted.
+    """
+
+    def check_peer(self, certificate: Certificate) -> None:
+        pass
+
+    def failover_addresses(self, site: str) -> Sequence[Address]:
+        return ()
+
+    def local_address(self) -> Address | None:
+        return None
+
+
+class _Response:
+    """The body of a peer's response, with its counts for the debug log."""
+
+    def __init__(self, pieces: Iterator[bytes]):
+        self.pieces = pieces
+        self.nbytes = 0
+        self.frames: int | None = None
+
+
+class PeerClient:
     """An RPC client for the agent of one peer. All requests are idempotent.
 
-    :param local_address: returns the address that this site advertises to the
-        peer, or None for none
+    Requests raise ``Unreachable`` if the peer does not respond,
+    ``PeerRefused`` if it rejects the request, and ``PeerMisbehaved`` if the
+    response violates the protocol.
+
+    Threads may share a client. Concurrent requests can at worst lose a sample
+    of the measurements, so the client needs no lock.
+
+    :param node: the node that must respond. With None, any node of the site is
+        accepted, and the nodes are tried in turn after failures.
+    :ivar certificate: the certificate that the peer presented last
+    :ivar certificate_expired: whether the last failure was caused by an
+        expired peer certificate
+    :ivar rtt: round-trip time in seconds, including minimal processing; None
+        before the first request
+    :ivar clock_ahead: seconds by which the peer's clock is ahead; None if
+        unknown
     :ivar rate: smoothed download rate in bytes per second; None before the
         first measurement
     """
@@ -79,19 +179,64 @@ class PeerClient(PeerHTTPClient):
     def __init__(
         self,
         site: str,
-        host: str,
-        port: int,
-        tls: TLS,
-        timeout: float,
-        pace: MinimumRatePolicy = DEFAULT_RATE_POLICY,
-        check: Callable[[Certificate], object] = lambda certificate: None,
-        local_address: Callable[[], Address | None] = lambda: None,
+        address: Address,
+        transport: Transport,
+        clock: Clock,
+        directory: SiteDirectory,
+        node: NodeName | None = None,
     ):
-        super().__init__(site, host, port, tls, timeout, pace, check)
-        self._local_address = local_address
-        self._peer_vector = PeerVectorCache()
+        self.site = site
+        self.node = node
+        self.label = f'site {site}' if node is None else f'node {node}'
+        self.host = address.host
+        self.address = self._configured_address = str(address)
+        self.certificate: Certificate | None = None
+        self.certificate_expired = False
+        self.rtt: float | None = None
         self.rate: float | None = None
+        self.clock_ahead: int | None = None
+        self.last_error: str | None = None
+        self.bytes_received = 0
+        self._transport = transport
+        self._clock = clock
+        self._directory = directory
+        self._rtt_samples: tuple[float, ...] = ()
         self._measured_seconds = 0.0
+        self._failed_at = 0.0
+        self._peer_vector = PeerVectorCache()
+
+    @property
+    def certificate_days_left(self) -> int | None:
+        """Full days until the peer's certificate expires.
+
+        The value is negative if it has expired, and None if the peer has not
+        presented one yet.
+        """
+        if self.certificate is None:
+            return -1 if self.certificate_expired else None
+        return self.certificate.days_left(self._clock.time_us())
+
+    @property
+    def certificate_expiry_timestamp(self) -> int | None:
+        """Unix time in seconds at which the node's certificate expires.
+
+        The value is 0 if the handshake rejected the certificate as expired,
+        and None if the node has not presented a certificate yet.
+        """
+        if self.certificate is None:
+            return 0 if self.certificate_expired else None
+        return self.certificate.expires_at // 1_000_000
+
+    @property
+    def is_unresponsive(self) -> bool:
+        """Whether the latest request failed with a connection error in the
+        past 60 seconds.
+        """
+        return (
+            self.last_error is not None
+            and self._clock.monotonic() - self._failed_at
+            < _UNRESPONSIVE_SECONDS
+        )
 
     @property
     def vector(self) -> Context | None:
@@ -100,6 +245,11 @@ class PeerClient(PeerHTTPClient):
         """
         return self._peer_vector.vector
 
+    def close(self) -> None:
+        """Close all connections to the peer."""
+        self._transport.close()
+
+    # -- requests ---------------------------------------------------------
     def notify(self, news: Context | None = None) -> None:
         """Notify the peer that this node has new records to pull.
 
@@ -107,10 +257,10 @@ class PeerClient(PeerHTTPClient):
             check for itself
         """
         with self._request(
-            messages.NOTIFY.path, Notification(news or None)
+            messages.NOTIFY, Notification(news or None)
         ) as response:
             # Read to the end, or the connection cannot be reused.
-            self._body(response, TEXT_MAXIMUM)
+            self._body(response, _TEXT_MAXIMUM)
 
     @contextmanager
     def records(
@@ -135,7 +285,7 @@ class PeerClient(PeerHTTPClient):
             position at which the previous page ended
         """
         extra_fields = {'bootstrap': bootstrap, **continuation}
-        address = self._local_address()
+        address = self._directory.local_address()
         if address is not None:
             extra_fields['address'] = str(address)
         with contextlib.ExitStack() as stack:
@@ -165,7 +315,7 @@ class PeerClient(PeerHTTPClient):
         self, vector: Context, options: Mapping[str, Any]
     ) -> AbstractContextManager[framing.FrameReader]:
         return self._frames(
-            messages.RECORDS.path,
+            messages.RECORDS,
             msgspec.structs.replace(
                 self._peer_vector.request(vector), **options
             ),
@@ -180,7 +330,7 @@ class PeerClient(PeerHTTPClient):
         records.
         """
         with self._frames(
-            messages.STATES.path,
+            messages.STATES,
             StatesRequest(list(keys)),
             framing.RECORD_MAXIMUM,
             framing.RECORD_SKIP_LIMIT,
@@ -256,7 +406,7 @@ class PeerClient(PeerHTTPClient):
 
         :raises PeerMisbehaved: the response does not match its class
         """
-        with self._request(route.path, request) as response:
+        with self._request(route, request) as response:
             body = self._body(response)
         return messages.decode(
             body, route.response, f"the peer's response to {route.path}"
@@ -369,14 +519,16 @@ class PeerClient(PeerHTTPClient):
         self, request: ChunksRequest | PartsRequest, max_frames: int
     ) -> Iterator[framing.FrameReader]:
         by_name = isinstance(request, ChunksRequest)
-        path = messages.CHUNKS.path if by_name else messages.PARTS.path
-        with self._frames(path, request, framing.BLOB_MAXIMUM) as frames:
+        route: PeerRoute[Any, FrameStream] = (
+            messages.CHUNKS if by_name else messages.PARTS
+        )
+        with self._frames(route, request, framing.BLOB_MAXIMUM) as frames:
             frames.max_frames = max_frames
-            started_at, before = time.monotonic(), self.bytes_received
+            started_at, before = self._clock.monotonic(), self.bytes_received
             yield frames
             self._measure(
                 self.bytes_received - before,
-                time.monotonic() - started_at,
+                self._clock.monotonic() - started_at,
                 isinstance(request, PartsRequest) and bool(request.bases),
             )
 
@@ -392,20 +544,19 @@ class PeerClient(PeerHTTPClient):
             the link, so it cannot lower the estimate
         """
         if received >= _MEASURABLE and seconds > 0:
-            with self._lock:
-                rate, previous = received / seconds, self.rate or 0.0
-                if is_lower_bound:
-                    rate = max(rate, previous)
-                total = _RATE_DECAY * self._measured_seconds + seconds
-                self.rate = previous + (rate - previous) * seconds / total
-                self._measured_seconds = total
+            rate, previous = received / seconds, self.rate or 0.0
+            if is_lower_bound:
+                rate = max(rate, previous)
+            total = _RATE_DECAY * self._measured_seconds + seconds
+            self.rate = previous + (rate - previous) * seconds / total
+            self._measured_seconds = total
 
     def get_site_status(self) -> bytes:
         """Return the peer's copy of this site's membership record, encoded.
 
         The peer responds even if this site has been retired.
         """
-        with self._request(messages.SITE_RECORD.path, Empty()) as response:
+        with self._request(messages.SITE_RECORD, Empty()) as response:
             return self._body(response)
 
     def claim_home(self, image: str) -> bytes:
@@ -416,6 +567,181 @@ class PeerClient(PeerHTTPClient):
         :returns: the encoded image record
         """
         with self._request(
-            messages.CLAIM_HOME.path, ImageRequest(image)
+            messages.CLAIM_HOME, ImageRequest(image)
         ) as response:
             return self._body(response)
+
+    # -- the exchange with the peer ---------------------------------------
+    @contextmanager
+    def _request(
+        self, route: PeerRoute[Request, Any], request: Request
+    ) -> Iterator[_Response]:
+        started_at = self._clock.monotonic()
+        address = self.address
+        try:
+            with self._transport.post(
+                address, route, messages.encode(request)
+            ) as raw:
+                response = _Response(raw.pieces)
+                self._check_identity(
+                    certificates.from_peer_cert(raw.certificate)
+                )
+                if raw.status >= 400:
+                    raise self._error(raw.status, response)
+                self.clock_ahead = _clock_offset(raw.date, self._clock.time())
+                samples = (*self._rtt_samples, raw.rtt)[-_RTT_SAMPLES:]
+                self._rtt_samples, self.rtt = samples, min(samples)
+                self.last_error = None
+                yield response
+                self._log_request(
+                    route.path, response, self._clock.monotonic() - started_at
+                )
+        except TransportClosed as error:
+            raise errors.Unreachable(
+                f'site {self.site} ({self.address}) is no longer a peer: the '
+                'connection was closed'
+            ) from error
+        except OSError as error:
+            text = str(error) or type(error).__name__
+            self.last_error, self._failed_at = text, self._clock.monotonic()
+            self.certificate_expired = is_expiry_error(error)
+            self._fail_over(address)
+            raise errors.Unreachable(
+                f'site {self.site} ({address}): {text}',
+                None
+                if is_certificate_error(error)
+                else f'{self.label} is unreachable',
+            ) from error
+
+    def _fail_over(self, failed: str) -> None:
+        """Switch to the site's next node after a failure at an address."""
+        if self.node is not None:
+            return
+        others = self._directory.failover_addresses(self.site)
+        # Keep the configured address, which may differ from the advertised
+        # ones.
+        addresses = list(
+            dict.fromkeys([self._configured_address, *map(str, others)])
+        )
+        if others and self.address == failed:
+            index = addresses.index(failed) if failed in addresses else -1
+            self.address = addresses[(index + 1) % len(addresses)]
+
+    def _log_request(
+        self, path: str, response: _Response, seconds: float
+    ) -> None:
+        """Log the size and duration of a completed request at debug level."""
+        frames = response.frames
+        LOG.debug(
+            'Site %s, %s: received %d bytes in %.3f s%s',
+            self.site,
+            path,
+            response.nbytes,
+            seconds,
+            '' if frames is None else f'; records or chunks: {frames}',
+        )
+
+    def _check_identity(self, certificate: Certificate) -> None:
+        if certificate.site != self.site:
+            raise errors.PeerRefused(
+                f'{self.address} is site {certificate.site}, not {self.site}: '
+                f'check [glance_geo] peers, or advertise_address at site '
+                f'{self.site}'
+            )
+        if self.node not in (
+            None,
+            node_name(certificate.site, certificate.node),
+        ):
+            raise errors.PeerRefused(
+                f'{self.address} is node '
+                f'{certificate.site}/{certificate.node}, not {self.node}: '
+                'check advertise_address there, and "glance-geo site init '
+                '--node"'
+            )
+        self.certificate, self.certificate_expired = certificate, False
+        self._directory.check_peer(certificate)
+
+    def _error(self, status: int, response: _Response) -> errors.GeoError:
+        """Return the exception for an HTTP error response."""
+        # Sanitize the text, because it is written to logs and terminals.
+        text = shorten(
+            self._body(response, _TEXT_MAXIMUM).decode(errors='replace'),
+            _TEXT_SHOWN,
+        )
+        if status >= 500:
+            kind = errors.PeerBusy if status == 503 else errors.Unreachable
+            return kind(f'site {self.site}: {status} {text}')
+        if not text.startswith(f'site {self.site} '):
+            text = f'site {self.site}: {text}'
+        return _ERRORS_BY_STATUS.get(status, errors.PeerRefused)(text)
+
+    @contextmanager
+    def _frames(
+        self,
+        route: PeerRoute[Any, FrameStream],
+        request: object,
+        maximum: int,
+        skip_limit: int = 0,
+        max_frames: int | None = None,
+    ) -> Iterator[framing.FrameReader]:
+        with self._request(route, request) as response:
+            pieces = self._pieces(response)
+            reader = framing.FrameReader(pieces, maximum, skip_limit)
+            reader.max_frames = max_frames
+            yield reader
+            response.frames = reader.count
+            if reader.last is not None:
+                # Read to the end, or the connection cannot be reused.
+                extra = 0
+                for piece in pieces:
+                    extra += len(piece)
+                    if extra > _TRAILER_MAXIMUM:
+                        raise errors.PeerMisbehaved(
+                            'the response has unexpected bytes after its '
+                            'final frame'
+                        )
+
+    def _pieces(self, response: _Response) -> Iterator[bytes]:
+        for piece in response.pieces:
+            response.nbytes += len(piece)
+            self.bytes_received += len(piece)
+            yield piece
+
+    def _body(
+        self, response: _Response, maximum: int = framing.RECORD_MAXIMUM
+    ) -> bytes:
+        """Read a raw response body, without decompressing it.
+
+        :raises PeerMisbehaved: the body is longer than ``maximum`` bytes
+        """
+        body = bytearray()
+        for piece in self._pieces(response):
+            body += piece
+            if len(body) > maximum:
+                raise errors.PeerMisbehaved(
+                    f'site {self.site}: the response is too long; the limit '
+                    f'is {maximum} bytes'
+                )
+        return bytes(body)
+
+
+def direct_client(
+    site: str,
+    host: str,
+    port: int,
+    tls: TLS,
+    timeout: float,
+    pace: MinimumRatePolicy = _DEFAULT_PACE,
+) -> PeerClient:
+    """Return an HTTPS client for a process that has no site records.
+
+    :param timeout: seconds to wait for a connection or for the start of a
+        response
+    """
+    return PeerClient(
+        site,
+        Address(host, port),
+        HTTPSTransport(tls, timeout, pace),
+        SystemClock(),
+        EmptyDirectory(),
+    )

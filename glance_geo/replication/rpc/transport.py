@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An httpx transport that enforces a minimum transfer rate on each request.
+"""Delivers encoded requests to other nodes, over HTTPS.
+
+``PeerClient`` uses only the ``Transport`` interface, so a simulation can
+replace the sockets.
 
 httpx limits each read and write, but not a complete request. A peer that
 trickles its headers, sends interim responses for ever, or reads one byte per
@@ -14,14 +17,17 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager
+from typing import Any, NamedTuple, Protocol
 
 import httpcore
 import httpx
 
 from glance_geo.replication.pki.tls import TLS, explain_error, is_superseded
+from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
 from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
+from glance_geo.replication.rpc.messages import PeerPool, PeerRoute
 
 _SLOW = 'the peer is too slow'
 _ENDLESS = 'the request exceeded its total time limit (rpc_timeout)'
@@ -38,6 +44,117 @@ _KINDS = (
     (httpcore.ProtocolError, httpx.RemoteProtocolError),
     (httpcore.NetworkError, httpx.ReadError),
 )
+# A handshake costs round trips and kilobytes, so connections are reused. This
+# is shorter than the server's idle timeout (listeners.IDLE_SECONDS).
+_KEEPALIVE_SECONDS = 60.0
+_CONNECTIONS = {PeerPool.METADATA: 4, PeerPool.DATA: 48}
+
+
+class RawResponse(NamedTuple):
+    """A peer's HTTP response, whose body has not been read yet.
+
+    :ivar certificate: the peer's certificate, as ``getpeercert`` returns it
+    :ivar date: the Date header, if any
+    :ivar rtt: seconds between sending the request and receiving the headers
+    :ivar pieces: the body, in non-empty pieces
+    """
+
+    status: int
+    certificate: Mapping[str, Any] | None
+    date: str | None
+    rtt: float
+    pieces: Iterator[bytes]
+
+
+class TransportClosed(Exception):
+    """The transport was closed before or during a request."""
+
+
+class Transport(Protocol):
+    """The connections of one ``PeerClient``. Thread-safe."""
+
+    def post(
+        self, address: str, route: PeerRoute[Any, Any], body: bytes
+    ) -> AbstractContextManager[RawResponse]:
+        """Send a request. The response is valid inside the context.
+
+        :param address: ``host:port``
+        :raises OSError: the connection failed or timed out
+        :raises TransportClosed: ``close`` was called
+        """
+
+    def close(self) -> None:
+        """Close all connections, and abort the requests in progress."""
+
+
+class HTTPSTransport(Transport):
+    """A transport with keep-alive connections and mutual TLS.
+
+    :param timeout: seconds to wait for a connection or for the start of a
+        response
+    :param pace: the minimum rate and time limits of each request
+    """
+
+    def __init__(self, tls: TLS, timeout: float, pace: MinimumRatePolicy):
+        self._timeout = timeout
+        self._pace = pace
+        self._timers = RequestTimers()
+        self._pools = {
+            pool: self._client(tls, connections)
+            for pool, connections in _CONNECTIONS.items()
+        }
+
+    def _client(self, tls: TLS, connections: int) -> httpx.Client:
+        return httpx.Client(
+            trust_env=False,
+            timeout=httpx.Timeout(self._timeout, pool=60.0),
+            # Automatic decompression could produce a body of unbounded size.
+            headers={'accept-encoding': 'identity'},
+            transport=ReconnectingTransport(
+                lambda keep_alive: TimedTransport(
+                    tls,
+                    self._timers,
+                    connections,
+                    _KEEPALIVE_SECONDS if keep_alive else 0.0,
+                )
+            ),
+        )
+
+    @contextlib.contextmanager
+    def post(
+        self, address: str, route: PeerRoute[Any, Any], body: bytes
+    ) -> Iterator[RawResponse]:
+        http = self._pools[route.pool]
+        try:
+            with (
+                self._timers.limit_request(self._pace, self._timeout),
+                http.stream(
+                    'POST', f'https://{address}{route.path}', content=body
+                ) as response,
+            ):
+                self._timers.begin_body(self._pace)
+                stream = response.extensions.get('network_stream')
+                tls = stream.get_extra_info('ssl_object') if stream else None
+                yield RawResponse(
+                    response.status_code,
+                    tls.getpeercert() if tls else None,
+                    response.headers.get('date'),
+                    time.monotonic() - self._timers.sent,
+                    response.iter_raw(),
+                )
+        except (RuntimeError, ValueError, AttributeError) as error:
+            # httpx raises RuntimeError after it is closed. ssl raises the
+            # other two if another thread has closed the socket.
+            if not http.is_closed:
+                raise
+            raise TransportClosed from error
+        except httpx.TransportError as error:
+            text = str(error) or type(error).__name__
+            raise ConnectionError(text) from error
+
+    def close(self) -> None:
+        for http in self._pools.values():
+            http.close()
 
 
 class RequestTimers(threading.local):
@@ -242,7 +359,7 @@ class _TimedBackend(httpcore.NetworkBackend):
         return _TimedStream(sock, self._timers, self._tls)
 
 
-class Transport(httpx.BaseTransport):
+class TimedTransport(httpx.BaseTransport):
     """An httpx transport with a TLS connection pool that aborts requests to
     slow peers.
 
