@@ -25,6 +25,7 @@ from glance_geo.conf import (
 from glance_geo.conf.glance_directories import glance_directories
 from glance_geo.core import errors
 from glance_geo.core.topology import Address, NodeName
+from glance_geo.replication.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -51,7 +52,11 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
     options.check_site(conf)
     group = conf[options.GROUP]
     return Credentials(
-        group.site_name, group.ca_file, group.cert_file, group.key_file
+        SystemClock(),
+        group.site_name,
+        group.ca_file,
+        group.cert_file,
+        group.key_file,
     )
 
 
@@ -155,7 +160,6 @@ def _client(
 ) -> PeerClient:
     """Return an RPC client for a site's agent at the given address."""
     from glance_geo.replication.cluster import admission
-    from glance_geo.replication.runtime.clock import SystemClock
 
     local_site = conf[options.GROUP].site_name
     return admission.ClientFactory(

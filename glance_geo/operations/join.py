@@ -23,6 +23,7 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.pki.tokens import Token
 from glance_geo.replication.rpc.peer_client import direct_client
+from glance_geo.replication.runtime.clock import SystemClock
 
 HOURS = 1.0
 """Default validity period of an invitation, in hours."""
@@ -164,7 +165,7 @@ def _has_keys(
     if not Path(paths[2]).exists():
         return False
     return (
-        Credentials(site, *paths[:3]).certificate.issued
+        Credentials(SystemClock(), site, *paths[:3]).certificate.issued
         > token_certificate.issued
     )
 
@@ -176,7 +177,7 @@ def _fetch(token: Token, site: str) -> NodeKeys:
         peer = direct_client(
             token.inviter,
             *token.address,
-            Credentials(site, *paths[:3]).client,
+            Credentials(SystemClock(), site, *paths[:3]).client,
             _TIMEOUT,
         )
         try:

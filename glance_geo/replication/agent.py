@@ -23,7 +23,6 @@ from glance_geo.replication import status
 from glance_geo.replication.api.chunk_handlers import ChunkHandlers
 from glance_geo.replication.api.listeners import (
     LIMITS,
-    LocalNotificationListener,
     RunningServer,
     serve_local,
     serve_metrics,
@@ -193,7 +192,6 @@ class Agent:
         self.actions = self._actions()
         self.local_server = self._local_server()
         self._servers: dict[str, RunningServer] = {}
-        self._notifications: LocalNotificationListener | None = None
         self._credentials: Credentials | None = None
         self._expiry: CertificateMonitor | None = None
 
@@ -342,7 +340,7 @@ class Agent:
             self._servers['page'] = serve_page(
                 self.monitor.page(status_listen[0]), status_listen, limits
             )
-        self._notifications = LocalNotificationListener(
+        self._servers['local'].receive_notifications(
             notification_path(agent_socket),
             self.sync_service.written,
             lambda datagram: (
@@ -385,8 +383,6 @@ class Agent:
             self._expiry.stop()
         for serving in self._servers.values():
             serving.stop()
-        if self._notifications is not None:
-            self._notifications.stop()
         self.monitor.stop()
         self.sync_service.stop()
         self.storage.stop()

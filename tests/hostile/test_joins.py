@@ -11,6 +11,7 @@ from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.peer_client import direct_client
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.agents import IMAGE, wait
 
 
@@ -24,7 +25,7 @@ def stranger(sites, authority, tmp_path):
         'paris',
         '127.0.0.1',
         sites[0].port,
-        Credentials('lyon', *files[:3]).client,
+        Credentials(SystemClock(), 'lyon', *files[:3]).client,
         5.0,
     )
     yield client

@@ -12,6 +12,7 @@ from glance_geo.core import errors
 from glance_geo.replication.cluster import certificate_expiry
 from glance_geo.replication.pki import ca, certificates
 from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.agents import IMAGE, Site, wait
 
 FILES = ('ca.crt', 'site.crt', 'site.key')
@@ -216,7 +217,7 @@ def restart_with_expired_certificate(site):
         overwrite=True,
         days=0,
     )
-    site.credentials = Credentials(site.name, *site.files)
+    site.credentials = Credentials(SystemClock(), site.name, *site.files)
     site.serving.stop()
     site.serve()
 
@@ -326,7 +327,7 @@ def test_an_agent_rejects_the_certificate_of_another_site(pair, tmp_path):
         match='belongs to site rennes, but this node is configured as site '
         'paris',
     ):
-        Credentials('paris', *rennes.files)
+        Credentials(SystemClock(), 'paris', *rennes.files)
 
 
 def test_replication_continues_while_certificates_change(

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from glance_geo.replication.rpc import fair_pool
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 
@@ -85,6 +86,15 @@ def test_a_failed_task_raises_and_frees_its_thread(lane):
     with pytest.raises(ZeroDivisionError):
         single.submit('', lambda: 1 / 0).result(60)
     assert single.submit('', lambda: 2).result(60) == 2
+
+
+def test_idle_threads_exit(lane, monkeypatch):
+    monkeypatch.setattr(fair_pool, '_IDLE_SECONDS', 0.01)
+    single = lane(1)
+    for _ in range(2):
+        thread = single.submit('', threading.current_thread).result(60)
+        thread.join(60)
+        assert not thread.is_alive()
 
 
 def test_a_stopped_pool_starts_no_more_tasks(lane):

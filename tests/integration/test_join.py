@@ -21,6 +21,7 @@ from glance_geo.replication.cluster import invitations, membership, retirement
 from glance_geo.replication.pki import ca, tokens
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
 
@@ -85,7 +86,7 @@ class JoiningSite(Member):
     def join(self, token):
         invitation = self.accept(token)
         self.files = self.paths[:3]
-        self.credentials = Credentials(self.name, *self.files)
+        self.credentials = Credentials(SystemClock(), self.name, *self.files)
         self.finds, self.serving = False, None
         self.store = agents.ChunkStore(self.folder / 'chunks')
         peer = self.client(invitation.inviter, invitation.address.port)
@@ -202,7 +203,10 @@ def test_p7_a_token_is_used_once(tmp_path, paris):
     stolen = tokens.decode(token)
     files = [str(tmp_path / each) for each in NodeKeys._fields]
     ca.write_keys(stolen.keys, *files)
-    lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
+    lyon.credentials, lyon.finds = (
+        Credentials(SystemClock(), 'lyon', *files[:3]),
+        False,
+    )
     peer = lyon.client('paris', paris.port)
     with pytest.raises(errors.PeerRefused, match='an invitation'):
         peer.digest({})
@@ -268,7 +272,10 @@ def test_p7_an_unused_token_grants_no_access(tmp_path, paris):
     files = [str(tmp_path / each) for each in NodeKeys._fields]
     ca.write_keys(tokens.decode(paris.invite('lyon')).keys, *files)
     lyon = JoiningSite('lyon', tmp_path)
-    lyon.credentials, lyon.finds = Credentials('lyon', *files[:3]), False
+    lyon.credentials, lyon.finds = (
+        Credentials(SystemClock(), 'lyon', *files[:3]),
+        False,
+    )
     peer = lyon.client('paris', paris.port)
     with pytest.raises(errors.PeerRefused, match='an invitation'):
         peer.digest({})
@@ -356,7 +363,9 @@ def test_p7_two_sites_of_one_name_are_refused(tmp_path, paris, rennes):
     keys = tmp_path / 'a' / 'new-lyon'
     assert (
         Credentials(
-            'lyon', *(str(keys / each) for each in NodeKeys._fields[:3])
+            SystemClock(),
+            'lyon',
+            *(str(keys / each) for each in NodeKeys._fields[:3]),
         ).certificate.issued
         <= revoked
     )
@@ -385,7 +394,7 @@ def test_keys_of_another_site_are_not_replaced(tmp_path, paris):
         errors.ConfigurationInvalid, match='belongs to site nice'
     ):
         lyon.accept(token)
-    Credentials('nice', *lyon.paths[:3])
+    Credentials(SystemClock(), 'nice', *lyon.paths[:3])
 
 
 def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
@@ -395,7 +404,7 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
     thief = JoiningSite('lyon', tmp_path / 'thief')
     ca.write_keys(tokens.decode(token).keys, *thief.paths)
     thief.credentials, thief.finds = (
-        Credentials('lyon', *thief.paths[:3]),
+        Credentials(SystemClock(), 'lyon', *thief.paths[:3]),
         False,
     )
     with contextlib.closing(thief.client('paris', paris.port)) as peer:

@@ -5,6 +5,7 @@ import logging
 import socket
 import ssl
 import threading
+import time
 
 import httpx
 import pytest
@@ -179,7 +180,7 @@ def test_p9_rejections_are_logged_when_they_begin_and_end(caplog):
 
 
 def test_refusals_of_many_addresses_stay_bounded(caplog):
-    rejections = RejectionCounters('Connections to peers')
+    rejections = RejectionCounters('Connections to peers', time.time)
     for number in range(10_000):
         rejections.note(f'192.0.{number // 256}.{number % 256}', 'silent')
     reported = rejections.state()
@@ -188,6 +189,15 @@ def test_refusals_of_many_addresses_stay_bounded(caplog):
         and sum(item['count'] for item in reported) == 10_000
     )
     assert len(caplog.records) <= 257
+
+
+def test_p7_rejections_with_many_reasons_stay_bounded():
+    rejections = RejectionCounters('Calls', time.time)
+    for number in range(10_000):
+        rejections.note('nantes', f'item {number} is malformed')
+    reported = rejections.state()
+    assert len(reported) < 300
+    assert sum(item['count'] for item in reported) == 10_000
 
 
 @pytest.fixture

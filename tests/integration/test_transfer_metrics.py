@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import generate_latest
 
 from glance_geo.core import errors
-from glance_geo.replication.api.listeners import LocalNotificationListener
+from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.rpc.local_client import (
     LocalAgent,
@@ -36,7 +36,8 @@ def test_p9_metrics_count_read_hits_and_waits(sites, tmp_path):
     read(rennes, manifest)
     path = str(tmp_path / 'agent.sock')
     hints = []
-    listener = LocalNotificationListener(
+    listener = serve_local(None, path)
+    listener.receive_notifications(
         notification_path(path),
         lambda: hints.append(1),
         rennes.agent.transfers.traffic.tracker.record_read_report,

@@ -88,7 +88,7 @@ class Site:
             str(self.keys / f) for f in ('ca.crt', 'site.crt', 'site.key')
         ]
         self.authority = authority
-        self.credentials = Credentials(name, *self.files)
+        self.credentials = Credentials(SystemClock(), name, *self.files)
         self.serving = None
         self.finds = False
 

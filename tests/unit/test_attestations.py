@@ -8,6 +8,7 @@ from glance_geo.core.records import fields
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync.attestations import (
     MARK,
     Attestations,
@@ -33,7 +34,9 @@ def make(tmp_path_factory):
                 directory / authority, keys, name, name, ['127.0.0.1']
             )
         credentials = Credentials(
-            name, *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key'))
+            SystemClock(),
+            name,
+            *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')),
         )
         attestations = Attestations(name)
         attestations.signer = lambda: credentials.signer

@@ -11,6 +11,7 @@ from glance_geo.cmd import keys
 from glance_geo.core import errors
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.commands import run
 
 
@@ -97,6 +98,7 @@ def test_renewal_reuses_the_certificate_details(
         assert now.certificate.issued > before[name].certificate.issued
         # The new certificate works with the CA file of the site.
         credentials = Credentials(
+            SystemClock(),
             now.certificate.site,
             str(ca_dir / 'ca.crt'),
             *(str(out / name / file) for file in ('site.crt', 'site.key')),

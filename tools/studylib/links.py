@@ -18,6 +18,7 @@ from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.peer_client import direct_client
+from glance_geo.replication.runtime.clock import SystemClock
 from studylib.relay import Crossed, Relay
 
 _ROUNDS = 20
@@ -54,7 +55,7 @@ def _run(folder: Path) -> dict[str, Any]:
         keys = folder / name
         ca.create_node(folder / 'ca', keys, name, name, ['127.0.0.1'])
         files = [str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')]
-        credentials[name] = Credentials(name, *files)
+        credentials[name] = Credentials(SystemClock(), name, *files)
     record_store = RecordStore(MemoryBackend(), 'paris')
     bodies = _Bodies(record_server('paris', record_store, ['nantes']))
     serving = serve_peers(

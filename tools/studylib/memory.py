@@ -27,6 +27,7 @@ from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.rpc.peer_client import PeerClient, direct_client
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from studylib.cloud import Progress
 
@@ -92,7 +93,9 @@ class _Running:
     def _shown(self, site: str, keys: Path) -> Credentials:
         ca.create_node(self.folder / 'ca', keys, site, site, ['127.0.0.1'])
         return Credentials(
-            site, *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key'))
+            SystemClock(),
+            site,
+            *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')),
         )
 
     @contextlib.contextmanager

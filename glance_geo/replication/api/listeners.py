@@ -11,7 +11,6 @@ import logging
 import os
 import resource
 import socket
-import threading
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -50,6 +49,7 @@ class RunningServer:
         self._pools = list(pools)
         self._congestion_control = _congestion_control(listener)
         self._server = HTTPServer(service, listener)
+        self._datagram_path: str | None = None
 
     @property
     def address(self) -> Any:
@@ -66,9 +66,39 @@ class RunningServer:
             'congestion_control': self._congestion_control,
         }
 
+    def receive_notifications(
+        self,
+        path: str,
+        on_change: Callable[[], object],
+        handle_report: Callable[[bytes], bool],
+    ) -> None:
+        """Receive datagrams from this node's glance-api processes.
+
+        The callbacks run on the server's event loop, and must not block.
+
+        :param path: path of the Unix datagram socket to create
+        :param on_change: called for each notification that records changed
+        :param handle_report: called first with each datagram; returns True if
+            it was a statistics report and not a change notification
+        """
+
+        def handle(datagram: bytes) -> None:
+            if not handle_report(datagram):
+                on_change()
+
+        if os.path.exists(path):
+            os.unlink(path)
+        receiver = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        receiver.bind(path)
+        os.chmod(path, 0o660)
+        self._datagram_path = path
+        self._server.receive_datagrams(receiver, handle)
+
     def stop(self) -> None:
         """Stop the server, and cancel the queued jobs of its thread pools."""
         self._server.stop()
+        if self._datagram_path and os.path.exists(self._datagram_path):
+            os.unlink(self._datagram_path)
         for pool in self._pools:
             pool.stop()
 
@@ -305,52 +335,3 @@ def _remove_stale(path: str) -> None:
         )
     finally:
         probe.close()
-
-
-class LocalNotificationListener:
-    """Receives datagrams from this node's glance-api processes in a background
-    thread.
-
-    :param path: path of the Unix datagram socket to create
-    :param on_change: called for each notification that records have changed
-    :param handle_report: called first with each datagram; returns True if it
-        was a statistics report and not a change notification
-    """
-
-    def __init__(
-        self,
-        path: str,
-        on_change: Callable[[], object],
-        handle_report: Callable[[bytes], bool],
-    ):
-        if os.path.exists(path):
-            os.unlink(path)
-        self._path = path
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._socket.bind(path)
-        os.chmod(path, 0o660)
-        self._on_change = on_change
-        self._handle_report = handle_report
-        self._stopped = False
-        threading.Thread(target=self._run, name='hints', daemon=True).start()
-
-    def _run(self) -> None:
-        while True:
-            try:
-                datagram = self._socket.recv(16)
-            except OSError:
-                return
-            if self._stopped:
-                return
-            if not self._handle_report(datagram):
-                self._on_change()
-
-    def stop(self) -> None:
-        """Stop the receiving thread and remove the socket."""
-        self._stopped = True
-        # Closing the socket alone does not wake a thread blocked in recv().
-        with contextlib.suppress(OSError):  # already closed
-            self._socket.shutdown(socket.SHUT_RD)
-        self._socket.close()
-        if os.path.exists(self._path):
-            os.unlink(self._path)

@@ -6,7 +6,6 @@ A signature proves the origin of a message even if a third node relays it.
 
 import functools
 import logging
-import time
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -17,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from glance_geo.core import errors
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -58,7 +58,10 @@ class Signer:
     :param key: the node's private key, as PEM
     """
 
-    def __init__(self, authorities: bytes, certificate: bytes, key: bytes):
+    def __init__(
+        self, clock: Clock, authorities: bytes, certificate: bytes, key: bytes
+    ):
+        self._clock = clock
         self._authorities = authorities
         self._certificate = x509.load_pem_x509_certificate(
             certificate
@@ -86,7 +89,7 @@ class Signer:
             expired or not from a trusted CA
         """
         trusted = _load_trusted(signed.certificate, self._authorities)
-        if trusted is None or trusted.expires_at <= time.time_ns() // 1000:
+        if trusted is None or trusted.expires_at <= self._clock.time_us():
             raise errors.PeerRefused(
                 'the signing certificate has expired or was not issued by a '
                 'trusted CA'

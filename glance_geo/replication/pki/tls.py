@@ -10,8 +10,6 @@ import logging
 import os
 import socket
 import ssl
-import threading
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -22,6 +20,7 @@ from glance_geo.core import errors
 from glance_geo.replication.pki import certificates, signing
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -141,10 +140,17 @@ class Credentials:
         not match, or the certificate belongs to another site
     """
 
-    def __init__(self, site: str, ca_file: str, cert_file: str, key_file: str):
+    def __init__(
+        self,
+        clock: Clock,
+        site: str,
+        ca_file: str,
+        cert_file: str,
+        key_file: str,
+    ):
+        self._clock = clock
         self._site = site
         self._files = ca_file, cert_file, key_file
-        self._lock = threading.Lock()
         self._state = self._load()
         if self._state.fault:
             LOG.error(
@@ -179,7 +185,7 @@ class Credentials:
         """
         certificate = self.certificate
         return {
-            'days_left': certificate.days_left(time.time_ns() // 1000),
+            'days_left': certificate.days_left(self._clock.time_us()),
             'expires_at': certificates.date(certificate.expires_at),
             'expiry_timestamp': certificate.expires_at
             // certificates.SECOND_US,
@@ -192,28 +198,28 @@ class Credentials:
         valid.
 
         Invalid files are logged, and the previous credentials stay in use.
+        Only one task may call this method.
 
         :param immediately: the files are known to be complete; otherwise they
             are loaded only when two consecutive calls read the same content
         :returns: True if new credentials are now in use
         """
-        with self._lock:
-            try:
-                content = self._read()
-            except OSError:
-                return False  # a file is being replaced
-            is_stable, self._last_content = (
-                content == self._last_content,
-                content,
-            )
-            if content == self._state.content:
-                self._rejected_content = None
-                return False
-            if not immediately and (
-                not is_stable or content == self._rejected_content
-            ):
-                return False
-            return self._activate(content)
+        try:
+            content = self._read()
+        except OSError:
+            return False  # a file is being replaced
+        is_stable, self._last_content = (
+            content == self._last_content,
+            content,
+        )
+        if content == self._state.content:
+            self._rejected_content = None
+            return False
+        if not immediately and (
+            not is_stable or content == self._rejected_content
+        ):
+            return False
+        return self._activate(content)
 
     def _activate(self, content: tuple[bytes, ...]) -> bool:
         try:
@@ -270,7 +276,7 @@ class Credentials:
                 f'{self._site}'
             )
         fault = None
-        if certificate.expires_at <= time.time_ns() // 1000:
+        if certificate.expires_at <= self._clock.time_us():
             fault = certificates.expired_message(certificate)
         elif signing.issuer(chain[0], [*chain[1:], *authorities]) is None:
             fault = (
@@ -281,7 +287,7 @@ class Credentials:
             content,
             server,
             client,
-            Signer(*content),
+            Signer(self._clock, *content),
             certificate,
             certificates.addresses(chain[0]),
             [certificates.common_name(ca.subject) for ca in authorities],

@@ -14,7 +14,6 @@ import ssl
 import struct
 import sys
 import termios
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -74,7 +73,11 @@ class Connection(httputil.HTTPServerConnectionDelegate):
         self.ended: asyncio.Future[Any] = server.loop.create_future()
         self.watch = _Watchdog(self)
         # Only the local Unix socket has no address; all others are TCP.
-        self.send_buffer = SendBufferTuner(stream.socket) if address else None
+        self.send_buffer = (
+            SendBufferTuner(stream.socket, server.loop.time)
+            if address
+            else None
+        )
 
     async def begin(self) -> None:
         """Apply the connection limits, complete any TLS handshake, and start
@@ -465,9 +468,7 @@ class SendBufferTuner:
     :param clock: returns a monotonic time in seconds
     """
 
-    def __init__(
-        self, sock: socket.socket, clock: Callable[[], float] = time.monotonic
-    ):
+    def __init__(self, sock: socket.socket, clock: Callable[[], float]):
         self._socket = sock
         self._clock = clock
         self._set_limit(_MIN_BUFFER_BYTES)

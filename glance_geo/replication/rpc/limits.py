@@ -7,7 +7,6 @@ import dataclasses
 import ipaddress
 import logging
 import threading
-import time
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -251,6 +250,7 @@ _QUIET_SECONDS = 60.0
 # Limit the entries, so that a client with many addresses cannot exhaust
 # memory.
 _MAX_ENTRIES = 256
+_MAX_REASONS = _MAX_ENTRIES + 32
 _OTHERS = 'others'
 
 
@@ -274,7 +274,7 @@ class RejectionCounters:
     :param clock: returns the time in seconds since 1970
     """
 
-    def __init__(self, label: str, clock: Callable[[], float] = time.time):
+    def __init__(self, label: str, clock: Callable[[], float]):
         self._label = label
         self._clock = clock
         self._lock = threading.Lock()
@@ -294,6 +294,9 @@ class RejectionCounters:
             key = (client, reason)
             if key not in self._entries and len(self._entries) >= _MAX_ENTRIES:
                 key = (_OTHERS, reason)
+            # A reason can quote a request, so a client can vary it too.
+            if key not in self._entries and len(self._entries) >= _MAX_REASONS:
+                key = (_OTHERS, 'various reasons')
             entry = self._entries.setdefault(key, _RejectionCount(0, now, now))
             if not entry.is_ongoing(now):
                 entry.began = now

@@ -12,6 +12,7 @@ import contextlib
 import errno
 import socket
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol
@@ -36,6 +37,7 @@ from glance_geo.replication.rpc.limits import (
 NO_FILES = 'this host has no file descriptors left'
 
 _HEADERS_MAXIMUM = 16 * 1024
+_DATAGRAM_MAXIMUM = 16
 _ACCEPTED_AT_ONCE = 64
 _PAUSE_SECONDS = 0.5
 _ENDED_SECONDS = 5.0
@@ -97,7 +99,9 @@ class HTTPServer:
         self.service = service
         self.address = listener.getsockname()
         self.limiter = ConnectionLimiter(service.limits)
-        self.rejections = RejectionCounters(f'Connections to {service.name}')
+        self.rejections = RejectionCounters(
+            f'Connections to {service.name}', time.time
+        )
         self.parameters = http1connection.HTTP1ConnectionParameters(
             header_timeout=service.idle,
             max_header_size=_HEADERS_MAXIMUM,
@@ -106,6 +110,7 @@ class HTTPServer:
         )
         self._active_requests: Counter[tuple[str, str]] = Counter()
         self._listener = listener
+        self._receivers: list[socket.socket] = []
         self._streams: set[iostream.IOStream] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._ready = threading.Event()
@@ -137,10 +142,29 @@ class HTTPServer:
         self._log_ended()
         self._ready.set()
         await self._stopping.wait()
-        self.loop.remove_reader(self._listener)
-        self._listener.close()
+        for sock in (self._listener, *self._receivers):
+            self.loop.remove_reader(sock)
+            sock.close()
         for stream in list(self._streams):
             stream.close()
+
+    def receive_datagrams(
+        self, receiver: socket.socket, handle: Callable[[bytes], None]
+    ) -> None:
+        """Also read a datagram socket on the event loop, until the server
+        stops and closes the socket.
+
+        :param handle: called with the first 16 bytes of each datagram; must
+            not block
+        """
+
+        def receive() -> None:
+            with contextlib.suppress(BlockingIOError):
+                handle(receiver.recv(_DATAGRAM_MAXIMUM))
+
+        receiver.setblocking(False)
+        self._receivers.append(receiver)
+        self.loop.call_soon_threadsafe(self.loop.add_reader, receiver, receive)
 
     def spawn(self, work: Any) -> None:
         """Run a coroutine on the event loop, keeping a reference until it
