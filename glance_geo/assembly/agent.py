@@ -230,8 +230,8 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
             for site, host, port in agent_options.peers(conf)
         },
         functools.partial(_transport, conf, node_credentials),
-        ipfs.assemble(conf, records(conf), chunks),
-        site_local_stores.location_deleter(conf),
+        ipfs.assemble(conf),
+        site_local_stores.assemble(conf),
         location_keys.of(conf).status,
         lambda: agent_options.advertised(conf, node_credentials.addresses),
         discovers=True,
@@ -243,10 +243,6 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
 
     agent.peer_table.dead_after = settings.site_dead_after
 
-    materializer = agent.storage.materializer
-    materializer.stores = site_local_stores.names(conf)
-    materializer.default_store = site_local_stores.default_store(conf)
-    materializer.copy = site_local_stores.image_copier(conf)
     return agent
 
 

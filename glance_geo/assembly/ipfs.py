@@ -1,25 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the IPFS clients and the agent's IPFS backend from the
-configuration.
-"""
+"""Builds the IPFS clients from the configuration."""
 
 from __future__ import annotations
 
+import dataclasses
 from typing import TYPE_CHECKING
 
 from oslo_config import cfg
 
-from glance_geo.conf import options, store_options
+from glance_geo.conf import store_options
 from glance_geo.core import errors
-from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.operations.ipfs import StoreNode
-from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, Probe
-from glance_geo.replication.replicas.pins import PinBackend
-from glance_geo.replication.replicas.publisher import ReplicaPublisher
+from glance_geo.replication.replicas.ipfs_backend import IPFSStores
 
 if TYPE_CHECKING:
-    from glance_geo.store.ipfs.chunks import IPFSChunkProvider
     from glance_geo.store.ipfs.node import IPFSNode
 
 
@@ -59,65 +53,39 @@ def stores(conf: cfg.ConfigOpts) -> list[StoreNode]:
     return store_nodes
 
 
-def assemble(
-    conf: cfg.ConfigOpts, records: SiteRecords, chunks: LocalChunks
-) -> IPFSBackend:
-    """Build the agent component that pins, publishes and fetches data in IPFS.
-
-    The component is inactive if no store uses IPFS.
+def assemble(conf: cfg.ConfigOpts) -> IPFSStores:
+    """Build the clients with which the agent pins, publishes and fetches data.
 
     :raises ConfigurationInvalid: an option is invalid
     """
-    probes: dict[str, Probe] = {}
     files, geo = store_options.ipfs_store(conf), store_options.geo_store(conf)
-    pinner = None if files is None else _pinner(conf, records, files, probes)
+    clients = IPFSStores()
+    if files is not None:
+        file_node = node(conf, files)
+        from glance_geo.store.ipfs.pins import PinReferences
+
+        clients = IPFSStores(
+            files,
+            PinReferences(file_node, files),
+            probes={files: file_node.state},
+        )
     if geo is None or not conf[geo].geo_ipfs_api:
-        return IPFSBackend(pinner, probes=probes)
-    publications, provider = _for_chunks(conf, records, chunks, geo, probes)
-    return IPFSBackend(
-        pinner, publications, provider, conf[geo].geo_ipfs_prefer, probes
-    )
-
-
-def _pinner(
-    conf: cfg.ConfigOpts,
-    records: SiteRecords,
-    store: str,
-    probes: dict[str, Probe],
-) -> PinBackend:
-    ipfs_node = node(conf, store)
-    from glance_geo.store.ipfs.pins import PinReferences
-
-    probes[store] = ipfs_node.state
-    group = conf[options.GROUP]
-    return PinBackend(
-        group.site_name,
-        options.node_name(conf),
-        store,
-        records,
-        PinReferences(ipfs_node, store),
-        group.geo_trash_days,
-    )
-
-
-def _for_chunks(
-    conf: cfg.ConfigOpts,
-    records: SiteRecords,
-    chunks: LocalChunks,
-    store: str,
-    probes: dict[str, Probe],
-) -> tuple[ReplicaPublisher | None, IPFSChunkProvider]:
-    ipfs_node = node(conf, store)
+        return clients
+    chunk_node = node(conf, geo)
     from glance_geo.store.ipfs.chunks import (
         IPFSChunkProvider,
         IPFSChunkPublisher,
     )
     from glance_geo.store.ipfs.pins import PinReferences
 
-    probes[store] = ipfs_node.state
-    if not conf[store].geo_ipfs_publish:
-        return None, IPFSChunkProvider(ipfs_node)
-    publisher = IPFSChunkPublisher(ipfs_node, PinReferences(ipfs_node, store))
-    return ReplicaPublisher(
-        records, chunks, publisher, publisher.repair
-    ), IPFSChunkProvider(ipfs_node)
+    return dataclasses.replace(
+        clients,
+        publisher=(
+            IPFSChunkPublisher(chunk_node, PinReferences(chunk_node, geo))
+            if conf[geo].geo_ipfs_publish
+            else None
+        ),
+        chunks=IPFSChunkProvider(chunk_node),
+        is_preferred=conf[geo].geo_ipfs_prefer,
+        probes={**clients.probes, geo: chunk_node.state},
+    )

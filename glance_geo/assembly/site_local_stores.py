@@ -12,12 +12,26 @@ from oslo_config import cfg
 
 from glance_geo.conf import options
 from glance_geo.core import errors
+from glance_geo.replication.replicas.glance_backend import SiteLocalStores
 
 # Store types that are not site-local: global stores, and read-only HTTP.
 _NON_LOCAL_TYPES = ('geo', 'ipfs', 'http')
 _SERVICE = 'keystone_authtoken'
 _SECONDS = 60.0
 _TEXT_MAXIMUM = 300
+
+
+def assemble(conf: cfg.ConfigOpts) -> SiteLocalStores:
+    """Return the agent's access to the site-local stores.
+
+    :raises ConfigurationInvalid: ``geo_materialize`` names an unsuitable store
+    """
+    return SiteLocalStores(
+        names(conf),
+        default_store(conf),
+        image_copier(conf),
+        location_deleter(conf),
+    )
 
 
 def location_deleter(

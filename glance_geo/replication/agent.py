@@ -44,9 +44,13 @@ from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.placement import home
 from glance_geo.replication.replica_service import ReplicaService
-from glance_geo.replication.replicas import leases, site_local_stores
+from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.chunk_backend import ARRIVED
-from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.glance_backend import (
+    NO_STORES,
+    SiteLocalStores,
+)
+from glance_geo.replication.replicas.ipfs_backend import IPFSStores
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local_client import (
@@ -84,8 +88,8 @@ class Agent:
         store: LocalChunks,
         peers: Mapping[str, Address],
         new_transport: Callable[[], Transport],
-        swarm: IPFSBackend | None = None,
-        free: site_local_stores.DeleteLocation = site_local_stores.no_stores,
+        ipfs: IPFSStores | None = None,
+        local_stores: SiteLocalStores = NO_STORES,
         location_keys: site_keys.Keys = site_keys.no_keys,
         address: Callable[[], Address | None] = lambda: None,
         discovers: bool = False,
@@ -100,7 +104,7 @@ class Agent:
         self._store = store
         self._intervals = intervals
         self._started_at = time.monotonic()
-        swarm = swarm or IPFSBackend()
+        ipfs = ipfs or IPFSStores()
         admission = Admission(records, site, peers)
         self.clients = ClientFactory(
             runtime.clock, records, admission, new_transport, address
@@ -143,7 +147,7 @@ class Agent:
             self.contacts,
             records,
             store,
-            swarm,
+            ipfs,
             rules.site_wide,
         )
         catalogue = Catalogue(records)
@@ -156,8 +160,8 @@ class Agent:
             records,
             store,
             rules,
-            swarm,
-            free,
+            ipfs,
+            local_stores,
             catalogue,
         )
         self.chunks = self.storage.chunks
@@ -410,7 +414,6 @@ class Agent:
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
         self.monitor.catalogue.recheck_conflicts()
-        self.storage.site_local_stores.check_trash()
         self.sync_service.leader_tasks.run_once()
         if self.storage.drain.progress is None:
             # Another node of this site may have started a drain.

@@ -5,7 +5,6 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from glance_geo.core import decisions
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ReadPosition
@@ -19,15 +18,21 @@ from glance_geo.replication.placement.health import ReplicaHealthMonitor
 from glance_geo.replication.placement.orphans import OrphanedPlacementCleaner
 from glance_geo.replication.placement.prefetch import PrefetchScheduler
 from glance_geo.replication.placement.quota import QuotaController
-from glance_geo.replication.replicas import site_local_stores
 from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
 from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.eviction import Evictor
+from glance_geo.replication.replicas.glance_backend import (
+    GlanceBackend,
+    SiteLocalStores,
+)
 from glance_geo.replication.replicas.index_pages import ReportCompactor
-from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.ipfs_backend import (
+    IPFSBackend,
+    IPFSStores,
+)
 from glance_geo.replication.replicas.leases import (
     DrainLeases,
     LeaseClient,
@@ -37,7 +42,6 @@ from glance_geo.replication.replicas.maintenance import (
     InterruptedDeletions,
     NodeFileCleaner,
 )
-from glance_geo.replication.replicas.materializer import Materializer
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.replicas.remote_progress import ClusterProgress
 from glance_geo.replication.replicas.watcher import ImageWatcher, RecordIndex
@@ -52,12 +56,11 @@ from glance_geo.replication.transfer_service import TransferService
 class ReplicaService:
     """Manages a node's image data: replication, placement, eviction and reads.
 
-    :param free: deletes an image's data from one of Glance's other stores
     :param index: receives every changed record
     :ivar chunks: manages the replicas in the chunk store
     :ivar quota: approves placements that exceeded a replica quota earlier
     :ivar placement: chooses the sites that store each image
-    :ivar materializer: copies images into site-local Glance stores
+    :ivar glance: manages the image data in site-local Glance stores
     :ivar prefetch: tracks prefetch deadlines
     :ivar health: detects under-replicated images
     :ivar watcher: notifies the other components of changed records
@@ -74,13 +77,12 @@ class ReplicaService:
         records: SiteRecords,
         store: LocalChunks,
         settings: ReplicaSettings,
-        ipfs: IPFSBackend,
-        free: site_local_stores.DeleteLocation,
+        ipfs_stores: IPFSStores,
+        local_stores: SiteLocalStores,
         index: RecordIndex,
     ):
         self._store = store
         self._fetcher = transfers.fetcher
-        self.ipfs = ipfs
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
         self.leases = LeaseManager(runtime, site, records, store)
@@ -91,6 +93,15 @@ class ReplicaService:
             store,
             self.leases,
             transfers.lease_grantors,
+        )
+        self.ipfs = ipfs = IPFSBackend(
+            runtime,
+            site,
+            node,
+            records,
+            store,
+            ipfs_stores,
+            settings.trash_days,
         )
         self.chunks = ChunkBackend(
             runtime,
@@ -106,8 +117,13 @@ class ReplicaService:
             traffic,
             agent_settings.default_fill,
         )
-        self.site_local_stores = site_local_stores.SiteLocalStoreCleaner(
-            site, records, free, settings.trash_days
+        self.glance = GlanceBackend(
+            runtime,
+            site,
+            records,
+            local_stores,
+            contacts.heartbeat.is_leader,
+            settings.trash_days,
         )
         coordinator = Coordinator(
             site,
@@ -126,13 +142,6 @@ class ReplicaService:
         )
         self.quota = QuotaController(coordinator)
         self.prefetch = PrefetchScheduler(coordinator)
-        self.materializer = Materializer(
-            coordinator,
-            lambda image_info: (
-                image_info.ready
-                and decisions.decide(records, image_info, site).required
-            ),
-        )
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
         self.events = Events(contacts.peers, lambda: self.watcher.has_begun)
         self.watcher: ImageWatcher = ImageWatcher(
@@ -140,11 +149,10 @@ class ReplicaService:
             records,
             [
                 InterruptedDeletions(runtime.clock, records),
-                self.site_local_stores,
                 NodeFileCleaner(runtime, settings.glance_directories, records),
                 self.chunks,
-                *ipfs.controllers,
-                self.materializer,
+                ipfs,
+                self.glance,
                 self.placement,
                 self.quota,
                 self.prefetch,
@@ -179,7 +187,6 @@ class ReplicaService:
         They probe the health of IPFS nodes, watch for metadata changes, and
         act on those changes, for example by downloading images.
         """
-        self.ipfs.start()
         self.watcher.start()
 
     def stop(self) -> None:
@@ -188,6 +195,7 @@ class ReplicaService:
         self.watcher.stop()
         self.chunks.controller.stop()
         self.ipfs.stop()
+        self.glance.controller.stop()
         self.leases.stop()
 
     def ensure(
@@ -223,7 +231,7 @@ class ReplicaService:
     @property
     def workers(self) -> Sequence[Worker | PeriodicTask]:
         """All background workers of the service, for status reporting."""
-        return [*self.watcher.workers, *self.ipfs.workers, self.drain.worker]
+        return [*self.watcher.workers, self.drain.worker]
 
     def status(self) -> dict[str, Any]:
         """Return the agent status of downloads, replicas, drain, store and
@@ -233,8 +241,8 @@ class ReplicaService:
             **self.local_progress.status(),
             'under_replicated': self.health.status(),
             'drain': self.drain.status(),
-            'not_freed': dict(self.site_local_stores.failed),
-            'not_materialized': dict(self.materializer.failed),
+            'not_freed': self.glance.failed_deletions(),
+            'not_materialized': self.glance.failed_copies(),
             'chunks_passed_through': self._fetcher.chunks_passed_through,
             'reads': self._fetcher.tracker.read_state(),
             'store': {

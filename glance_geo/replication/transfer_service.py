@@ -13,7 +13,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
-from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.ipfs_backend import IPFSSource, IPFSStores
 from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.replicas.sources import SourceResolver
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -32,7 +32,7 @@ class MeteredSources:
     """
 
     def __init__(
-        self, resolver: SourceResolver, ipfs: IPFSBackend, traffic: Traffic
+        self, resolver: SourceResolver, ipfs: IPFSSource, traffic: Traffic
     ):
         self._resolver = resolver
         self._ipfs = ipfs
@@ -83,11 +83,10 @@ class TransferService:
         contacts: PeerDirectory,
         records: SiteRecords,
         store: LocalChunks,
-        ipfs: IPFSBackend,
+        ipfs_stores: IPFSStores,
         site_wide: bool,
     ):
         self._peers = contacts.peers
-        self._ipfs = ipfs
         site, nodes = contacts.site, contacts.nodes
         self.traffic = Traffic(
             runtime.clock,
@@ -96,6 +95,10 @@ class TransferService:
             nodes.notify_soon,
             agent_settings.transfer_rate,
             agent_settings.site_transfer_rates,
+        )
+        ipfs = IPFSSource(
+            ipfs_stores.chunks and self.traffic.measured(ipfs_stores.chunks),
+            ipfs_stores.is_preferred,
         )
         self.source_finder = SourceFinder(
             runtime.clock,
@@ -118,7 +121,6 @@ class TransferService:
             self.seeder,
             self.traffic.tracker,
         )
-        ipfs.instrument_provider(self.traffic.measured)
 
     def close(self) -> None:
         """Commit the most recently received chunks at shutdown, logging any

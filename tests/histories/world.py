@@ -8,6 +8,7 @@ simulated and random names come from the seed, so a history is reproducible.
 
 import contextlib
 import copy
+import dataclasses
 import datetime
 import itertools
 import os
@@ -33,7 +34,11 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.placement import home
-from glance_geo.replication.replicas import site_local_stores
+from glance_geo.replication.replicas.glance_backend import (
+    NO_STORES,
+    GlanceBackend,
+)
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.sync import (
     bootstrap,
     record_compaction,
@@ -274,13 +279,18 @@ class World:
     def free(self, at: str) -> None:
         """Delete the data of deleted images from site-local stores."""
         site = self.at(at)
-        cleaner = site_local_stores.SiteLocalStoreCleaner(
-            at, site.records, lambda url, store: None, _ANY_AGE_DAYS
+        backend = GlanceBackend(
+            Runtime.system(),
+            at,
+            site.records,
+            dataclasses.replace(NO_STORES, delete=lambda url, store: None),
+            lambda: True,
+            _ANY_AGE_DAYS,
         )
         # A site that must catch up first deletes the data later.
         with contextlib.suppress(errors.BackendUnavailable):
             for record, _ in list(site.records.gc.tombstones(_ANY_TIME_US)):
-                cleaner.free(record)
+                backend.delete_data(record)
 
     def forget(self, at: str) -> int:
         """Collect the tombstones that all sites have seen, and return the

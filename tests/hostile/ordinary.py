@@ -230,7 +230,6 @@ def run_maintenance(agent):
         records, agent.site, agent.peer_table.members()
     )
     retirement.find_sole_replicas(records, 'nantes')
-    agent.storage.site_local_stores.check_trash()
     agent.contacts.publisher.announce()
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.is_trusted('nobody')

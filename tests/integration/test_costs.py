@@ -198,7 +198,6 @@ def frequent_operations(node, manifest):
     yield 'follow on', node.agent.storage.watcher.run_once
     yield 'status', agent.status
     yield 'sites', agent.peer_table.members
-    yield 'tidy', agent.storage.site_local_stores.check_trash
     yield (
         'tombstones',
         lambda: tombstone_gc.collect(
@@ -307,7 +306,6 @@ def periodic_tasks(node):
     chunk_backend = node.agent.chunks
     yield lambda: chunk_backend.collector.collect(always=False)
     yield chunk_backend.maintenance.compact
-    yield node.agent.storage.site_local_stores.check_trash
     yield lambda: (
         node.agent.storage.watcher.run_once(),
         chunk_backend.inventory.report_touched(),

@@ -5,7 +5,8 @@ Other sites report where the data is and count it in quotas. The site that owns
 the store deletes it.
 """
 
-import threading
+import dataclasses
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -21,7 +22,13 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import lookup
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
-from glance_geo.replication.replicas import site_local_stores
+from glance_geo.replication.replicas import glance_backend
+from glance_geo.replication.replicas.glance_backend import (
+    NO_STORES,
+    GlanceBackend,
+    SiteLocalStores,
+)
+from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.sync import tombstone_gc
 from tests.support import agents
 from tests.support.agents import wait
@@ -58,21 +65,27 @@ def delete(data_api):
     data_api.image_destroy(ADMIN, ID)
 
 
-def freed_by(data_api, free=None, trash_days=0.0):
-    """Run the site-local store cleaner once; return the deleted locations."""
-    freed = []
-    cleaner = site_local_stores.SiteLocalStoreCleaner(
-        data_api.records.site,
-        data_api.records,
-        free or (lambda url, store: freed.append((url, store))),
-        trash_days,
+def start_backend(data_api, delete_location, trash_days=0.0):
+    """Start a site's backend in simulated time, and let it handle all images.
+
+    :returns: the simulation and the backend
+    """
+    simulation, records = Clock(1), data_api.records
+    runtime = simulation.runtime()
+    runtime.clock.skew = time.time() - runtime.clock.time()
+    stores = dataclasses.replace(NO_STORES, delete=delete_location)
+    backend = GlanceBackend(
+        runtime, records.site, records, stores, lambda: True, trash_days
     )
-    watcher = watch(Clock(1).runtime(), data_api.records, cleaner)
-    watcher.run_once()
-    cleaner.check_trash()
-    watcher.start()
-    wait(lambda: not cleaner._queue._waiting)
-    watcher.stop()
+    watch(runtime, records, backend).start()
+    simulation.run(1)
+    return simulation, backend
+
+
+def freed_by(data_api):
+    """Return the locations that a newly started agent deletes."""
+    freed = []
+    start_backend(data_api, lambda *location: freed.append(location))
     return freed
 
 
@@ -166,22 +179,14 @@ def test_a_failed_deletion_is_retried(sites):
     merge_all(*sites)
     delete(rennes)
     merge_all(*sites)
-    tried = threading.Event()
+    is_mounted = False
 
-    def busy(url, store):
-        tried.set()
-        raise errors.StoreUnusable('mount is away')
+    def delete_location(url, store):
+        if not is_mounted:
+            raise errors.StoreUnusable('mount is away')
 
-    cleaner = site_local_stores.SiteLocalStoreCleaner(
-        'paris', paris.records, busy, 0.0
-    )
-    watcher = watch(Clock(1).runtime(), paris.records, cleaner)
-    watcher.run_once()
-    watcher.start()
-    assert tried.wait(20)
-    wait(lambda: cleaner.failed)
-    watcher.stop()
-    assert 'mount is away' in cleaner.failed[ID]
+    simulation, backend = start_backend(paris, delete_location)
+    assert backend.failed_deletions() == {ID: 'mount is away'}
     for one, other in (sites, sites[::-1]):
         one.records.replication.advance(other.records.replication.vector())
     for data_api in sites:
@@ -192,7 +197,9 @@ def test_a_failed_deletion_is_retried(sites):
         assert not pending_deletions(
             data_api.records.get('image', ID), ['rennes']
         )
-    assert freed_by(paris) == [(FILE, 'file')]
+    is_mounted = True
+    simulation.run(60)
+    assert not backend.failed_deletions()
     paris.records.rounds.join_round(None, begin=True)
     stats = tombstone_gc.TombstoneStats()
     tombstone_gc.collect(paris.records, ['paris'], 0, stats)
@@ -206,8 +213,15 @@ def test_trashed_data_is_freed_when_it_expires(sites):
     delete(rennes)
     paris.image_update(ADMIN, ID, {'name': 'in use'})
     merge_all(*sites)
-    assert freed_by(paris, trash_days=1.0) == []
-    assert freed_by(paris) == [(FILE, 'file')]
+    freed = []
+    simulation, backend = start_backend(
+        paris, lambda *location: freed.append(location), trash_days=1 / 24
+    )
+    simulation.run(3500)
+    assert freed == []
+    simulation.run(200)
+    assert freed == [(FILE, 'file')]
+    assert ID not in backend.controller.queue
 
 
 def test_the_scrubber_frees_pending_deletes_at_its_site(sites):
@@ -321,7 +335,9 @@ def test_image_copier_sends_a_copy_image_import(monkeypatch):
             copy(ID, 'ceph')
 
 
-def test_a_required_replica_is_materialized_once_complete(sites_of_agents):
+def test_a_required_replica_is_materialized_once_complete(
+    sites_of_agents, monkeypatch
+):
     paris, rennes, nantes = sites_of_agents
     requests, failed = [], []
     refusals = iter([errors.PeerRefused('403')])
@@ -332,11 +348,12 @@ def test_a_required_replica_is_materialized_once_complete(sites_of_agents):
         for refusal in refusals:
             raise refusal
 
+    monkeypatch.setattr(glance_backend, '_BACKOFF', Backoff(0.1))
     for site in (rennes, nantes):
-        materializer = site.agent.storage.materializer
-        materializer.stores, materializer.copy = {'ceph'}, copy
-    fills = rennes.agent.storage.materializer
-    fills._queue._retry = 0.1
+        site.local_stores = SiteLocalStores({'ceph'}, '', copy, None)
+        site.connect([peer for peer in sites_of_agents if peer is not site])
+        site.run()
+    backend = rennes.agent.storage.glance
     # Nantes may read the image, but placement requires no replica there.
     data = agents.data_of(3_000_000)
     paris.create(
@@ -373,5 +390,5 @@ def test_a_required_replica_is_materialized_once_complete(sites_of_agents):
         },
     )
     rennes.agent.sync_service.written()
-    wait(lambda: not fills.failed and not len(fills._queue))
+    wait(lambda: not len(backend.controller.fetches))
     assert set(requests) == {(agents.IMAGE, 'ceph')}

@@ -17,6 +17,7 @@ from glance_geo.replication.cluster import admission
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials, create_context
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
+from glance_geo.replication.replicas.glance_backend import NO_STORES
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import PeerPool
 from glance_geo.replication.rpc.transport import HTTPSTransport
@@ -71,6 +72,7 @@ class Site:
     node, shares = None, False
     agent = None
     trash_days = 0
+    local_stores = NO_STORES
 
     def __init__(
         self, name, folder, authority, node=None, engine=None, **settings
@@ -120,6 +122,7 @@ class Site:
             self.store,
             {peer.name: Address('127.0.0.1', peer.port) for peer in peers},
             self.transport,
+            local_stores=self.local_stores,
             address=self.address,
             discovers=finds,
             nodes=(

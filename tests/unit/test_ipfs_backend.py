@@ -1,14 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """IPFS status, provider order and private network configuration (P7, P9)."""
 
-import time
-
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.status import AgentStatus, from_document
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.ipfs_backend import (
+    IPFSBackend,
+    IPFSSource,
+    IPFSStores,
+)
 from glance_geo.store.chunks.null_store import NullChunkStore
 from glance_geo.store.ipfs import kubo_config
 
@@ -18,24 +21,22 @@ class Provider:
         self.label = label
 
 
-def until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 def test_providers_are_ordered_by_preference():
-    peers, ipfs = [Provider('a'), Provider('b')], Provider('the swarm')
-    assert IPFSBackend().with_peers(peers) == peers
-    assert IPFSBackend(chunks=ipfs).with_peers(peers) == [*peers, ipfs]
-    assert IPFSBackend(chunks=ipfs, prefer=True).with_peers(peers) == [
-        ipfs,
-        *peers,
-    ]
+    peers = [Candidate(node, Provider(node), None) for node in 'ab']
+    ipfs = Provider('IPFS')
+
+    def order(provider, is_preferred):
+        candidates = IPFSSource(provider, is_preferred).with_candidates(peers)
+        return [candidate.provider.label for candidate in candidates]
+
+    assert order(None, False) == ['a', 'b']
+    assert order(ipfs, False) == ['a', 'b', 'IPFS']
+    assert order(ipfs, True) == ['IPFS', 'a', 'b']
 
 
-def test_p9_unreachable_node_appears_in_status_and_metrics():
+def test_p9_unreachable_node_appears_in_status_and_metrics(
+    runtime, simulation
+):
     def down():
         raise errors.Unreachable('IPFS node /x can not be reached: refused')
 
@@ -50,13 +51,12 @@ def test_p9_unreachable_node_appears_in_status_and_metrics():
     def odd():
         raise KeyError('RepoSize')
 
-    ipfs = IPFSBackend(probes={'swarm': down, 'odd': odd, 'geo': up})
-    ipfs.start()
-    try:
-        until(lambda: len(ipfs.status()['nodes']) == 3)
-        ipfs_status = ipfs.status()
-    finally:
-        ipfs.stop()
+    stores = IPFSStores(probes={'swarm': down, 'odd': odd, 'geo': up})
+    ipfs = IPFSBackend(runtime, 'paris', 'paris/paris', None, None, stores, 0)
+    for task in ipfs.workers:
+        task.start()
+    simulation.run(1)
+    ipfs_status = ipfs.status()
     assert ipfs_status['traffic'] == 'unmetered'
     assert ipfs_status['nodes']['geo']['reachable']
     assert not ipfs_status['nodes']['swarm']['reachable']

@@ -9,13 +9,18 @@ from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
-from glance_geo.core.replicas.model import ReplicaState
+from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.replicas import pins, replica_status
+from glance_geo.replication.replicas import replica_status
+from glance_geo.replication.replicas.ipfs_backend import (
+    IPFSBackend,
+    IPFSStores,
+)
 from glance_geo.store.ipfs.pins import PinReferences
-from tests.support.agents import IMAGE, wait
+from tests.support.agents import IMAGE
 from tests.support.chunks import OTHER
+from tests.support.report_helpers import watch
 
 CID = str(cids.of_leaf(b'x'))
 SIZE = 40 << 20
@@ -26,6 +31,7 @@ class Pins:
 
     def __init__(self):
         self.kept, self.room, self.gives = [], SIZE, 33 << 20
+        self.lost = []
 
     def all(self):
         return list(self.kept)
@@ -48,12 +54,11 @@ class Pins:
         self.kept.remove(ref)
 
     def repair(self):
-        return []
+        return self.lost
 
 
 @pytest.fixture
-def site(monkeypatch):
-    monkeypatch.setattr(pins, '_RETRY_SECONDS', 0.05)
+def site(runtime):
     records, node = RecordStore(MemoryBackend(), 'rennes'), Pins()
     uri = location.issue_ipfs('swarm', IMAGE, CID, '0' * 16, 'k1', KEY).uri
     records.create(
@@ -75,19 +80,16 @@ def site(monkeypatch):
             },
         },
     )
-    pinner = pins.PinBackend(
-        'rennes', 'rennes/rennes', 'swarm', records, node, 0
+    stores = IPFSStores('swarm', node)
+    backend = IPFSBackend(
+        runtime, 'rennes', 'rennes/rennes', records, None, stores, 0
     )
-    pinner.begin()
-    (worker,) = pinner.workers
-    worker.start()
-    yield records, node, pinner
-    worker.stop()
+    watch(runtime, records, backend).start()
+    return records, node, backend
 
 
-def reported_progress(records, pinner):
+def reported_progress(records):
     """Return the reported progress of the file at rennes."""
-    pinner.flush_reports()  # as the watcher does periodically
     (status,) = [
         entry
         for entry in replica_status.list_replicas(
@@ -101,61 +103,66 @@ def reported_progress(records, pinner):
     return status.progress
 
 
-def notify(records, pinner):
-    record = records.get('image', IMAGE)
-    pinner.image_changed(record, read_image_info(record))
-
-
-def test_p9_progress_is_reported_in_bytes_until_complete(site):
-    records, node, pinner = site
-    notify(records, pinner)
-    wait(
-        lambda: reported_progress(records, pinner).state is ReplicaState.FAILED
-    )
-    progress = reported_progress(records, pinner)
+def test_p9_progress_is_reported_in_bytes_until_complete(site, simulation):
+    records, node, backend = site
+    simulation.run(3)
+    progress = reported_progress(records)
+    assert progress.state is ReplicaState.FAILED
     assert (progress.present_bytes, progress.percent) == (33 << 20, 82.5)
     assert 'nothing came' in progress.error
-    wait(lambda: reported_progress(records, pinner).retry_seconds is not None)
-    assert pinner.current_reports(IMAGE)[0].pull.next_attempt
+    assert progress.retry_seconds is not None
+    assert backend.current_reports(IMAGE)[0].pull.next_attempt
+    simulation.run(1000)
     node.gives = SIZE
-    pinner.retry_now()
-    wait(
-        lambda: (
-            reported_progress(records, pinner).state is ReplicaState.COMPLETE
-        )
-    )
-    assert not pinner.attempts.states()
+    backend.retry_now()
+    simulation.run(6)
+    assert reported_progress(records).state is ReplicaState.COMPLETE
+    assert not backend.attempts()
+    assert backend.status()['pins']['pinned'] == 1
 
 
-def test_p8_file_that_does_not_fit_is_not_fetched(site):
-    records, node, pinner = site
+@pytest.mark.parametrize(
+    'change',
+    [
+        {'prop:geo_policy': {'value': 'on-demand', 'removed': False}},
+        {'deletion': {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}},
+    ],
+)
+def test_p8_file_that_does_not_fit_is_not_fetched(site, simulation, change):
+    records, node, backend = site
     node.room = 0
-    notify(records, pinner)
-    wait(
-        lambda: (
-            reported_progress(records, pinner).state
-            is ReplicaState.DOES_NOT_FIT
-        )
-    )
-    assert reported_progress(records, pinner).present_bytes == 0
+    simulation.run(3)
+    assert reported_progress(records).state is ReplicaState.DOES_NOT_FIT
+    assert reported_progress(records).present_bytes == 0
     # Once the image is no longer required, it is not reported as pending.
-    records.update(
-        'image',
-        IMAGE,
-        lambda present: {
-            'prop:geo_policy': {'value': 'on-demand', 'removed': False}
-        },
+    records.update('image', IMAGE, lambda present: change)
+    simulation.run(3)
+    assert not backend.attempts()
+    assert not any(task.errors for task in backend.workers)
+    assert all(
+        Replica.from_record(record).is_empty
+        for record in records.list('holding')
     )
-    notify(records, pinner)
-    wait(lambda: not pinner.attempts.states())
-    assert reported_progress(records, pinner).state is ReplicaState.NONE
+    if 'deletion' not in change:
+        assert reported_progress(records).state is ReplicaState.NONE
 
 
-def test_p8_file_of_a_purged_image_is_unpinned(site):
+def test_p9_a_lost_file_is_reported_until_it_is_found(site, simulation):
+    records, node, backend = site
+    node.gives = SIZE
+    simulation.run(3)
+    for node.lost in ([CID], []):
+        backend.reconcile_soon()
+        simulation.run(3)
+        is_complete = reported_progress(records).state is ReplicaState.COMPLETE
+        assert is_complete == (not node.lost)
+
+
+def test_p8_file_of_a_purged_image_is_unpinned(site, simulation):
     """The node was offline during the deletion. The pin of an unknown image is
     kept, because its record may still arrive.
     """
-    records, node, pinner = site
+    records, node, _ = site
     unknown = PinReference(OTHER, CID, '0' * 16)
     node.kept = [PinReference(IMAGE, CID, '0' * 16), unknown]
     records.update(
@@ -169,8 +176,8 @@ def test_p8_file_of_a_purged_image_is_unpinned(site):
         records.get('image', IMAGE),
         records.backend.get(f'image/{IMAGE}').token,
     )
-    pinner.reconcile_soon()
-    wait(lambda: node.kept == [unknown])
+    simulation.run(3)
+    assert node.kept == [unknown]
 
 
 class Node:

@@ -121,3 +121,9 @@ class ChunkPublisher(Protocol):
 
     def withdraw(self, image: str, manifest: bytes) -> None:
         """Stop publishing an image in IPFS. The call is idempotent."""
+
+    def repair(self) -> None:
+        """Restore the missing pins of published images.
+
+        An image whose data IPFS has lost no longer counts as published.
+        """

@@ -5,9 +5,9 @@
 - ``controller`` reconciles a store's replicas with the records, and
   ``fetch_queue`` runs its background fetches
 - ``coordinator`` selects the site that coordinates an image
-- ``chunk_backend`` manages replicas in the chunk store; ``ipfs_backend``,
-  ``pins`` and ``publisher`` manage those in IPFS
-- ``capacity`` checks for space, and ``attempts`` tracks unfinished IPFS pins
+- ``chunk_backend`` manages replicas in the chunk store, ``ipfs_backend`` those
+  in IPFS, and ``glance_backend`` those in Glance's site-local stores
+- ``capacity`` checks for space
 - ``sources`` and ``source_finder`` select the nodes to download from
 - ``release``, ``eviction`` and ``maintenance`` free space
 - ``leases`` grants and requests commitments to keep replicas
@@ -15,6 +15,4 @@
   and ``index_pages`` compacts them
 - ``progress``, ``remote_progress`` and ``replica_status`` show where an image
   is and how far its transfers are
-- ``materializer`` copies images into site-local Glance stores;
-  ``site_local_stores`` cleans up after deleted images
 """

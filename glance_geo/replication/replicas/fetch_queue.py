@@ -423,6 +423,11 @@ class FetchQueue:
         else:
             self._set_obstacle(entry, obstacle)
         entry.fetch = dataclasses.replace(entry.fetch, sources=())
+        if obstacle is None or obstacle.state is not ReplicaState.PAUSED:
+            # Go to the back, or slow attempts would starve later fetches.
+            entry.fetch = dataclasses.replace(
+                entry.fetch, sequence=next(self._sequence)
+            )
         if attempt.retry_at is not None:
             entry.attempts = 1
             self._retry_later(entry, attempt.retry_at)

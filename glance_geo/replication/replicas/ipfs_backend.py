@@ -1,191 +1,694 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Combines the agent's IPFS features: pins, publishing and health probes."""
+"""Manages image data in IPFS.
 
-from __future__ import annotations
+IPFS has two independent uses. An ``ipfs`` store keeps each image as one file,
+which ``PinBackend`` pins where placement requires it. A ``geo`` store can
+exchange its chunks through IPFS: ``ReplicaPublisher`` offers them, and
+``IPFSSource`` adds IPFS to the sources of a download.
 
+All state is derived from the records and the IPFS node, and is rebuilt after a
+restart.
+"""
+
+import contextlib
 import dataclasses
 import logging
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from glance_geo import logs
+from glance_geo.core import decisions, errors
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    read_image_info,
+    read_images_under_id,
+)
+from glance_geo.core.images.location import IPFSLocation
+from glance_geo.core.images.unreferenced import COPY, obsolete_references
+from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
+from glance_geo.core.interfaces.pins import (
+    ChunkPublisher,
+    FilePins,
+    PinReference,
+)
+from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
+from glance_geo.core.records.record import Record
+from glance_geo.core.records.replica_index import IPFS_SUFFIX
+from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas.plan import LocalReplica, StartFetch
+from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas.controller import (
+    ReplicaBackend,
+    ReplicaController,
+)
 from glance_geo.replication.replicas.fetch_queue import FetchStatus
-from glance_geo.replication.replicas.pins import PinBackend
-from glance_geo.replication.replicas.publisher import ReplicaPublisher
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.replicas.release import has_only_deletion_marker
+from glance_geo.replication.replicas.reporter import ReplicaReporter
+from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.runtime.backoff import Backoff
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
+from glance_geo.replication.runtime.workqueue import WorkQueue
 
-INCIDENTS = logs.Incidents(logging.getLogger(__name__))
+LOG = logging.getLogger(__name__)
 
 _PROBE_SECONDS = 10.0
+_PIN_BACKOFF = Backoff(5.0)
+_PUBLISH_BACKOFF = Backoff(20.0)
+# Maximum age of the cached list of pins.
+_RELOAD_SECONDS = 1.0
+# Replica reports count a file in blocks of this size instead of chunks.
+_BLOCK_BYTES = 1024 * 1024
+# The key in the publisher's queue that stands for a check of all images.
+_ALL_IMAGES = ''
+# A site name that no list contains: if this site is allowed, all sites are.
+_ANY_SITE = ''
 
 Probe = Callable[[], dict[str, Any]]
+"""Returns the status of an IPFS node; raises an error if it is unreachable."""
 
 
-class IPFSBackend:
-    """The agent's entry point to its optional IPFS features.
+@dataclasses.dataclass(frozen=True)
+class IPFSStores:
+    """The clients for the IPFS nodes of this site's stores.
 
-    Each feature is disabled if its argument is None.
+    A client is None if its feature is not configured.
 
-    :param pins: pins the image files of an ``ipfs`` store
-    :param publisher: publishes the chunks of a ``geo`` store to IPFS
-    :param chunks: fetches chunks for a ``geo`` store from IPFS
-    :param prefer: try IPFS before peer sites when fetching chunks
-    :param probes: store name -> function that returns its IPFS node's status
+    :ivar file_store: the name of the ``ipfs`` store
+    :ivar pins: pins the image files of that store
+    :ivar publisher: publishes the chunks of the ``geo`` store
+    :ivar chunks: fetches chunks for the ``geo`` store
+    :ivar is_preferred: try IPFS before peer sites when fetching chunks
+    :ivar probes: store name -> the health check of its IPFS node
     """
 
-    def __init__(
-        self,
-        pins: PinBackend | None = None,
-        publisher: ReplicaPublisher | None = None,
-        chunks: ChunkProvider | None = None,
-        prefer: bool = False,
-        probes: Mapping[str, Probe] | None = None,
-    ):
-        self._pins = pins
-        self._publisher = publisher
-        self._chunks = chunks
-        self._prefer = prefer
-        self._probes = probes or {}
-        self._nodes: dict[str, dict[str, Any]] = {}
-        self._watch = Worker('ipfs', self._probe_all)
+    file_store: str = ''
+    pins: FilePins | None = None
+    publisher: ChunkPublisher | None = None
+    chunks: ChunkProvider | None = None
+    is_preferred: bool = False
+    probes: Mapping[str, Probe] = dataclasses.field(default_factory=dict)
 
-    def start(self) -> None:
-        """Start probing the health of the configured IPFS nodes, if any."""
-        if self._probes:
-            self._watch.start()
 
-    def stop(self) -> None:
-        """Stop probing the health of the IPFS nodes."""
-        self._watch.stop()
+@dataclasses.dataclass(frozen=True)
+class IPFSSource:
+    """IPFS as a source of chunks, in addition to the peers.
 
-    @property
-    def controllers(self) -> Sequence[PinBackend | ReplicaPublisher]:
-        """The enabled IPFS components that must be notified of image
-        changes.
-        """
-        return [
-            part for part in (self._pins, self._publisher) if part is not None
-        ]
+    :ivar provider: None if this node does not fetch chunks from IPFS
+    :ivar is_preferred: peers serve only the chunks that IPFS lacks
+    """
 
-    # -- change notifications ---------------------------------------------
-    def replica_changed(self, image: str) -> None:
-        """Notify the IPFS publisher, if any, that an image's local chunks
-        changed.
-        """
-        if self._publisher is not None:
-            self._publisher.replica_changed(image)
-
-    def retry_now(self) -> None:
-        """Retry failed IPFS pins and publications soon, such as after a
-        reconnect.
-        """
-        for controller in self.controllers:
-            controller.retry_now()
-
-    def reconcile_soon(self) -> None:
-        """Schedule a check of the data in IPFS against the image metadata.
-
-        The check runs in the background, and corrects both the pinned image
-        files and the chunks published to IPFS.
-        """
-        for controller in self.controllers:
-            controller.reconcile_soon()
-
-    def reconcile(self) -> None:
-        """Bring the data in IPFS in line with the image metadata.
-
-        Pins that no image needs are removed now. A full check of the pinned
-        image files and the published chunks follows in the background.
-        """
-        if self._pins is not None:
-            self._pins.reconcile()
-        self.reconcile_soon()
-
-    # -- chunks -----------------------------------------------------------
-    def instrument_provider(
-        self, wrap: Callable[[ChunkProvider], ChunkProvider]
-    ) -> None:
-        """Wrap the IPFS chunk provider so that its traffic is counted.
-
-        Does nothing if this node does not fetch chunks from IPFS.
-
-        :param wrap: takes a provider and returns the instrumented provider
-        """
-        if self._chunks is not None:
-            self._chunks = wrap(self._chunks)
-
-    @property
-    def has_chunks(self) -> bool:
-        """Whether this node is configured to fetch chunks from IPFS."""
-        return self._chunks is not None
-
-    def with_peers(
-        self, peers: Sequence[ChunkProvider]
-    ) -> Sequence[ChunkProvider]:
-        """Return the chunk providers in ``peers`` plus IPFS, if it is enabled.
-
-        IPFS comes first if it is preferred, and otherwise last.
-        """
-        if self._chunks is None:
-            return peers
-        return (
-            [self._chunks, *peers] if self._prefer else [*peers, self._chunks]
-        )
+    provider: ChunkProvider | None
+    is_preferred: bool
 
     def with_candidates(
         self, peers: Sequence[Candidate]
     ) -> Sequence[Candidate]:
-        """Return the download sources in ``peers`` plus IPFS, if it is
-        enabled.
+        """Return the download sources in ``peers`` plus IPFS, best first.
 
-        If IPFS is preferred, it comes first and is ranked like a node of this
-        site. Otherwise it comes last.
+        If IPFS is preferred, it is ranked like a node of this site.
         """
-        if self._chunks is None:
+        if self.provider is None:
             return peers
-        # If IPFS is preferred, peers serve only the chunks that it lacks.
-        rank = SourceRank.SAME_SITE if self._prefer else None
-        ipfs_source = Candidate(self._chunks.label, self._chunks, rank)
-        return [ipfs_source, *peers] if self._prefer else [*peers, ipfs_source]
+        rank = SourceRank.SAME_SITE if self.is_preferred else None
+        ipfs = Candidate(self.provider.label, self.provider, rank)
+        return [ipfs, *peers] if self.is_preferred else [*peers, ipfs]
+
+
+@dataclasses.dataclass(frozen=True)
+class _PinListing:
+    """The pin references and unpin requests of an IPFS node, by image ID.
+
+    :ivar loaded_at: monotonic time at which the listing was requested
+    :ivar version: the backend's ``_version`` at that time
+    """
+
+    references: Mapping[str, set[PinReference]]
+    unpin_requests: Mapping[str, set[PinReference]]
+    loaded_at: float = 0.0
+    version: object = None
+
+    def references_to(self, location: IPFSLocation) -> set[PinReference]:
+        """Return the references that keep a location's file pinned."""
+        return {
+            reference
+            for reference in self.references.get(location.image, ())
+            if reference.cid == location.cid
+        }
+
+
+def _by_image(
+    references: Iterable[PinReference],
+) -> dict[str, set[PinReference]]:
+    grouped: dict[str, set[PinReference]] = {}
+    for reference in references:
+        grouped.setdefault(reference.image, set()).add(reference)
+    return grouped
+
+
+class PinBackend(ReplicaBackend):
+    """Pins the image files of one ``ipfs`` store as placement requires.
+
+    A file stays pinned while any image at this site refers to it.
+
+    :param trash_days: days for which the data of an image in the trash is kept
+    :ivar sweeper: runs ``sweep`` at the start, and whenever it is woken
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        site: str,
+        node: str,
+        records: RecordWriter,
+        store: str,
+        pins: FilePins,
+        trash_days: float,
+    ):
+        self._clock = runtime.clock
+        self._site = site
+        self._node = NodeName(node)
+        self._records = records
+        self._store = store
+        self._pins = pins
+        self._trash_us = int(trash_days * 86_400 * 1_000_000)
+        self._listing = _PinListing({}, {})
+        # Replaced after each change of the pins. This also invalidates a
+        # listing that another task is loading at that moment.
+        self._version = object()
+        # The files that are referenced but were not found in the last sweep.
+        self._lost: set[str] = set()
+        # Image ID -> bytes that its unfinished pin has received.
+        self._received: dict[str, int] = {}
+        self.reporter = ReplicaReporter(
+            runtime.clock, records, node, IPFS_SUFFIX
+        )
+        self.controller = ReplicaController(
+            runtime, 'pinner', site, records, self, _PIN_BACKOFF, 1
+        )
+        self.sweeper = runtime.task('pinner-sweep', self.sweep)
+
+    def image_changed(self, image_info: ImageInfo) -> None:
+        """Queue an image, unless it has no file in this store."""
+        if (
+            self._in_this_store(image_info.files | image_info.removed)
+            or image_info.image in self.controller.fetches
+        ):
+            self.controller.enqueue(image_info.image)
+
+    def _in_this_store(
+        self, locations: Iterable[IPFSLocation]
+    ) -> list[IPFSLocation]:
+        """Return the locations that belong to this store, sorted by URI."""
+        return sorted(
+            (file for file in locations if file.store == self._store),
+            key=lambda file: file.uri,
+        )
+
+    def _list_pins(self, max_age: float = _RELOAD_SECONDS) -> _PinListing:
+        """Return the IPFS node's pins, from the cache if it is recent.
+
+        :param max_age: maximum age of the cache in seconds
+        """
+        listing, version = self._listing, self._version
+        now = self._clock.monotonic()
+        if listing.version is not version or (
+            now - listing.loaded_at >= max_age
+        ):
+            listing = self._listing = _PinListing(
+                _by_image(self._pins.all()),
+                _by_image(self._pins.unpin_requests()),
+                now,
+                version,
+            )
+        return listing
+
+    # -- pins -------------------------------------------------------------
+    def observe(self, image_info: ImageInfo) -> LocalReplica:
+        files = self._in_this_store(image_info.files)
+        listing = self._listing
+        if files and not all(map(listing.references_to, files)):
+            listing = self._list_pins(0.0)  # an upload may have just finished
+        elif files:
+            listing = self._list_pins()
+        return LocalReplica(
+            tuple(
+                file.cid for file in files if not listing.references_to(file)
+            )
+        )
+
+    def fetch(
+        self,
+        image_info: ImageInfo,
+        request: StartFetch,
+        is_cancelled: Callable[[], bool],
+    ) -> None:
+        image, began = image_info.image, self._clock.monotonic()
+
+        def on_progress(received: int) -> None:
+            self._received[image] = received
+            self.controller.fetches.record_progress(request.data)
+            # Reconciling the image instead would list all pins each time.
+            if report := self._progress_report(image_info):
+                self.reporter.publish(report)
+
+        self._pins.check_space(request.size)
+        try:
+            for file in self._in_this_store(image_info.files):
+                if file.cid == request.data and (
+                    not self._listing.references_to(file)
+                ):
+                    self._pins.pin(
+                        PinReference(file.image, file.cid, COPY),
+                        is_cancelled,
+                        on_progress,
+                    )
+        finally:
+            self._version = object()
+        LOG.info(
+            "Image %s is pinned on this site's IPFS node, as the placement "
+            'policy requires: %d bytes in %.1f s',
+            image,
+            request.size,
+            self._clock.monotonic() - began,
+        )
+
+    def forget(self, image: str) -> None:
+        self._received.pop(image, None)
+
+    # -- releasing pins ---------------------------------------------------
+    def release(self, image_info: ImageInfo) -> None:
+        files = self._in_this_store(image_info.files)
+        removed = self._in_this_store(image_info.removed)
+        listing = self._list_pins()
+        for name in {
+            image_info.image,
+            *(file.image for file in files + removed),
+        }:
+            self._release_obsolete(name, listing)
+        downloaded = {
+            reference
+            for file in files
+            for reference in listing.references_to(file)
+            if reference.nonce == COPY
+        }
+        if downloaded and not (
+            decisions.decide(self._records, image_info, self._site).required
+        ):
+            for reference in downloaded:
+                if self._is_complete_at_home(image_info, reference.cid):
+                    self._unpin(reference)
+
+    def _release_obsolete(self, name: str, listing: _PinListing) -> None:
+        """Remove the pins under an image ID that no record lists."""
+        pinned = listing.references.get(name, set())
+        unpin_requests = listing.unpin_requests.get(name, set())
+        if not pinned and not unpin_requests:
+            return
+        images, deleted = read_images_under_id(
+            self._records.images_of(name),
+            self._clock.time_us() - self._trash_us,
+        )
+        deleted |= not images and has_only_deletion_marker(self._records, name)
+        listed = {
+            (file.cid, file.nonce)
+            for image_info in images
+            for file in self._in_this_store(image_info.files)
+        }
+        removed = {
+            (file.cid, file.nonce)
+            for image_info in images
+            for file in self._in_this_store(image_info.removed)
+        }
+        obsolete = obsolete_references(
+            [(reference.cid, reference.nonce) for reference in pinned],
+            listed,
+            removed | {(asked.cid, asked.nonce) for asked in unpin_requests},
+            deleted,
+        )
+        for cid, nonce in obsolete:
+            self._unpin(PinReference(name, cid, nonce))
+        for asked in unpin_requests:
+            if deleted or (images and (asked.cid, asked.nonce) not in listed):
+                self._pins.clear_unpin_request(asked)
+                self._version = object()
+
+    def _is_complete_at_home(self, image_info: ImageInfo, cid: str) -> bool:
+        """Return True if the home site, which never evicts, has a file."""
+        if not image_info.home or image_info.home == self._site:
+            return False
+        nodes = membership.nodes_of(
+            self._records.get('site', image_info.home), image_info.home
+        )
+        return any(
+            timed.report.cid == cid and timed.report.is_complete
+            for timed in read_reports(self._records, image_info, nodes)
+        )
+
+    def _unpin(self, reference: PinReference) -> None:
+        LOG.info(
+            'Image %s: releasing its IPFS pin on %s',
+            reference.image,
+            reference.cid,
+        )
+        try:
+            self._pins.unpin(reference)
+        finally:
+            self._version = object()
+        self._enqueue_images_of(reference.image)
+
+    def _enqueue_images_of(self, name: str) -> None:
+        """Queue the images whose files are pinned under an image ID."""
+        for record in self._records.images_of(name):
+            self.controller.enqueue(record.id)
+
+    def sweep(self) -> None:
+        """Remove all obsolete pins, and restore the missing ones.
+
+        This finds the changes that no record announces: an expired trash
+        period, a purged record, and a pin that was removed by hand.
+        """
+        listing = self._list_pins(0.0)
+        for name in listing.references.keys() | listing.unpin_requests.keys():
+            # An unreadable record may still list the file, so keep the pin.
+            with contextlib.suppress(
+                errors.RecordCorrupt, errors.RecordTooNew
+            ):
+                self._release_obsolete(name, listing)
+        lost = set(self._pins.repair())
+        changed, self._lost = lost ^ self._lost, lost
+        for name, references in self._list_pins().references.items():
+            if any(reference.cid in changed for reference in references):
+                self._enqueue_images_of(name)
+
+    # -- replica reports --------------------------------------------------
+    def report(self, image_info: ImageInfo, is_batched: bool) -> None:
+        listing = self._list_pins()
+        complete = [
+            file
+            for file in self._in_this_store(image_info.files)
+            if listing.references_to(file) and file.cid not in self._lost
+        ]
+        if complete:
+            self.reporter.publish(
+                self._complete_report(image_info, complete[-1])
+            )
+        elif report := self._progress_report(image_info):
+            self.reporter.publish(report)
+        # An image in the trash keeps its pin, and a restore needs the report.
+        elif not image_info.deleted or not any(
+            map(listing.references_to, self._in_this_store(image_info.removed))
+        ):
+            self.reporter.withdraw(image_info.image)
+
+    def _complete_report(
+        self, image_info: ImageInfo, file: IPFSLocation
+    ) -> Replica:
+        size = image_info.size or 0
+        blocks = max(1, -(-size // _BLOCK_BYTES))
+        return Replica(
+            image_info.image,
+            self._site,
+            self._node,
+            manifest='',
+            present_chunks=blocks,
+            total_chunks=blocks,
+            stored_bytes=size,
+            cid=file.cid,
+            store=self._store,
+        )
+
+    def _progress_report(self, image_info: ImageInfo) -> Replica | None:
+        """Return the report of an unfinished pin, or None if there is none."""
+        pull = self.controller.fetches.pull_status(image_info.image)
+        files = self._in_this_store(image_info.files)
+        if pull is None or not files:
+            return None
+        complete = self._complete_report(image_info, files[0])
+        received = self._received.get(image_info.image, 0)
+        return dataclasses.replace(
+            complete,
+            present_chunks=min(
+                received // _BLOCK_BYTES, complete.total_chunks - 1
+            ),
+            stored_bytes=received,
+            present_bytes=received,
+            pull=pull,
+        )
+
+    def current_reports(self, image: str) -> list[Replica]:
+        """Return the live report of an image's unfinished pin, if any."""
+        if image not in self.controller.fetches:
+            return []
+        record = self._records.get('image', image)
+        report = record and self._progress_report(read_image_info(record))
+        return [report] if report else []
+
+    def attempts(self) -> dict[str, FetchStatus]:
+        """Return image ID -> state of its unfinished pin, once attempted."""
+        return {
+            fetch.image: status
+            for fetch, status in self.controller.fetches.snapshot()
+            if status
+        }
+
+    def status(self) -> dict[str, Any]:
+        """Return the numbers of pins, and the state of each unfinished one."""
+        listing = self._listing
+        return {
+            'store': self._store,
+            'pinned': sum(map(len, listing.references.values())),
+            'unpin_requested': sum(map(len, listing.unpin_requests.values())),
+            'pinning': {
+                image: status.error or str(status.state)
+                for image, status in self.attempts().items()
+            },
+        }
+
+
+class ReplicaPublisher:
+    """Offers the chunks of a geo store's complete images through IPFS.
+
+    An image that placement excludes from some sites is never published,
+    because any IPFS peer that knows a chunk's name can download it.
+
+    Publications follow the chunk store and not the placement at this site, so
+    the publisher has a reconcile function of its own and does not use the
+    replica controller's plan.
+
+    :ivar queue: the images to publish or withdraw
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        records: RecordReader,
+        store: ChunkReader,
+        publisher: ChunkPublisher,
+    ):
+        self._records = records
+        self._store = store
+        self._publisher = publisher
+        # (Image ID, manifest) of each publication; None until first listed.
+        self._published: set[tuple[str, bytes]] | None = None
+        self.queue = WorkQueue[str](
+            runtime, 'publisher', self._reconcile, _PUBLISH_BACKOFF
+        )
+        self.sweep_soon()
+
+    def sweep_soon(self) -> None:
+        """Schedule a repair and a check of all publications."""
+        self.queue.add(_ALL_IMAGES)
+
+    def _reconcile(self, image: str) -> None:
+        if image == _ALL_IMAGES or self._published is None:
+            self._publisher.repair()
+            self._published = self._publisher.published()
+            # The record of a publication may have been deleted long ago.
+            for name, _ in self._published:
+                self.queue.add(name)
+        if image != _ALL_IMAGES:
+            self._update(image, self._published)
+
+    def _update(self, image: str, published: set[tuple[str, bytes]]) -> None:
+        """Publish or withdraw an image's manifests according to its record."""
+        record = self._records.get('image', image)
+        image_info = None if record is None else read_image_info(record)
+        publishable = {} if image_info is None else self._views(image_info)
+        for name, manifest in list(published):
+            if name == image and manifest not in publishable:
+                self._publisher.withdraw(image, manifest)
+                published.discard((image, manifest))
+        for manifest, view in publishable.items():
+            if (image, manifest) not in published:
+                self._publisher.publish(
+                    image, manifest, view, lambda: self.queue.stopping
+                )
+                if not self.queue.stopping:
+                    published.add((image, manifest))
+
+    def _views(self, image_info: ImageInfo) -> dict[bytes, ChunkView]:
+        """Return the replicas of an image that may be published."""
+        if not image_info.ready or not (
+            decisions.decide(
+                self._records, image_info, _ANY_SITE, include_prefetch=False
+            ).allowed
+        ):
+            return {}
+        views = {}
+        for manifest in image_info.manifests:
+            view = self._store.view(image_info.names, manifest)
+            present, total, _ = view.chunk_counts()
+            if 0 < total == present:
+                views[manifest] = view
+        return views
+
+    def status(self) -> dict[str, Any]:
+        """Return the number of publications under ``published``, and image ID
+        -> error message under ``unpublished``.
+        """
+        if self._published is None:
+            return {'published': 0, 'unpublished': {}}
+        failures = self.queue.failures()
+        failures.pop(_ALL_IMAGES, None)
+        # The failure of a published image concerns its withdrawal.
+        for image, _ in list(self._published) if failures else ():
+            failures.pop(image, None)
+        return {
+            'published': len(self._published),
+            'unpublished': {
+                image: failure.message for image, failure in failures.items()
+            },
+        }
+
+
+class IPFSBackend(ImageController):
+    """Runs the configured IPFS features, and probes the IPFS nodes' health.
+
+    :param chunk_store: the store whose images are published
+    :param trash_days: days for which the data of an image in the trash is kept
+    :ivar has_chunks: whether this node fetches chunks from IPFS
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        site: str,
+        node: str,
+        records: RecordWriter,
+        chunk_store: ChunkReader,
+        stores: IPFSStores,
+        trash_days: float,
+    ):
+        self._clock = runtime.clock
+        self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
+        self.has_chunks = stores.chunks is not None
+        self._probes = stores.probes
+        self._nodes: dict[str, dict[str, Any]] = {}
+        self._tasks: list[PeriodicTask] = []
+        self._pins: PinBackend | None = None
+        self._publisher: ReplicaPublisher | None = None
+        if stores.probes:
+            self._tasks.append(runtime.task('ipfs', self._probe_all))
+        if stores.pins is not None:
+            self._pins = PinBackend(
+                runtime,
+                site,
+                node,
+                records,
+                stores.file_store,
+                stores.pins,
+                trash_days,
+            )
+            self._tasks += [*self._pins.controller.tasks, self._pins.sweeper]
+        if stores.publisher is not None:
+            self._publisher = ReplicaPublisher(
+                runtime, records, chunk_store, stores.publisher
+            )
+            self._tasks += self._publisher.queue.tasks
+
+    @property
+    def workers(self) -> Sequence[PeriodicTask]:
+        return self._tasks
+
+    def stop(self) -> None:
+        """Abort a running pin, and wait for it."""
+        if self._pins is not None:
+            self._pins.controller.stop()
+
+    def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
+        if self._pins is None:
+            return ()
+        return [('Reporting IPFS pins', self._pins.reporter.flush)]
+
+    # -- change notifications ---------------------------------------------
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        if self._pins is not None:
+            self._pins.image_changed(image_info)
+        self.replica_changed(image_info.image)
+
+    def replica_changed(self, image: str) -> None:
+        """Note that an image's data in the chunk store has changed."""
+        if self._publisher is not None:
+            self._publisher.queue.add(image)
+
+    def retry_now(self) -> None:
+        """Retry failed pins and publications soon, as after a reconnect."""
+        if self._pins is not None:
+            self._pins.controller.retry_now()
+        if self._publisher is not None:
+            self._publisher.queue.retry_failed()
+
+    def reconcile_soon(self) -> None:
+        """Schedule a check of all pins and publications."""
+        if self._pins is not None:
+            self._pins.sweeper.wake()
+        if self._publisher is not None:
+            self._publisher.sweep_soon()
+
+    def reconcile(self) -> None:
+        """Check all pins now, and all publications in the background.
+
+        :raises Unreachable: the IPFS node does not respond
+        """
+        if self._pins is not None:
+            self._pins.sweep()
+        if self._publisher is not None:
+            self._publisher.sweep_soon()
 
     # -- status -----------------------------------------------------------
-    @property
-    def workers(self) -> Sequence[Worker]:
-        """The IPFS health probe worker, if any IPFS node is configured.
-
-        The image watcher owns the workers that pin and publish.
-        """
-        return [self._watch] if self._probes else []
-
     def _probe_all(self) -> float:
         for store, probe in self._probes.items():
             before = self._nodes.get(store)
-            node_status = self._nodes[store] = _run_probe(store, probe)
-            if (
-                node_status['reachable']
-                and not (before or node_status)['reachable']
-            ):
+            after = self._nodes[store] = self._probe(store, probe)
+            if before and not before['reachable'] and after['reachable']:
                 self.retry_now()
         return _PROBE_SECONDS
 
+    def _probe(self, store: str, probe: Probe) -> dict[str, Any]:
+        operation = f'Health check of the IPFS node of store {store}'
+        try:
+            node_status = {'reachable': True, 'error': None, **probe()}
+        except Exception as error:
+            # No error may prevent the other nodes from being probed.
+            self._incidents.failed(operation, error)
+            return {
+                'reachable': False,
+                'error': str(error) or type(error).__name__,
+            }
+        self._incidents.succeeded(operation)
+        return {**node_status, 'probed': int(self._clock.time())}
+
     def attempts(self) -> dict[str, FetchStatus]:
-        """Return image ID -> state of its unfinished IPFS pin."""
-        pins = {} if self._pins is None else self._pins.attempts.states()
-        return {
-            image: FetchStatus(pin.state, pin.since, pin.error, pin.brief)
-            for image, pin in pins.items()
-        }
+        """Return image ID -> state of its unfinished pin."""
+        return {} if self._pins is None else self._pins.attempts()
 
     def current_reports(self, image: str) -> list[Replica]:
-        """Describe the progress of pinning an image in IPFS at this site.
-
-        :returns: a list with one report of the replica's state and the pin
-            attempt; empty if the image has no unfinished pin
-        """
+        """Return the live report of an image's unfinished pin, if any."""
         return [] if self._pins is None else self._pins.current_reports(image)
 
     def status(self) -> dict[str, Any]:
@@ -197,29 +700,7 @@ class IPFSBackend:
             fields['traffic'] = 'unmetered'
             fields['nodes'] = dict(self._nodes)
         if self._pins is not None:
-            fields['pins'] = {
-                'store': self._pins.store,
-                **dataclasses.asdict(self._pins.state),
-                'pinning': {
-                    image: attempt.error or str(attempt.state)
-                    for image, attempt in self.attempts().items()
-                },
-            }
+            fields['pins'] = self._pins.status()
         if self._publisher is not None:
-            fields.update(self._publisher.state())
+            fields.update(self._publisher.status())
         return fields
-
-
-def _run_probe(store: str, probe: Probe) -> dict[str, Any]:
-    task = f'Health check of the IPFS node of store {store}'
-    try:
-        node_status = {'reachable': True, 'error': None, **probe()}
-    except Exception as error:
-        # No error may prevent the other nodes from being probed.
-        INCIDENTS.failed(task, error)
-        return {
-            'reachable': False,
-            'error': str(error) or type(error).__name__,
-        }
-    INCIDENTS.succeeded(task)
-    return {**node_status, 'probed': int(time.time())}

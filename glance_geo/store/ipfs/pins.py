@@ -207,8 +207,12 @@ class PinReferences:
         """
         referenced = {ref.cid for ref in self.all()}
         pinned = self._node.pins()
+        unpinned = referenced - pinned.keys()
+        if unpinned:
+            # A concurrent ``unpin`` removes the reference before the pin.
+            unpinned &= {ref.cid for ref in self.all()}
         lost = []
-        for cid in sorted(referenced - pinned.keys()):
+        for cid in sorted(unpinned):
             LOG.warning(
                 'Referenced file %s is not pinned at IPFS node %s; pinning '
                 'it again',

@@ -3,20 +3,19 @@
 reported.
 """
 
-import threading
-
 import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import read_image_info, report_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.replicas import materializer
-from glance_geo.replication.replicas.materializer import Materializer
-from tests.support.agents import wait
-from tests.support.coordination import coordinator
+from glance_geo.replication.replicas.glance_backend import (
+    GlanceBackend,
+    SiteLocalStores,
+)
+from tests.support.report_helpers import watch
 
 LOCK = property_field(IMPORT_LOCK, 'paris')
 
@@ -24,7 +23,7 @@ LOCK = property_field(IMPORT_LOCK, 'paris')
 class Glance:
     """A fake Glance that locks an image until the test finishes its copy."""
 
-    def __init__(self, images=3):
+    def __init__(self, images=3, is_complete=True):
         self.log = RecordStore(MemoryBackend(), 'paris')
         self.log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
         self.images = [
@@ -32,12 +31,12 @@ class Glance:
         ]
         for image in self.images:
             uploads.record(self.log, 'paris', image, bytes(32), 9)
-            self._hold(image)
+            if is_complete:
+                self.hold(image)
         self.asked = []
         self.error = None
-        self.began = threading.Semaphore(0)
 
-    def _hold(self, image):
+    def hold(self, image):
         report = {
             'image': image,
             'site': 'paris',
@@ -58,7 +57,6 @@ class Glance:
         if self.error is not None:
             raise self.error
         self.lock(image)
-        self.began.release()
 
     def lock(self, image, removed=False):
         data = {'value': 'task', 'removed': removed}
@@ -79,81 +77,84 @@ class Glance:
 
 
 @pytest.fixture
-def fill(monkeypatch):
-    """Return a factory for a running materializer that knows all images."""
-    monkeypatch.setattr(materializer, '_POLL_SECONDS', 0.01)
-    monkeypatch.setattr(materializer, '_RETRY_SECONDS', 0.1)
-    services = []
+def start(runtime, simulation):
+    """Return a function that starts a backend for a fake Glance."""
 
-    def fill(glance):
-        service = Materializer(
-            coordinator('paris', glance.log), lambda image_info: True
+    def start_backend(glance, is_leader=lambda: True):
+        stores = SiteLocalStores({'ceph'}, 'ceph', glance.copy, None)
+        backend = GlanceBackend(
+            runtime, 'paris', glance.log, stores, is_leader, 0
         )
-        service.stores, service.default_store, service.copy = (
-            {'ceph'},
-            'ceph',
-            glance.copy,
-        )
-        for record in glance.log.list('image'):
-            service.image_changed(record, read_image_info(record))
-        for worker in service.workers:
-            worker.start()
-        services.append(service)
-        return service
+        watch(runtime, glance.log, backend).start()
+        simulation.run(5)
+        return backend
 
-    yield fill
-    for service in services:
-        for worker in service.workers:
-            worker.stop()
+    return start_backend
 
 
-def test_glance_copies_one_image_after_the_other(fill):
+def test_glance_copies_one_image_after_the_other(start, simulation):
     """Otherwise Glance would stage all images at once and delay its users."""
     glance = Glance()
-    service = fill(glance)
+    backend = start(glance)
     for number in range(1, 4):
-        assert glance.began.acquire(timeout=20)
-        assert not glance.began.acquire(timeout=0.1)
+        simulation.run(100)
         assert len(glance.asked) == number
         glance.copied(glance.asked[-1])
-    wait(lambda: not len(service._queue) and not service._queue._working)
-    assert sorted(glance.asked) == glance.images and not service.failed
+    simulation.run(5)
+    assert sorted(glance.asked) == glance.images
+    assert not len(backend.controller.fetches)
 
 
-def test_aborted_import_does_not_block_others(fill, monkeypatch):
-    monkeypatch.setattr(materializer, '_LONGEST_SECONDS', 0.1)
+def test_aborted_import_does_not_block_others(start, simulation):
     glance = Glance()
-    fill(glance)
-    wait(lambda: {*glance.asked} == {*glance.images})
+    backend = start(glance)
+    simulation.run(3 * 600)
+    assert {*glance.asked} == {*glance.images}
+    assert not backend.failed_copies()
 
 
-def test_permanent_rejection_is_reported(fill):
+def test_an_image_is_copied_as_soon_as_it_is_complete(start, simulation):
+    glance = Glance(1, is_complete=False)
+    backend = start(glance)
+    simulation.run(1000)
+    assert not glance.asked and not backend.failed_copies()
+    glance.hold(glance.images[0])
+    simulation.run(3)
+    assert glance.asked == glance.images
+
+
+def test_only_the_leader_requests_copies(start, simulation):
+    glance = Glance(1)
+    backend = start(glance, is_leader=lambda: simulation.now > 100)
+    assert not glance.asked and not backend.failed_copies()
+    simulation.run(400)
+    assert glance.asked == glance.images
+
+
+def test_permanent_rejection_is_reported(start, simulation):
     """For example, Glance refuses to copy deactivated images."""
     glance = Glance(2)
-    glance.error = errors.PeerRefused(
-        'glance-api returned HTTP 409: not active'
-    )
+    reason = 'glance-api returned HTTP 409: not active'
+    glance.error = errors.PeerRefused(reason)
     # The first image only waits for another import.
     glance.lock(glance.images[0])
-    service = fill(glance)
-    wait(lambda: glance.asked.count(glance.images[0]) > 1)
-    wait(lambda: service.failed)
-    assert service.failed == {
-        glance.images[
-            1
-        ]: 'store ceph: glance-api returned HTTP 409: not active'
+    backend = start(glance)
+    simulation.run(60)
+    assert glance.asked.count(glance.images[0]) > 1
+    assert backend.failed_copies() == {
+        glance.images[1]: f'store ceph: {reason}'
     }
 
 
-def test_failure_is_cleared_when_the_image_is_deleted(fill):
+def test_p9_a_failure_ends_when_the_image_is_deleted(start, simulation):
     glance = Glance(1)
     (image,) = glance.images
-    service = fill(glance)
-    assert glance.began.acquire(timeout=20)
     glance.error = errors.Unreachable('glance-api: timeout')
-    glance.lock(image, removed=True)
-    wait(lambda: 'timeout' in service.failed.get(image, ''))
+    backend = start(glance)
+    simulation.run(3600)
+    assert 'timeout' in backend.failed_copies()[image]
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-    service._is_required = lambda image_info: image_info.ready
     glance.log.update('image', image, lambda _: deletion)
-    wait(lambda: not service.failed and not len(service._queue))
+    simulation.run(3)
+    assert not backend.failed_copies()
+    assert not len(backend.controller.fetches)
