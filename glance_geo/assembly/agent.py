@@ -239,7 +239,6 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     )
     agent.contacts.publisher.zone = settings.zone
 
-    agent.storage.quota.quotas = settings.replica_quotas
 
     agent.peer_table.dead_after = settings.site_dead_after
 

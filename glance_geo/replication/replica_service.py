@@ -15,9 +15,7 @@ from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
-from glance_geo.replication.placement.orphans import OrphanedPlacementCleaner
 from glance_geo.replication.placement.prefetch import PrefetchScheduler
-from glance_geo.replication.placement.quota import QuotaController
 from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
@@ -58,7 +56,6 @@ class ReplicaService:
 
     :param index: receives every changed record
     :ivar chunks: manages the replicas in the chunk store
-    :ivar quota: approves placements that exceeded a replica quota earlier
     :ivar placement: chooses the sites that store each image
     :ivar glance: manages the image data in site-local Glance stores
     :ivar prefetch: tracks prefetch deadlines
@@ -132,16 +129,19 @@ class ReplicaService:
             contacts.heartbeat.is_leader,
             exchange.written,
         )
-        self.placement = PlacementController(coordinator)
-        exchange.distances.is_planned = self.placement.is_needed
         self.health = ReplicaHealthMonitor(
-            coordinator,
-            contacts.peers,
-            self.placement.set_dead_sites,
-            self.placement.exclude_site,
+            runtime.clock, records, contacts.peers
         )
-        self.quota = QuotaController(coordinator)
-        self.prefetch = PrefetchScheduler(coordinator)
+        self.placement = PlacementController(
+            runtime,
+            contacts.leader_records,
+            contacts.peers,
+            contacts.heartbeat,
+            exchange,
+            agent_settings.replica_quotas,
+            self.health,
+        )
+        self.prefetch = PrefetchScheduler(site)
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
         self.events = Events(contacts.peers, lambda: self.watcher.has_begun)
         self.watcher: ImageWatcher = ImageWatcher(
@@ -154,10 +154,7 @@ class ReplicaService:
                 ipfs,
                 self.glance,
                 self.placement,
-                self.quota,
                 self.prefetch,
-                self.health,
-                OrphanedPlacementCleaner(coordinator),
                 self.events,
             ],
             ReportCompactor(runtime.clock, records, node),
@@ -167,9 +164,13 @@ class ReplicaService:
             runtime.clock, site, records, self.chunks, ipfs, traffic.tracker
         )
         self.cluster_progress = ClusterProgress(
-            site, records, self.local_progress, contacts.peers, contacts.nodes
+            site,
+            records,
+            self.local_progress,
+            contacts.peers,
+            contacts.nodes,
+            self.health,
         )
-        self.cluster_progress.missing = self.health.describe_missing
         self.drain = DrainController(
             site,
             records,

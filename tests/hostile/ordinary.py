@@ -233,7 +233,7 @@ def run_maintenance(agent):
     agent.contacts.publisher.announce()
     agent.contacts.admission._read_at = float('-inf')
     agent.contacts.admission.is_trusted('nobody')
-    agent.storage.prefetch.run_once()
+    agent.storage.placement.reconcile()
     calls = SimpleNamespace(call=agent.local_server._dispatch)
     result, _ = prefetch_status.get_status(records, calls)
     as_json([commands._make_detail_row(each) for each in result])

@@ -18,7 +18,7 @@ from tests.support.agents import (
     read,
     wait,
 )
-from tests.support.placement_sites import chosen, holders, starting
+from tests.support.placement_sites import chosen, holders, plan_all, starting
 
 pytestmark = pytest.mark.system
 
@@ -71,8 +71,7 @@ def test_p9_the_requested_number_of_replicas_is_placed(start):
     # Neither cached replicas nor a periodic check change the replica set.
     before = paris.records.get('placement', IMAGE)
     for site in sites:
-        site.agent.storage.placement._all_due = 0.0
-        site.agent.storage.placement.run_once()
+        plan_all(site)
     assert paris.records.get('placement', IMAGE) == before
 
 
@@ -146,7 +145,7 @@ def test_p9_a_replica_at_a_retired_site_is_replaced(start):
 def test_p9_another_site_coordinates_while_the_home_is_down(start):
     sites = start()
     paris, *others = sites
-    paris.agent.storage.placement.worker.stop()
+    paris.agent.storage.placement.task.stop()
     manifest = paris.create(
         data_of(300_000), geo_policy='replicas', geo_replicas='3'
     )

@@ -17,7 +17,7 @@ from glance_geo.replication.placement import health as placement_health
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.packs import flip_data
-from tests.support.placement_sites import chosen, holders, starting
+from tests.support.placement_sites import chosen, holders, plan_all, starting
 
 pytestmark = pytest.mark.system
 
@@ -33,7 +33,6 @@ def start(tmp_path, authority, monkeypatch):
 
     :param zones: site name -> zone; these sites report unlimited free space
     """
-    monkeypatch.setattr(placement_health, '_CHECK_SECONDS', 0.2)
 
     def prepare(site, zones):
         publisher = site.agent.contacts.publisher
@@ -62,7 +61,7 @@ def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
     for site in sites:
         site.agent.peer_table.dead_after = DEAD_AFTER_SECONDS
         # On a busy machine, a transfer takes longer than the timeout.
-        site.agent.storage.health._exclude_site = lambda image, site: None
+        site.agent.storage.health.backlogs = lambda: []
     manifest = paris.create(DATA, geo_policy='replicas', geo_replicas='2')
     wait(lambda: len(holders(sites, manifest)) == 2)
     (lost,) = (
@@ -80,12 +79,11 @@ def test_p8_replicas_of_a_dead_site_are_recreated_elsewhere(start):
     # data is transferred.
     replica_sites = holders(sites, manifest)
     lost.serve(lost.port)
-    wait(lambda: lost.name not in paris.agent.storage.placement.dead_sites)
-    paris.agent.storage.placement._replan_all()
+    wait(lambda: lost.name not in paris.agent.storage.placement._dead_sites)
     for sync in lost.agent.syncs.values():
         sync.pull_soon()
         assert sync.attempt()
-    wait(lambda: not paris.agent.storage.placement._due)
+    plan_all(paris)
     assert {*chosen(paris).sites} < replica_sites
     assert holders(sites, manifest) == replica_sites
 
@@ -161,7 +159,7 @@ def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
     # Only one site reports the image, which is not overdue yet.
     assert [under_replicated(site).images for site in sites] == [1, 0, 0, 0]
     assert not under_replicated(paris).overdue
-    monkeypatch.setattr(placement_health, '_LONG_SECONDS', 0)
+    monkeypatch.setattr(placement_health, '_OVERDUE_SECONDS', 0)
     status = paris.agent.status()
     (found,) = (
         problem

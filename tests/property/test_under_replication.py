@@ -3,8 +3,6 @@
 report a complete replica.
 """
 
-from types import SimpleNamespace
-
 from geolab import uploads
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,12 +14,9 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.placement.health import ReplicaHealthMonitor
-from glance_geo.replication.placement.under_replication import (
-    find_under_replication,
-)
-from tests.support.coordination import coordinator
+from glance_geo.replication.placement.health import find_under_replication
 from tests.support.markers import ID
+from tests.support.placement_nodes import MINUTE, PlacementNode
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 NODES = {site: [f'{site}/{site}'] for site in SITES}
@@ -161,20 +156,9 @@ def test_a_site_without_space_for_an_image_is_not_excluded():
         records.update(
             'site', site, lambda _, site=site: {'site': {'name': site}}
         )
-    excluded = []
-    absent = SimpleNamespace(
-        refresh=lambda sites: {}, known=lambda: {}, dead_after=1e-9
-    )
-    monitor = ReplicaHealthMonitor(
-        coordinator('paris', records),
-        absent,
-        lambda sites: None,
-        lambda image, site: excluded.append(site),
-    )
-    record = records.get('image', ID)
-    monitor.image_changed(record, read_image_info(record))
-    monitor.run_once()
-    monitor.run_once()
-    assert excluded == ['nantes']
-    (entry,) = monitor.status()['oldest'].values()
+    node = PlacementNode('paris', records)
+    node.peers.dead_after = MINUTE
+    node.follow(5 * MINUTE)
+    assert [*records.local_state.get('stalled_sites')] == ['nantes']
+    (entry,) = node.health.status()['oldest'].values()
     assert 'rennes: does not fit (x)' in entry['reason']

@@ -51,6 +51,15 @@ def chosen(site, image=IMAGE):
     return decisions.replica_set_of(site.records.get('placement', image))
 
 
+def plan_all(site):
+    """Make a site plan all its images again, and wait until it has."""
+    placement = site.agent.storage.placement
+    runs = placement.task.status()['runs']
+    # A run that is in progress may have passed the sweep already.
+    placement._sweep_at = 0.0
+    wait(lambda: placement.task.status()['runs'] >= runs + 2)
+
+
 def holders(sites, manifest):
     """Return the names of the sites that have a complete replica."""
     return {

@@ -4,34 +4,27 @@
 import pytest
 
 from glance_geo.core import decisions
-from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.families import PREFETCHES
-from glance_geo.replication.placement import orphans
-from glance_geo.replication.placement.orphans import OrphanedPlacementCleaner
 from tests.support import deletions
-from tests.support.coordination import coordinator
+from tests.support.callers import ADMIN
 from tests.support.markers import ID
+from tests.support.placement_nodes import DAY, MINUTE, PlacementNode
 
 
 @pytest.fixture
-def sites(monkeypatch):
-    monkeypatch.setattr(orphans, '_WAIT_SECONDS', 0)
+def sites():
     return deletions.Sites()
 
 
 def clear_orphans(sites):
-    """Run the cleaner at every site and count the cleared decisions."""
+    """Run placement at every site for a day and count the cleared records."""
     cleared = 0
     for name, records in sites.stores.items():
-        cleaner = OrphanedPlacementCleaner(coordinator(name, records))
-        for record in list(records.replication.newer({})):
-            if record.kind == 'placement':
-                cleaner.record_changed(record)
-        for record in records.list('image'):
-            cleaner.image_changed(record, read_image_info(record))
-        cleared += cleaner.clear_orphans()
+        node = PlacementNode(name, records)
+        assert not node.follow(DAY - MINUTE)
+        cleared += node.follow(5 * MINUTE)
     sites.meet()
     return cleared
 
@@ -68,6 +61,8 @@ def test_orphaned_decision_is_cleared_and_purged(sites, make):
 def test_p1_decisions_of_existing_images_are_kept(sites):
     _, make, _ = deletions.DELETED['a decision']
     make(sites.api('paris'))
+    policy = {'properties': {'geo_policy': 'replicas'}}
+    sites.api('paris').image_update(ADMIN, ID, policy)
     sites.meet()
     assert clear_orphans(sites) == 0
     # The decision is also kept if the image record is unreadable.

@@ -1,24 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replica site selection, tested without a network."""
-
-from types import SimpleNamespace
+"""Replica site selection, tested in simulated time without a network."""
 
 import pytest
 from geolab import uploads
 
-from glance_geo.core import decisions
-from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.placement import replica_set
+from glance_geo.core import coordinates, decisions
+from glance_geo.core.images.image_info import read_image_info, report_id
+from glance_geo.core.placement import plan, replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import validation
 from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.placement import controller, exclusions
-from glance_geo.replication.placement.controller import PlacementController
-from tests.support.coordination import coordinator
+from glance_geo.operations import placement
+from glance_geo.replication.placement import controller
+from tests.support.placement_nodes import DAY, MINUTE, PlacementNode
 
 GIB = 1 << 30
+NAMES = ('paris', 'rennes', 'nantes', 'lyon', 'brest')
 
 
 def name_of(number):
@@ -41,17 +40,39 @@ class World:
                 },
             )
 
-    def decider(self, site, silent=(), **distances):
-        syncs = {
-            other: SimpleNamespace(
-                reachable=other not in silent,
-                distance=distances.get(other),
-                is_gossip_peer=True,
+    def decider(self, site, silent=(), **rtts):
+        return PlacementNode(site, self.log, silent, **rtts)
+
+    def locate(self, **places):
+        """Publish network coordinates: milliseconds on a straight line."""
+        for site, place in places.items():
+            position = coordinates.encode_position(
+                coordinates.Position(place / 1000, 0, 0.001)
             )
-            for other in self.sites
-            if other != site
+            self.change_site(site, position=position)
+
+    def change_site(self, name, **fields):
+        self.log.update('site', name, lambda _: fields)
+
+    def delete(self, image):
+        deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
+        self.log.update('image', image, lambda _: deletion)
+
+    def report_complete(self, image, site):
+        node = f'{site}/{site}'
+        (manifest,) = read_image_info(self.log.get('image', image)).manifests
+        report = {
+            'image': image,
+            'site': site,
+            'node': node,
+            'manifest': manifest.hex(),
+            'here': 4,
+            'total': 4,
+            'stored': GIB,
         }
-        return PlacementController(coordinator(site, self.log, syncs))
+        self.log.update(
+            'holding', report_id(image, node), lambda _: {'holding': report}
+        )
 
     def create(self, number, size, **properties):
         image = name_of(number)
@@ -66,18 +87,6 @@ class World:
         )
         return image
 
-    def follow(self, *placers):
-        """Pass all records to the controllers and count the new decisions."""
-        records = list(self.log.replication.newer({}))
-        for placer in placers:
-            for record in records:
-                if record.kind in ('site', 'placement'):
-                    placer.record_changed(record)
-            for record in records:
-                if record.kind == 'image':
-                    placer.image_changed(record, read_image_info(record))
-        return sum(placer.run_once() for placer in placers)
-
     def chosen(self, image):
         return decisions.replica_set_of(self.log.get('placement', image))
 
@@ -88,11 +97,10 @@ def test_p9_space_of_deleted_images_is_available_again():
     placer = world.decider('paris')
     for number in range(4):
         image = world.create(number, 3 * GIB)
-        world.follow(placer)
+        placer.follow()
         assert world.chosen(image).sites == ('paris', 'rennes')
-        deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
-        world.log.update('image', image, lambda _, change=deletion: change)
-        world.follow(placer)
+        world.delete(image)
+        placer.follow()
         assert world.chosen(image) is None
 
 
@@ -116,9 +124,9 @@ def test_p9_substitute_coordinator_does_not_move_replicas_back_and_forth():
     )
     selections = []
     for _ in range(4):
-        world.follow(paris)
+        paris.follow()
         selections.append(world.chosen(image).sites)
-        world.follow(rennes)
+        rennes.follow()
         selections.append(world.chosen(image).sites)
     assert len({*selections}) == 1
 
@@ -132,17 +140,19 @@ def test_p9_next_coordinator_probes_the_home():
     for site in names[1:]:
         placer = world.decider(site)
         # In a large cloud, a site gossips with only a few peers.
-        home = placer._peers['paris']
+        home = placer.peers['paris']
         home.is_gossip_peer, home.reachable = False, None
+        home.tried = placer.clock.monotonic()  # No hourly probe is due.
         home.schedule_probe = lambda site=site: probed.append(site)
-        assert not world.follow(placer)
+        assert not placer.follow()
     assert probed == [successor]
-    assert world.follow(world.decider(successor, {'paris'})) == 1
+    assert world.decider(successor, {'paris'}).follow() == 1
     # Once a decision exists, no probe is needed.
     placer = world.decider(successor)
-    placer._peers['paris'].is_gossip_peer = False
-    placer._peers['paris'].schedule_probe = lambda: probed.append('again')
-    assert not world.follow(placer)
+    placer.peers['paris'].is_gossip_peer = False
+    placer.peers['paris'].tried = placer.clock.monotonic()
+    placer.peers['paris'].schedule_probe = lambda: probed.append('again')
+    assert not placer.follow()
     assert probed == [successor]
 
 
@@ -156,7 +166,7 @@ def test_p9_duplicate_site_counts_as_one_replica():
         image,
         lambda _: {replica_set.FIELD: replica_set.to_document(lie)},
     )
-    world.follow(world.decider('paris'))
+    world.decider('paris').follow()
     assert len({*world.chosen(image).sites}) == 3
 
 
@@ -173,7 +183,7 @@ def test_distances_are_computed_once_for_successive_images(monkeypatch):
     selections = []
     for number in range(3):
         image = world.create(number, 3 * GIB)
-        world.follow(placer)
+        placer.follow()
         selections.append(world.chosen(image).sites)
     assert len(measured) == 1
     # Each decision uses the current free space.
@@ -181,7 +191,7 @@ def test_distances_are_computed_once_for_successive_images(monkeypatch):
     assert selections.count(('paris', 'rennes')) == 2
     world.log.update('site', 'nantes', lambda _: {'leaving': True})
     world.create(9, GIB)
-    world.follow(placer)
+    placer.follow()
     assert len(measured) == 2
 
 
@@ -190,26 +200,188 @@ def test_p9_decision_reason_is_always_valid(copies):
     # Glance's own SQL API lets users set any value.
     world = World(paris=100 * GIB, rennes=100 * GIB)
     image = world.create(1, GIB, geo_replicas=copies)
-    world.follow(world.decider('paris'))
+    world.decider('paris').follow()
     assert world.chosen(image)
     validation.check_record(world.log.get('placement', image))
 
 
-def test_p8_briefly_full_site_is_selected_again_after_backoff(monkeypatch):
-    clock = SimpleNamespace(now=1.0, monotonic=lambda: clock.now)
-    monkeypatch.setattr(exclusions, 'time', clock)
+def test_p8_briefly_full_site_is_selected_again_after_backoff():
     world = World(paris=100 * GIB, rennes=100 * GIB)
     placer, image = world.decider('paris'), world.create(1, GIB)
-    world.follow(placer)
+    placer.follow()
     pull = PullStatus(ReplicaState.DOES_NOT_FIT)
     for seconds in (30, 60, 120, 240, 480, 960, 1920, 3600, 3600):
         for _ in range(2):  # A repeated report does not extend the backoff.
-            placer.report_changed(
+            placer.controller.report_changed(
                 Replica(image, 'rennes', 'rennes/rennes', '', pull=pull)
             )
-        clock.now += seconds - 1
-        world.follow(placer)
+        placer.follow(seconds - 1)
+        placer.check_now()
         assert world.chosen(image).sites == ('paris',)
-        clock.now += 1
-        world.follow(placer)
+        placer.follow(1)
+        placer.check_now()
         assert world.chosen(image).sites == ('paris', 'rennes')
+
+
+# -- restarts ----------------------------------------------------------------
+@pytest.fixture
+def world():
+    return World(**dict.fromkeys(NAMES, 100 * GIB))
+
+
+@pytest.mark.parametrize('silent', [(), ('brest',), ('lyon',)])
+def test_p5_restart_before_coordinates_exist_moves_no_replica(world, silent):
+    images = [world.create(number, GIB) for number in range(8)]
+    rtts = {'rennes': 0.03, 'nantes': 0.04, 'lyon': 0.2, 'brest': 0.05}
+    assert world.decider('paris', **rtts).follow() == len(images)
+    # The new process has other measurements, and none for one site.
+    restarted = world.decider(
+        'paris', silent, rennes=0.03, nantes=0.04, lyon=0.03
+    )
+    assert not restarted.follow(30 * MINUTE)
+
+
+@pytest.mark.parametrize('reachable', [False, None])
+def test_p5_replica_moves_to_a_nearer_site_only_if_it_responds(
+    world, reachable
+):
+    world.locate(paris=0, rennes=5, nantes=10, brest=15, lyon=300)
+    image = world.create(1, GIB)
+    world.decider('paris').follow()
+    assert world.chosen(image).sites == ('lyon', 'paris')
+    world.locate(lyon=15, brest=300)
+    restarted = world.decider('paris')
+    brest = restarted.peers['brest']
+    brest.reachable, brest.is_gossip_peer = reachable, False
+    brest.tried = restarted.clock.monotonic()
+    assert not restarted.follow(30 * MINUTE)
+    assert brest.probe_due == (reachable is None)
+    brest.reachable = True
+    assert restarted.follow(11 * MINUTE) == 1
+    assert world.chosen(image).sites == ('brest', 'paris')
+
+
+@pytest.fixture
+def other_zone(world):
+    """Return a node, and an image that is assigned to lyon for its zone."""
+    site = {'name': 'lyon', 'node': 'lyon/lyon', 'zone': 'moon', 'reads': 1}
+    world.change_site('lyon', site={**site, 'free': 100 * GIB})
+    placer, image = world.decider('paris'), world.create(1, GIB)
+    world.report_complete(image, 'paris')
+    placer.follow()
+    assert 'lyon' in world.chosen(image).sites
+    return placer, image
+
+
+def test_p8_stalled_site_stays_excluded_after_a_restart(world, other_zone):
+    placer, image = other_zone
+    assert not placer.follow(DAY - MINUTE)
+    assert placer.follow(5 * MINUTE) == 1
+    (replacement,) = {*world.chosen(image).sites} - {'paris'}
+    assert replacement != 'lyon'
+    world.report_complete(image, replacement)
+    restarted = world.decider('paris')
+    assert not restarted.follow(30 * MINUTE)
+    restarted.clock.skew += 8 * DAY
+    assert restarted.follow(11 * MINUTE) == 1
+    assert 'lyon' in world.chosen(image).sites
+    assert not world.log.local_state.get('stalled_sites')
+
+
+def test_p8_dead_site_stays_replaced_after_a_restart(world, other_zone):
+    placer, image = other_zone
+    world.report_complete(image, 'lyon')
+    placer.peers['lyon'].reachable = False
+    assert not placer.follow(DAY - MINUTE)
+    assert placer.follow(5 * MINUTE) == 1
+    assert 'lyon' not in world.chosen(image).sites
+    restarted = world.decider('paris')
+    restarted.peers['lyon'].reachable = None
+    assert not restarted.follow(30 * MINUTE)
+
+
+# -- the loop ----------------------------------------------------------------
+def test_only_the_leader_plans_and_a_new_leader_catches_up(world):
+    placer, image = world.decider('paris'), world.create(1, GIB)
+    placer.leads = False
+    assert not placer.follow(5 * MINUTE)
+    placer.leads = True
+    assert placer.follow(MINUTE) == 1
+    assert len(world.chosen(image).sites) == 2
+
+
+def test_batches_share_the_free_space(monkeypatch):
+    monkeypatch.setattr(controller, '_BATCH_SIZE', 2)
+    world = World(paris=100 * GIB, rennes=3 * GIB)
+    images = [world.create(number, GIB) for number in range(7)]
+    assert world.decider('paris').follow() == 7
+    assert sum('rennes' in world.chosen(each).sites for each in images) == 3
+
+
+def test_p8_draining_site_is_replaced(world, other_zone):
+    placer, image = other_zone
+    world.change_site('lyon', leaving=True)
+    assert placer.follow() == 1
+    assert 'lyon' not in world.chosen(image).sites
+    assert len(world.chosen(image).sites) == 2
+
+
+def test_p9_explanation_shows_the_executed_plan(world, monkeypatch):
+    executed, plan_placement = {}, plan.plan_placement
+
+    def record_plan(observation, now):
+        actions = plan_placement(observation, now)
+        for action in actions:
+            if isinstance(action, plan.AssignSites):
+                executed[action.image] = action.replica_set
+        return actions
+
+    monkeypatch.setattr(plan, 'plan_placement', record_plan)
+    images = [
+        world.create(count, GIB, geo_replicas=str(count))
+        for count in range(1, 7)
+    ]
+    placer = world.decider('paris')
+    for leaving in (False, True):
+        world.change_site('lyon', leaving=leaving)
+        assert placer.follow()
+        for image in images:
+            explained = placement.explain(
+                world.log, world.log.get('image', image), ()
+            )
+            assert {
+                site: decision.reason
+                for site, decision in explained.items()
+                if decision.required
+            } == dict.fromkeys(executed[image].sites, executed[image].reason)
+
+
+def test_p9_state_ends_with_the_image_and_the_site(world, other_zone):
+    placer, image = other_zone
+    pull = PullStatus(ReplicaState.DOES_NOT_FIT)
+    placer.controller.report_changed(
+        Replica(image, 'lyon', 'lyon/lyon', '', pull=pull)
+    )
+    placer.follow(3 * MINUTE)
+    assert placer.health.status()['images'] == 1
+    world.change_site('lyon', retired={'by': 'paris', 'at': 1})
+    world.delete(image)
+    placer.watch()
+    assert placer.health.status()['images'] == 0
+    placer.follow(2 * MINUTE)
+    state = placer.controller
+    assert not (state._summaries or state._queue or placer.health._queue)
+    assert not (state._exclusions._by_image or placer.health._stall_timers)
+    assert 'lyon' not in state._reservations
+    assert not any(each.by_image for each in state._reservations.values())
+
+
+def test_p9_substitute_stops_reporting_when_the_home_is_back(world):
+    image = world.create(1, GIB)
+    site = replica_set.coordinator_site(image, 'paris', NAMES, {'paris'})
+    substitute = world.decider(site, {'paris'})
+    substitute.follow(2 * MINUTE)
+    assert substitute.health.status()['images'] == 1
+    substitute.peers['paris'].reachable = True
+    substitute.follow(2 * MINUTE)
+    assert substitute.health.status()['images'] == 0

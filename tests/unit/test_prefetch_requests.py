@@ -2,7 +2,6 @@
 """Prefetch requests merge, apply until they expire, and leave no trace."""
 
 import time
-from types import SimpleNamespace
 
 import pytest
 from geolab import uploads
@@ -24,7 +23,7 @@ from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch as operations
 from glance_geo.replication.placement.prefetch import PrefetchScheduler
-from tests.support.coordination import coordinator
+from tests.support.placement_nodes import MINUTE, PlacementNode
 
 ID = '00000000-0000-4000-8000-000000000000'
 HOUR = 3600 * 1_000_000
@@ -251,23 +250,15 @@ def test_p7_site_revert_removes_its_requests():
 
 
 # -- expiry -----------------------------------------------------------------
-def make_scheduler(records, site='paris', silent=()):
-    syncs = {
-        entry: SimpleNamespace(reachable=entry not in silent)
-        for entry in SITES
-        if entry != site
-    }
-    return PrefetchScheduler(coordinator(site, records, syncs))
+def expire(records, site='paris', silent=()):
+    """Run a site's placement controller and count the changed records."""
+    return PlacementNode(site, records, silent).follow()
 
 
 def follow(records, scheduler):
-    """Pass all records to the scheduler, as the watcher does."""
-    for entry in list(records.replication.newer({})):
-        if entry.kind in ('site', 'placement'):
-            scheduler.record_changed(entry)
-    for entry in records.list('image'):
-        scheduler.image_changed(entry, read_image_info(entry))
-    return scheduler.run_once()
+    """Pass all placement records to the scheduler, as the watcher does."""
+    for entry in records.list('placement'):
+        scheduler.record_changed(entry)
 
 
 def test_expired_requests_are_removed():
@@ -276,27 +267,37 @@ def test_expired_requests_are_removed():
     request_prefetch(records, 'rennes', request=PrefetchRequest(NOW - HOUR))
     request_prefetch(records, 'nantes')
     # The home removes expired requests; if it is down, another site does.
-    assert follow(records, make_scheduler(records, 'rennes')) == 0
-    assert follow(records, make_scheduler(records)) == 1
+    assert expire(records, 'rennes') == 0
+    assert expire(records) == 1
     assert stored_requests(records) == {'nantes': LATER}
-    assert follow(records, make_scheduler(records)) == 0
+    assert expire(records) == 0
     request_prefetch(records, 'nantes', request=PrefetchRequest(NOW - HOUR))
     assert 1 == sum(
-        follow(records, make_scheduler(records, site, {'paris'}))
-        for site in ('rennes', 'nantes')
+        expire(records, site, {'paris'}) for site in ('rennes', 'nantes')
     )
+    assert not stored_requests(records)
+
+
+def test_request_is_removed_within_a_minute_of_its_expiry():
+    records = store()
+    create(records)
+    node = PlacementNode('paris', records)
+    until = node.clock.time_us() + HOUR
+    request_prefetch(records, 'rennes', request=PrefetchRequest(until))
+    assert node.follow(60 * MINUTE - 1) == 0
+    assert node.follow(MINUTE + 1) == 1
     assert not stored_requests(records)
 
 
 def test_nothing_is_left_of_requests_for_a_deleted_image():
     records = store()
     create(records)
-    scheduler = make_scheduler(records)
+    node = PlacementNode('paris', records)
     request_prefetch(records, 'rennes', 'nantes')
-    assert follow(records, scheduler) == 0
+    assert node.follow() == 0
     deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
     records.update('image', ID, lambda present: deletion)
-    assert follow(records, scheduler) == 1 and not stored_requests(records)
+    assert node.follow() == 1 and not stored_requests(records)
     for key in (f'image/{ID}', f'placement/{ID}'):
         gone = {
             entry.key: token for entry, token in records.gc.tombstones(NOW)
@@ -309,7 +310,7 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
 
 def test_earliest_deadline_comes_first():
     records = store()
-    scheduler = make_scheduler(records, 'rennes')
+    scheduler = PrefetchScheduler('rennes')
     due = {1: NOW + 3 * HOUR, 2: NOW + HOUR, 3: None, 4: NOW + 2 * HOUR}
     names = {n: f'00000000-0000-4000-8000-{n:012}' for n in due}
     for number, by in due.items():
@@ -327,7 +328,7 @@ def test_earliest_deadline_comes_first():
 
 def test_thousands_of_requests_are_processed_quickly():
     records = store()
-    scheduler = make_scheduler(records, 'rennes')
+    scheduler = PrefetchScheduler('rennes')
     field = PREFETCHES.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
@@ -342,5 +343,5 @@ def test_thousands_of_requests_are_processed_quickly():
         if entry.kind == 'placement':
             scheduler.record_changed(entry)
     assert [*scheduler.deadlines()] == images
-    assert scheduler.run_once() == 0
+    assert expire(records) == 0
     assert time.process_time() - began < 2

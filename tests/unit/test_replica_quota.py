@@ -13,13 +13,10 @@ from glance_geo.core.records import validation
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db import api
 from glance_geo.db.calls.placement import PlacementSettings
-from glance_geo.replication.placement.quota import QuotaController
-from glance_geo.replication.placement.under_replication import (
-    find_under_replication,
-)
+from glance_geo.replication.placement.health import find_under_replication
 from tests.histories.world import user
 from tests.support.callers import ADMIN
-from tests.support.coordination import coordinator
+from tests.support.placement_nodes import MINUTE, PlacementNode
 
 GIB = 1 << 30
 SITES = {'paris': 'eu', 'rennes': 'eu', 'lyon': 'eu', 'austin': 'us'}
@@ -189,13 +186,11 @@ def test_p9_replicas_are_granted_after_other_images_are_deleted(cloud):
     small, large = (cloud.create(n, geo_policy='everywhere') for n in (1, 2))
     cloud.upload(small, 2 * GIB)
     cloud.upload(large, 3 * GIB)
-    controller = QuotaController(coordinator('paris', cloud.api.records))
-    controller.quotas = ReplicaQuotas(10 * GIB)
+    quotas = ReplicaQuotas(10 * GIB)
+    node = PlacementNode('paris', cloud.api.records, quotas=quotas)
 
     def follow():
-        for record in cloud.api.records.list('image'):
-            controller.image_changed(record, read_image_info(record))
-        return controller.run_once()
+        return node.follow(MINUTE)
 
     assert not follow()
     assert not cloud.decision(large, 'lyon').required
@@ -205,18 +200,28 @@ def test_p9_replicas_are_granted_after_other_images_are_deleted(cloud):
     assert not follow()
 
 
+def test_quota_is_not_granted_before_all_images_were_seen(cloud):
+    small, large = (cloud.create(n, geo_policy='everywhere') for n in (1, 2))
+    cloud.upload(small, 2 * GIB)
+    cloud.upload(large, 3 * GIB)
+    quotas = ReplicaQuotas(10 * GIB)
+    node = PlacementNode('paris', cloud.api.records, quotas=quotas)
+    # After a restart, the watcher may need minutes to reach the other image.
+    record = cloud.api.records.get('image', large)
+    node.controller.image_changed(record, read_image_info(record))
+    node.simulation.run(5 * MINUTE)
+    assert not node.writes
+
+
 def test_p9_one_site_checks_the_quota_for_a_retired_home(cloud):
     image = cloud.create(1, geo_policy='everywhere')
     cloud.upload(image, 4 * GIB)
     cloud.api.records.update(
         'site', 'paris', lambda _: {'retired': {'by': 'lyon'}}
     )
-    update_counts = []
-    for site in SITES:
-        controller = QuotaController(coordinator(site, cloud.api.records))
-        for record in cloud.api.records.list('image'):
-            controller.image_changed(record, read_image_info(record))
-        update_counts.append(controller.run_once())
+    update_counts = [
+        PlacementNode(site, cloud.api.records).follow(MINUTE) for site in SITES
+    ]
     assert sorted(update_counts) == [0, 0, 0, 1]
 
 
@@ -224,11 +229,9 @@ def test_p9_replicas_are_granted_after_the_quota_is_raised(cloud):
     images = [cloud.create(n, geo_policy='everywhere') for n in range(3)]
     for image in images:
         cloud.upload(image, 4 * GIB)
-    controller = QuotaController(coordinator('paris', cloud.api.records))
-    controller.quotas = ReplicaQuotas(24 * GIB)
-    for record in cloud.api.records.list('image'):
-        controller.image_changed(record, read_image_info(record))
-    assert controller.run_once() == 2
+    quotas = ReplicaQuotas(24 * GIB)
+    node = PlacementNode('paris', cloud.api.records, quotas=quotas)
+    assert node.follow(MINUTE) == 2
     assert sum(cloud.decision(image, 'lyon').required for image in images) == 2
 
 

@@ -8,6 +8,7 @@
 - ``replica_set``: the stored list of sites that were selected for an image
 - ``prefetch``: requests to replicate an image to a site before it is read
 - ``rules``: the placement properties, parsed for the planner
+- ``plan``: decides the actions of the placement controller
 - ``planner``: computes replica sets from distances, zones and free space
 - ``site_selection``: selects the sites for one image, avoiding needless moves
 - ``centres``: finds sites that are close to all others (k-centre problem)

@@ -9,9 +9,9 @@ a few minutes, so all sites update at about the same time.
 
 import random
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
-from glance_geo.core import coordinates
+from glance_geo.core import coordinates, decisions
 from glance_geo.core.coordinates import Position, RTTSample
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
@@ -49,15 +49,12 @@ class Distances:
     :param records: record store that applies updates only while this node is
         its site's leader
     :param peers: the peers, whose ``estimated_rtt`` receives the result
-    :ivar is_planned: returns True if placement needs the distances between
-        other sites
     """
 
     def __init__(self, site: str, records: SiteRecords, peers: PeerTable):
         self._site = site
         self._records = records
         self._peers = peers
-        self.is_planned: Callable[[], bool] = lambda: False
         self._pause = _FIRST_SECONDS
         self._jitter = random.random() * _JITTER_SECONDS
         self._checked_turn = self._turn()
@@ -88,12 +85,18 @@ class Distances:
                 else coordinates.distance(local, remote)
             )
 
+    def _has_replica_sets(self) -> bool:
+        """Return True if placement needs the distances between other sites."""
+        placements = self._records.list('placement')
+        return any(map(decisions.replica_set_of, placements))
+
     def _publish(self, positions: Mapping[str, Position]) -> None:
         peers = self._peers.items()
         if self._records.replication.stale_reason:
             return
-        if not self.is_planned() and all(
-            peer.is_gossip_peer for _, peer in peers
+        if (
+            all(peer.is_gossip_peer for _, peer in peers)
+            and not self._has_replica_sets()
         ):
             return  # in a full mesh, every link is measured
         improved = coordinates.improve_position(

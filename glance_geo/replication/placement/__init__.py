@@ -1,13 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Cluster-wide placement: which sites store a replica of each image.
 
-- ``controller``: chooses replica sets, using ``planner_input`` and the sites
-  to avoid in ``exclusions``
-- ``health``, ``under_replication``: detect images with too few replicas
-- ``quota``: approves placements that exceeded a project's replica quota
-  earlier
-- ``prefetch``: orders and expires prefetch requests
-- ``orphans``: clears placement records of images that do not exist
+- ``controller``: the reconcile loop that writes the placement records
+- ``health``: finds the images that have too few replicas
+- ``prefetch``: orders prefetch requests by deadline
 - ``drain``, ``handoff``, ``drain_progress``: copy a site's only replicas to
   other sites before the site is switched off
 - ``home``: transfers the right to upload an image's data

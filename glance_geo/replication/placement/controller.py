@@ -1,466 +1,918 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chooses the sites that store each image whose policy needs a replica set.
+"""The placement controller, which decides where images are stored.
 
-The image's home site runs ``core.placement.planner``. Another site takes over
-while the home site is unreachable. The result is written to a placement
-record, which all sites follow. An image is planned again when sites join or
-leave, when a chosen site runs out of space, or when other sites are much
-nearer.
+The controller runs on each site's leader node, for the images that the site
+coordinates: those whose home it is, and those for which it substitutes for an
+unreachable home site. A changed record only queues an image. One task then
+reads the records of a batch of queued images, passes them to
+``core.placement.plan.plan_placement``, and applies the resulting actions. All
+sites follow the placement records that it writes.
 """
 
+import collections
+import dataclasses
 import logging
+import math
 import threading
-import time
-from collections.abc import (
-    Callable,
-    Collection,
-    Iterable,
-    Mapping,
-    Sequence,
-    Set,
-)
-from typing import Any, NamedTuple
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, Protocol, assert_never
 
 from glance_geo import logs
-from glance_geo.core import coordinates, decisions, errors
+from glance_geo.core import coordinates, decisions, errors, units
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.placement import replica_set
-from glance_geo.core.placement.planner import (
-    Plan,
-    Planner,
-    PlannerImage,
-    PlannerSite,
-)
+from glance_geo.core.interfaces.records import LocalState, SiteRecords
+from glance_geo.core.placement import plan, quota, replica_set
+from glance_geo.core.placement.planner import Planner, PlannerSite
+from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.records.record import Record
-from glance_geo.core.replicas.model import Replica
+from glance_geo.core.records.families import PREFETCHES
+from glance_geo.core.records.record import REMOVED, Record
+from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.replication.cluster import distances, membership
-from glance_geo.replication.placement.exclusions import ExclusionList
-from glance_geo.replication.placement.planner_input import PlannerInput
-from glance_geo.replication.replicas.coordinator import Coordinator
+from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.placement.health import (
+    ReplicaHealthMonitor,
+    needs_several_sites,
+)
 from glance_geo.replication.replicas.watcher import ImageController
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.backoff import Backoff
+from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask
 
 LOG = logging.getLogger(__name__)
-INCIDENTS = logs.Incidents(LOG)
 
-# Debounce period: images that change together are planned together.
+# Images that change within this time are planned together.
 _DEBOUNCE_SECONDS = 0.5
-# Intervals for checking images without a complete replica set, and for
-# replanning all images, because distances between sites change.
+# Intervals for checking the images that have not converged, and for planning
+# all images, because the distances between sites change.
 _CHECK_SECONDS = 60.0
-_ALL_SECONDS = 600.0
+_SWEEP_SECONDS = 600.0
+# Health checks are followed by a pause of this multiple of their duration.
+_HEALTH_PAUSE_FACTOR = 10
+# Number of images whose records are in memory at the same time.
+_BATCH_SIZE = 1000
+# Limit per pass, because each write is replicated to all sites.
+_MAX_PREFETCH_REMOVALS = 1000
+# Records arrive in any order, so the image of a placement record may follow.
+_ORPHAN_SECONDS = 86_400.0
 # Round-trip time assumed for a site that has not been measured yet.
-_UNKNOWN_SECONDS = 0.1
+_UNKNOWN_RTT_SECONDS = 0.1
 # Round-trip times below this are treated as equal. Such sites transfer equally
 # fast, and the differences mostly reflect their load.
 _NEAR_SECONDS = 0.02
+# How long a site is excluded for an image that did not fit. A disk may be full
+# only briefly, so the period starts short.
+_NO_SPACE_BACKOFF = Backoff(30.0, 3600.0)
+# How long a site that replicated nothing is excluded.
+_STALLED_SECONDS = 7 * 86_400
+_STALLED_SITES_KEY = 'stalled_sites'
+
+_Changes = dict[str, Any] | None
 
 
-def _needs_replica_set(image_info: ImageInfo) -> bool:
-    """Return True if the image is not deleted and needs a replica set."""
-    return image_info.needs_replica_set and not image_info.deleted
+class Leadership(Protocol):
+    """Knows whether this node acts for its site."""
+
+    def is_leader(self) -> bool:
+        """Return True if this node is its site's leader."""
+
+
+class WriteNotifier(Protocol):
+    """Announces local writes to the peers and to the record watcher."""
+
+    def written(self) -> None:
+        """Announce that this node has changed records; return at once."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class _Summary:
+    """The facts that show, without a read, whether an image needs a plan.
+
+    :ivar is_multi_site: the policy requires the image at several sites
+    :ivar claim: None unless a replica quota applies to the image
+    :ivar prefetch_expires_at: the earliest expiry of a prefetch request, in
+        microseconds since 1970
+    :ivar missing_since: monotonic time at which the placement record arrived,
+        if the image record has not arrived
+    """
+
+    home: str | None = None
+    is_deleted: bool = False
+    is_multi_site: bool = False
+    needs_replica_set: bool = False
+    claim: plan.QuotaClaim | None = None
+    has_replica_set: bool = False
+    has_shortfall: bool = False
+    prefetch_expires_at: int | None = None
+    missing_since: float | None = None
+
+    @property
+    def is_relevant(self) -> bool:
+        """False for an image without any placement to manage."""
+        return (
+            self.is_multi_site
+            or self.has_replica_set
+            or self.prefetch_expires_at is not None
+        )
+
+    def is_orphan(self, monotonic_now: float) -> bool:
+        """Return True if the image record is no longer expected to arrive."""
+        return (
+            self.missing_since is not None
+            and monotonic_now - self.missing_since >= _ORPHAN_SECONDS
+        )
+
+    def is_unconverged(self, now: int, monotonic_now: float) -> bool:
+        """Return True if the placement record is incomplete or obsolete."""
+        if self.prefetch_expires_at is not None and (
+            self.is_deleted or self.prefetch_expires_at <= now
+        ):
+            return True
+        if self.missing_since is not None:
+            return self.is_orphan(monotonic_now)
+        return (
+            self.has_shortfall
+            or self.needs_replica_set != self.has_replica_set
+        )
+
+
+class _Exclusion(NamedTuple):
+    """The latest exclusion of a site for one image.
+
+    :ivar expires_at: monotonic time at which the exclusion ends
+    :ivar failures: number of times that the image did not fit
+    """
+
+    expires_at: float = -math.inf
+    failures: int = 0
+
+
+class _ExclusionList:
+    """Sites that must not be selected, whatever free space they report.
+
+    This limits the harm of false reports: a site that accepts more than it
+    stores costs an image one replica, and only until the stall timeout.
+
+    :ivar stalled_sites: sites that are assigned no new images. The list is
+        stored, so that a restart does not move replicas back to them.
+    """
+
+    def __init__(self, clock: Clock, local_state: LocalState):
+        self._clock = clock
+        self._local_state = local_state
+        # By image and site. The watcher's task also writes here, so the inner
+        # mappings are replaced instead of modified.
+        self._by_image: dict[str, Mapping[str, _Exclusion]] = {}
+        self.stalled_sites: Collection[str] = ()
+
+    def add_full_site(self, image: str, site: str) -> None:
+        """Exclude a site for an image that did not fit, with backoff."""
+        sites, now = self._by_image.get(image, {}), self._clock.monotonic()
+        expires_at, failures = sites.get(site, _Exclusion())
+        if expires_at <= now:
+            seconds = _NO_SPACE_BACKOFF.delay(failures + 1)
+            exclusion = _Exclusion(now + seconds, failures + 1)
+            self._by_image[image] = {**sites, site: exclusion}
+
+    def add_stalled_site(self, site: str, images: Iterable[str]) -> None:
+        """Exclude a site for a week, for some images and for all new ones."""
+        until = self._clock.time_us() + _STALLED_SECONDS * 1_000_000
+        self.stalled_sites = self._local_state.change(
+            _STALLED_SITES_KEY, lambda present: {**present, site: until}
+        )
+        exclusion = _Exclusion(self._clock.monotonic() + _STALLED_SECONDS)
+        for image in images:
+            sites = self._by_image.get(image, {})
+            self._by_image[image] = {**sites, site: exclusion}
+
+    def for_image(self, image: str) -> frozenset[str]:
+        """Return the sites that are currently excluded for an image."""
+        return frozenset(
+            site
+            for site, exclusion in self._by_image.get(image, {}).items()
+            if exclusion.expires_at > self._clock.monotonic()
+        )
+
+    def discard(self, image: str) -> None:
+        """Forget the exclusions of an image."""
+        self._by_image.pop(image, None)
+
+    def refresh(self, members: Collection[str]) -> None:
+        """Load the stalled sites, and forget exclusions that have ended."""
+        stored, now = (
+            self._local_state.get(_STALLED_SITES_KEY),
+            self._clock.time_us(),
+        )
+        self.stalled_sites = current = {
+            site: until
+            for site, until in stored.items()
+            if site in members and until > now
+        }
+        if current != stored:
+            self._local_state.change(_STALLED_SITES_KEY, lambda _: current)
+        # An expired exclusion is kept for a while, so that its backoff grows.
+        ended = self._clock.monotonic() - _NO_SPACE_BACKOFF.maximum
+        for image, sites in list(self._by_image.items()):
+            if all(
+                site not in members or exclusion.expires_at < ended
+                for site, exclusion in sites.items()
+            ):
+                self.discard(image)
+
+
+class _Reservations(NamedTuple):
+    """The space at one site that its last report does not account for.
+
+    :ivar reported_free: the free bytes in the site's record
+    :ivar by_image: bytes of each image that was assigned since that report
+    """
+
+    reported_free: int
+    by_image: dict[str, int]
+
+
+class _CachedPlanner(NamedTuple):
+    """A planner with its precomputed distances between sites.
+
+    :ivar has_coordinates: the distances come from the site records alone
+    :ivar expires_at: monotonic time at which the distances are outdated
+    """
+
+    planner: Planner
+    has_coordinates: bool
+    expires_at: float
 
 
 class PlacementController(ImageController):
-    """Chooses the sites that must store each image (its replica set).
+    """Keeps the placement records in line with the placement policies.
 
-    Each site plans only the images that it coordinates: those whose home it
-    is, and those for which it substitutes for an unreachable home site.
-    Thread-safe.
+    Thread-safe. ``ImageWatcher`` feeds the queue, and ``task`` does the rest.
 
-    :ivar dead_sites: sites that have been unreachable for so long that their
-        replicas no longer count
+    :param records: record store that applies updates only while this node is
+        its site's leader
+    :param quotas: the bytes of replicas that each project may store at other
+        sites
+    :param health: tracks the under-replicated images; ``task`` runs its checks
     """
 
-    def __init__(self, coordinator: Coordinator):
-        self._coordinator = coordinator
-        self._records = coordinator.records
-        self._peers = coordinator.peers
+    def __init__(
+        self,
+        runtime: Runtime,
+        records: SiteRecords,
+        peers: PeerTable,
+        leadership: Leadership,
+        notifier: WriteNotifier,
+        quotas: ReplicaQuotas,
+        health: ReplicaHealthMonitor,
+    ):
+        self._clock = runtime.clock
+        self._records = records
+        self._peers = peers
+        self._leadership = leadership
+        self._notifier = notifier
+        self._quotas = quotas
+        self._health = health
+        self._incidents = logs.Incidents(LOG, self._clock.monotonic)
+        # Guards the updates of ``_summaries`` and ``_queue``.
         self._lock = threading.Lock()
-        # Image ID -> home site, for images that need or needed a replica set.
-        self._homes: dict[str, str | None] = {}
-        # Image ID -> whether its replica set has a site for every replica.
-        self._decided: dict[str, bool] = {}
-        self._due: set[str] = set()
-        self._all_due = 0.0
-        self._facts: dict[str, Any] = {}
-        self._exclusions = ExclusionList()
-        self.dead_sites: Collection[str] = ()
-        # Site -> its reported free space, and the bytes of each image that was
-        # assigned to the site since that report.
-        self._planned: dict[str, tuple[int, dict[str, int]]] = {}
+        self._summaries: dict[str, _Summary] = {}
+        self._queue = collections.OrderedDict[str, None]()
+        self._has_all_summaries = False
+        self._exclusions = _ExclusionList(self._clock, records.local_state)
+        self._reservations: dict[str, _Reservations] = {}
+        # The sites as of the last pass: their records, (zone, is draining),
+        # and the downtime in seconds of the dead ones.
+        self._sites: Mapping[str, Record] = {}
+        self._topology: Mapping[str, tuple[str, bool] | None] = {}
+        self._dead_sites: Mapping[str, float] = {}
         self._planner: _CachedPlanner | None = None
-        self.worker = Worker(
-            'placement', self._run, debounce=_DEBOUNCE_SECONDS
+        self._prefetch_removals = 0
+        self._check_at = self._sweep_at = -math.inf
+        self._health_at = self._clock.monotonic() + _CHECK_SECONDS
+        self.task = runtime.task(
+            'placement', self.reconcile, debounce=_DEBOUNCE_SECONDS
         )
 
     @property
-    def workers(self) -> Sequence[Worker]:
-        return [self.worker]
-
-    def is_needed(self) -> bool:
-        """Whether any image's policy needs its sites chosen automatically."""
-        return bool(self._homes)
+    def workers(self) -> Sequence[PeriodicTask]:
+        return [self.task]
 
     # -- change notifications ---------------------------------------------
+    def caught_up(self) -> None:
+        self._has_all_summaries = True
+
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
-        if record.sealed:
-            return
-        with self._lock:
-            if (
-                not _needs_replica_set(image_info)
-                and image_info.image not in self._decided
-            ):
-                self._homes.pop(image_info.image, None)
-                self._exclusions.clear_image(image_info.image)
-                return
-            self._homes[image_info.image] = image_info.home
-            self._due.add(image_info.image)
-        self.worker.wake()
+        image = image_info.image
+        is_deleted = record.is_marker or image_info.deleted
+        is_multi_site = needs_several_sites(image_info)
+        if not is_multi_site and image not in self._summaries:
+            return  # the common case
+        before, after = self._update_summary(
+            image,
+            home=image_info.home,
+            is_deleted=is_deleted,
+            is_multi_site=is_multi_site,
+            needs_replica_set=is_multi_site and image_info.needs_replica_set,
+            claim=self._quota_claim(image_info) if is_multi_site else None,
+            missing_since=None,
+        )
+        if is_multi_site:
+            self._health.enqueue(image, image_info.home)
+        elif before.is_multi_site:
+            self._health.discard(image)
+        if not after.needs_replica_set:
+            self._exclusions.discard(image)
+        if (
+            before.needs_replica_set
+            or after.needs_replica_set
+            or after.is_unconverged(
+                self._clock.time_us(), self._clock.monotonic()
+            )
+        ):
+            self._enqueue([image])
+            self.task.wake()
 
     def record_changed(self, record: Record) -> None:
-        if record.kind == 'placement':
-            stored_set = decisions.replica_set_of(record)
-            with self._lock:
-                self._decided.pop(record.id, None)
-                if stored_set is not None:
-                    self._decided[record.id] = not stored_set.shortfall
+        if record.kind == 'site':
+            if self._topology.get(record.id) != _site_topology(record):
+                self.task.wake()
             return
-        facts = (
-            decisions.zone_of(record),
-            membership.leaving(record),
-            bool(membership.retired(record)),
+        # If the image exists, ``image_changed`` follows.
+        stored = decisions.replica_set_of(record)
+        requests = decisions.prefetch_requests(record).values()
+        self._update_summary(
+            record.id,
+            has_replica_set=stored is not None,
+            has_shortfall=stored is not None and stored.shortfall > 0,
+            prefetch_expires_at=min(
+                (request.until for request in requests), default=None
+            ),
         )
-        if self._facts.get(record.id) != facts:
-            self._facts[record.id] = facts
-            self._replan_all()
-
-    def _replan_all(self) -> None:
-        self._all_due = 0.0
-        self.worker.wake()
-
-    def set_dead_sites(self, dead_sites: Collection[str]) -> None:
-        """Set the long-unreachable sites, and replan where images are stored.
-
-        All images are scheduled for replanning in the background.
-
-        :param dead_sites: all sites that have been unreachable for so long
-            that their replicas no longer count
-        """
-        self.dead_sites = dead_sites
-        self._replan_all()
 
     def report_changed(self, report: Replica | None) -> None:
-        """Choose an image's sites again if a node has no space for it.
-
-        :param report: a node's new or changed report on its replica of the
-            image; None (a removed report) is ignored
-        """
-        if report is None:
+        summary = self._summaries.get(report.image) if report else None
+        if not (report and summary and summary.is_multi_site):
             return
-        image = report.image
-        if image in self._homes and self._exclusions.record_report(report):
-            self._replan(report.image)
+        self._health.enqueue(report.image, summary.home)
+        if (
+            summary.needs_replica_set
+            and report.pull
+            and report.pull.state == ReplicaState.DOES_NOT_FIT
+            and not report.pull.fill  # a required download could evict
+        ):
+            self._exclusions.add_full_site(report.image, report.site)
+            self._enqueue([report.image])
+            self.task.wake()
 
-    def exclude_site(self, image: str, site: str) -> None:
-        """Exclude a site that failed to replicate an image, and replan the
-        image.
-        """
-        self._exclusions.exclude_site(image, site)
-        self._replan(image)
-
-    def _replan(self, image: str) -> None:
+    def _update_summary(
+        self, image: str, **facts: Any
+    ) -> tuple[_Summary, _Summary]:
+        """Change fields of an image's summary; return the old and new one."""
         with self._lock:
-            self._due.add(image)
-        self.worker.wake()
-
-    # -- worker -----------------------------------------------------------
-    def _run(self) -> float:
-        if self._coordinator.can_act:
-            self.run_once()
-        return _CHECK_SECONDS
-
-    def _take_due(self) -> dict[str, str | None]:
-        """Dequeue the images that need planning; return image ID -> home
-        site.
-        """
-        with self._lock:
-            # Space may have become available for incomplete replica sets.
-            due = self._due | {
-                image for image in self._homes if not self._decided.get(image)
-            }
-            self._due = set()
-            if time.monotonic() >= self._all_due:
-                self._all_due = time.monotonic() + _ALL_SECONDS
-                due = set(self._homes)
-            return {
-                image: self._homes[image]
-                for image in due
-                if image in self._homes
-            }
-
-    def run_once(self) -> int:
-        """Choose and record the storing sites of images queued for planning.
-
-        Handles only the images for which this site is responsible, as their
-        home site or its substitute. Idempotent.
-
-        :returns: the number of images whose list of sites was created or
-            changed
-        """
-        due = self._take_due()
-        if not due:
-            return 0
-        sites = self._coordinator.sites()
-        unreachable = self._coordinator.unreachable_sites(sites)
-        self._probe_homes(due, sites.keys(), unreachable)
-        coordinated_keys = [
-            f'image/{image}'
-            for image, home in due.items()
-            if self._coordinator.coordinates(image, home, sites, unreachable)
-        ]
-        to_plan = []
-        for record in self._records.states(coordinated_keys):
-            if not isinstance(record, Record) or record.sealed:
-                continue  # its placement policy cannot be read
-            image_info = read_image_info(record)
-            if not _needs_replica_set(image_info):
-                self._write(image_info.image, None)
-                self._reserve_space(image_info.image, ())
-            elif image_info.ready and (
-                image_info.manifests or image_info.files
-            ):
-                to_plan.append(image_info)
-        return self._plan(to_plan, sites) if to_plan else 0
-
-    def _probe_homes(
-        self,
-        due: Mapping[str, str | None],
-        sites: Set[str],
-        unreachable: Collection[str],
-    ) -> None:
-        """Probe the home sites of unplanned images for which this site is the
-        fallback.
-
-        In a large cluster a site gossips with few peers, so it would not
-        otherwise notice that a home site is down.
-        """
-        late = {
-            home
-            for image, home in due.items()
-            if home
-            and home in self._peers
-            and image not in self._decided
-            and self._coordinator.coordinates(
-                image, None, sites - {home}, unreachable
+            before = self._summaries.get(image) or _Summary(
+                missing_since=self._clock.monotonic()
             )
-        }
-        for home in late:
-            if not self._peers[home].is_gossip_peer:
-                self._peers[home].schedule_probe()
+            after = dataclasses.replace(before, **facts)
+            if after.is_relevant:
+                self._summaries[image] = after
+            else:
+                self._summaries.pop(image, None)
+        return before, after
 
-    def _plan(
-        self, images: Iterable[ImageInfo], sites: Mapping[str, Record]
-    ) -> int:
-        """Plan the images and return the number of changed replica sets."""
-        planner = self._get_planner(sites)
-        # Most replica sets do not change. Read replica reports only for the
-        # images whose set would change.
-        inputs = {
-            image_info.image: PlannerInput(image_info, self._records)
-            for image_info in images
+    def _quota_claim(self, image_info: ImageInfo) -> plan.QuotaClaim | None:
+        is_denied = bool(image_info.quota_denial)
+        if image_info.owner is None or not (
+            is_denied or self._quotas.is_enabled
+        ):
+            return None
+        demand = quota.replica_demand(
+            image_info.properties, image_info.home, image_info.size
+        )
+        return demand and plan.QuotaClaim(
+            image_info.image,
+            image_info.home,
+            image_info.owner,
+            demand,
+            is_denied,
+        )
+
+    def _enqueue(self, images: Iterable[str]) -> None:
+        with self._lock:
+            self._queue.update(dict.fromkeys(images))
+
+    def _dequeue_batch(self) -> list[str]:
+        with self._lock:
+            count = min(len(self._queue), _BATCH_SIZE)
+            batch = [self._queue.popitem(last=False)[0] for _ in range(count)]
+            if not self._queue:
+                self._queue.clear()  # releases the hash table
+            return batch
+
+    # -- the reconcile loop -----------------------------------------------
+    def reconcile(self) -> float:
+        """Plan the queued images, and run the periodic checks that are due.
+
+        :returns: seconds until the next periodic check
+        """
+        if (
+            not self._leadership.is_leader()
+            or self._records.replication.stale_reason
+        ):
+            self._stand_by()
+            return _CHECK_SECONDS
+        if not (self._summaries or self._queue):
+            self._health.reset()
+            return _CHECK_SECONDS
+        now = self._clock.monotonic()
+        is_check_due = now >= self._check_at
+        self._observe_sites(is_check_due)
+        if is_check_due:
+            self._check_at = now + _CHECK_SECONDS
+            self.task.attempt('Checking placement', self._check)
+        if now >= self._sweep_at:
+            self._sweep_at = now + _SWEEP_SECONDS
+            self._sweep()
+        self._prefetch_removals = 0
+        while not self.task.stopping and (batch := self._dequeue_batch()):
+            self._reconcile_batch(batch)
+        if now >= self._health_at:
+            self.task.attempt('Counting replicas', self._check_health)
+        next_check = min(self._check_at, self._health_at)
+        return max(0.0, next_check - self._clock.monotonic())
+
+    def _stand_by(self) -> None:
+        """Drop the pending work, and check everything after a takeover."""
+        with self._lock:
+            self._queue.clear()
+        self._reservations.clear()
+        self._health.reset()
+        self._check_at = self._sweep_at = -math.inf
+
+    def _check(self) -> None:
+        """Act on quotas and stalled sites, and queue unconverged images."""
+        summaries = dict(self._summaries)
+        now, monotonic_now = self._clock.time_us(), self._clock.monotonic()
+        self._enqueue(
+            image
+            for image, summary in summaries.items()
+            if summary.is_unconverged(now, monotonic_now)
+        )
+        claims = [each.claim for each in summaries.values() if each.claim]
+        # A project's usage is unknown until all its images have been seen.
+        projects = {
+            claim.project
+            for claim in claims
+            if claim.is_denied and self._has_all_summaries
         }
-        new = [
-            inputs[image.id].with_reports(self._records, sites.values())
-            for image, plan in planner.plan_all(
-                planner_input.from_replica_set(
-                    sites,
-                    self._exclusions.excluded_sites(name),
-                    self._is_fallback(planner_input, sites),
+        backlogs = self._health.backlogs()
+        if projects or backlogs:
+            self._execute(
+                plan.Observation(
+                    self._cluster_state(),
+                    quota_claims=[
+                        claim for claim in claims if claim.project in projects
+                    ],
+                    quotas=self._quotas,
+                    backlogs=backlogs,
+                    stall_timeout=self._peers.dead_after,
                 )
-                for name, planner_input in inputs.items()
             )
-            if _to_replica_set(image, plan).replaces(inputs[image.id].before)
-        ]
-        return sum(
-            self._apply_plan(image, plan)
-            for image, plan in planner.plan_all(new)
-        )
 
-    def _is_fallback(
-        self, planner_input: PlannerInput, sites: Collection[str]
-    ) -> bool:
-        """Return True if this site coordinates the image only as a fallback.
-
-        The regular coordinator may still be reachable from other sites, and
-        may plan the same image concurrently.
+    def _sweep(self) -> None:
+        """Queue all images that need a replica set, and forget the placement
+        records that garbage collection has removed without a notification.
         """
-        return not self._coordinator.coordinates(
-            planner_input.image_info.image,
-            planner_input.image_info.home,
-            sites,
+        summaries = dict(self._summaries)
+        self._enqueue(
+            image
+            for image, summary in summaries.items()
+            if summary.needs_replica_set
+        )
+        for image, summary in summaries.items():
+            if (
+                summary.is_deleted or summary.missing_since is not None
+            ) and not any(self._records.states([f'placement/{image}'])):
+                with self._lock:
+                    if self._summaries.get(image) is summary:
+                        del self._summaries[image]
+
+    def _check_health(self) -> None:
+        started_at = self._clock.monotonic()
+        self._health_at = started_at + _CHECK_SECONDS
+        if self._health.set_sites(self._sites, self._dead_sites):
+            for image, summary in dict(self._summaries).items():
+                if summary.is_multi_site:
+                    self._health.enqueue(image, summary.home)
+        is_finished = self._health.check(self._coordination())
+        now = self._clock.monotonic()
+        self._health_at = now + max(
+            _HEALTH_PAUSE_FACTOR * (now - started_at),
+            _CHECK_SECONDS if is_finished else 0.0,
         )
 
-    def _apply_plan(self, image: PlannerImage, plan: Plan) -> bool:
-        """Store the plan as the image's replica set; return True if it
+    def _reconcile_batch(self, batch: Iterable[str]) -> None:
+        images = self._observe_images(self._coordinated(batch))
+        if not images:
+            return
+        cluster = self._cluster_state()
+        unread = self._execute(plan.Observation(cluster, images))
+        if unread:
+            nodes = membership.nodes_at(self._sites.values())
+            images = [
+                self._with_replicas(image, nodes)
+                for image in images
+                if image.id in unread
+            ]
+            self._execute(plan.Observation(cluster, images))
+
+    def _coordinated(self, batch: Iterable[str]) -> dict[str, _Summary]:
+        """Return the images of a batch that this site has to plan."""
+        coordination = self._coordination()
+        coordinated, doubtful_homes = {}, set[str]()
+        for image in batch:
+            summary = self._summaries.get(image)
+            if summary is None or not summary.needs_replica_set:
+                self._release_space(image, ())
+            if summary is None:
+                continue
+            if coordination.coordinates(image, summary.home):
+                coordinated[image] = summary
+            elif (
+                summary.needs_replica_set
+                and not summary.has_replica_set
+                and summary.home
+                and coordination.is_next_coordinator(image, summary.home)
+            ):
+                doubtful_homes.add(summary.home)
+        # In a large cluster a site gossips with few peers, so it would not
+        # otherwise notice that the home of an unplanned image is down.
+        for home in sorted(doubtful_homes):
+            self._probe(home)
+        return coordinated
+
+    # -- observation ------------------------------------------------------
+    def _observe_sites(self, is_check_due: bool) -> None:
+        """Read the sites, and schedule a sweep if the eligible ones
         changed.
         """
-        if not self._write(image.id, _to_replica_set(image, plan)):
-            return False
-        new = {*plan.sites} - image.complete_at - {*image.decided}
-        self._reserve_space(image.id, plan.sites, new, plan.bytes_per_site)
-        return True
-
-    def _reserve_space(
-        self,
-        image: str,
-        sites: Collection[str],
-        new: Collection[str] = (),
-        size: int = 0,
-    ) -> None:
-        """Record the space that an image will use at its assigned sites.
-
-        :param sites: the whole replica set; reservations at other sites are
-            released
-        :param new: the sites that this plan adds to the replica set
-        :param size: bytes to reserve at each new site
-        """
-        for site, (_, planned) in self._planned.items():
-            if site in new:
-                planned[image] = size
-            elif site not in sites:
-                planned.pop(image, None)
-
-    def _write(self, image: str, new_set: ReplicaSet | None) -> bool:
-        """Store an image's replica set and return True if it changed.
-
-        :param new_set: None clears the stored replica set
-        """
-        is_new = False
-
-        def change(present: Record | None) -> dict[str, Any] | None:
-            nonlocal is_new
-            before = decisions.replica_set_of(present)
-            is_new = (
-                before is not None
-                if new_set is None
-                else new_set.replaces(before)
-            )
-            if not is_new:
-                return None
-            return {
-                replica_set.FIELD: None
-                if new_set is None
-                else replica_set.to_document(new_set)
-            }
-
-        try:
-            self._records.update('placement', image, change)
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            INCIDENTS.failed(f'Placement of image {image}', error)
-            return False
-        if is_new:
-            if new_set is not None:
-                LOG.info(
-                    'Image %s is assigned to %s: %s',
-                    image,
-                    ', '.join(new_set.sites) or 'no site',
-                    new_set.reason,
-                )
-            self._coordinator.on_write()
-        return is_new
-
-    # -- planner input ----------------------------------------------------
-    def _get_planner(self, sites: Mapping[str, Record]) -> Planner:
-        """Return a planner for the current sites and their free space.
-
-        Distances between sites are cached for one minute. With hundreds of
-        sites, computing them costs as much as hundreds of plans.
-        """
-        planner_sites = [
-            self._planner_site(record) for record in sites.values()
-        ]
-        topology = {
-            (site.name, site.zone, site.draining) for site in planner_sites
+        self._sites = {
+            record.id: record
+            for record in self._records.list('site')
+            if not membership.retired(record)
         }
-        last, now = self._planner, time.monotonic()
-        if last and last.topology == topology and now < last.expires_at:
-            return last.planner.with_free_space(planner_sites)
-        planner = Planner(planner_sites, self._distance(sites))
-        self._planner = _CachedPlanner(planner, topology, now + _CHECK_SECONDS)
-        return planner
+        dead_sites = self._dead_sites
+        if is_check_due:
+            self._exclusions.refresh(self._sites)
+            # Measuring downtime sends probes, which only replicas justify.
+            dead_sites = (
+                self._peers.update_downtimes(self._sites)
+                if any(
+                    summary.is_multi_site
+                    for summary in list(self._summaries.values())
+                )
+                else self._peers.dead_sites()
+            )
+        topology = {
+            site: _site_topology(record)
+            for site, record in self._sites.items()
+        }
+        if (
+            topology != self._topology
+            or dead_sites.keys() != self._dead_sites.keys()
+        ):
+            self._planner, self._sweep_at = None, -math.inf
+        self._topology, self._dead_sites = topology, dead_sites
+        self._reservations = {
+            site: self._current_reservations(record)
+            for site, record in self._sites.items()
+        }
+
+    def _current_reservations(self, site: Record) -> _Reservations:
+        # A site that has not reported its free space is given no replicas.
+        free = SiteInfo.from_record(site).free_bytes or 0
+        last = self._reservations.get(site.id)
+        # A new report includes the space that was reserved before.
+        return (
+            last
+            if last is not None and last.reported_free == free
+            else _Reservations(free, {})
+        )
+
+    def _peers_with(self, reachable: bool | None) -> frozenset[str]:
+        return frozenset(
+            site
+            for site, peer in self._peers.items()
+            if site in self._sites and peer.reachable is reachable
+        )
+
+    def _coordination(self) -> plan.Coordination:
+        return plan.Coordination(
+            self._peers.site, frozenset(self._sites), self._peers_with(False)
+        )
+
+    def _cluster_state(self) -> plan.ClusterState:
+        """Return the sites with their current free space.
+
+        The distances are cached for one minute. With hundreds of sites,
+        computing them costs as much as hundreds of plans.
+        """
+        sites = [self._planner_site(record) for record in self._sites.values()]
+        now = self._clock.monotonic()
+        if self._planner is None or now >= self._planner.expires_at:
+            positions = {
+                site.name: distances.position(self._sites[site.name])
+                for site in sites
+                if not site.draining
+            }
+            self._planner = _CachedPlanner(
+                Planner(sites, self._distance_function(positions)),
+                None not in positions.values(),
+                now + _CHECK_SECONDS,
+            )
+        return plan.ClusterState(
+            self._coordination(),
+            decisions.member_zones(self._sites.values()),
+            self._planner.planner.with_free_space(sites),
+            self._planner.has_coordinates,
+            self._peers_with(None),
+        )
 
     def _planner_site(self, record: Record) -> PlannerSite:
-        """Convert a site record to planner input.
-
-        A site that has not reported its free space is given no replicas.
-        """
-        free = SiteInfo.from_record(record).free_bytes or 0
-        last_free, planned = self._planned.get(record.id, (free, {}))
-        if last_free != free:
-            planned = {}  # the new report includes the reserved space
-        self._planned[record.id] = free, planned
+        free, reserved = self._reservations[record.id]
         return PlannerSite(
             record.id,
             decisions.zone_of(record) or record.id,
             0
-            if self._exclusions.is_site_excluded(record.id)
-            else max(0, free - sum(planned.values())),
+            if record.id in self._exclusions.stalled_sites
+            else max(0, free - sum(reserved.values())),
             draining=membership.leaving(record)
-            or record.id in self.dead_sites,
+            or record.id in self._dead_sites,
         )
 
-    def _distance(
-        self, sites: Mapping[str, Record]
+    def _distance_function(
+        self, positions: Mapping[str, coordinates.Position | None]
     ) -> Callable[[str, str], float]:
         """Return a function that estimates the round-trip time between two
-        sites.
+        sites, in seconds.
 
-        The estimate is in seconds and uses network coordinates. If either site
-        has not published coordinates, it is the sum of both round-trip times
-        from this site.
+        If either site has not published network coordinates, the estimate is
+        the sum of both round-trip times from this site.
         """
-        positions = {
-            site: distances.position(record) for site, record in sites.items()
-        }
-        local_rtts = {
-            site: peer.distance or _UNKNOWN_SECONDS
-            for site, peer in self._peers.items()
-        }
-        local_rtts[self._coordinator.site] = 0.0
+        local_rtts = collections.defaultdict(
+            lambda: _UNKNOWN_RTT_SECONDS,
+            {
+                site: peer.distance or _UNKNOWN_RTT_SECONDS
+                for site, peer in self._peers.items()
+            },
+        )
+        local_rtts[self._peers.site] = 0.0
 
         def distance(first: str, second: str) -> float:
             a, b = positions[first], positions[second]
             if a is not None and b is not None:
                 rtt = coordinates.distance(a, b)
             else:
-                rtt = local_rtts.get(first, _UNKNOWN_SECONDS) + local_rtts.get(
-                    second, _UNKNOWN_SECONDS
-                )
+                rtt = local_rtts[first] + local_rtts[second]
             return max(_NEAR_SECONDS, rtt)
 
         return distance
 
+    def _observe_images(
+        self, summaries: Mapping[str, _Summary]
+    ) -> list[plan.ImageState]:
+        """Read the image and placement records of some images."""
+        if not summaries:
+            return []
+        keys = [
+            f'{kind}/{image}'
+            for image in summaries
+            for kind in ('image', 'placement')
+        ]
+        present = {entry.key: entry for entry in self._records.states(keys)}
+        readable = {
+            key: entry
+            for key, entry in present.items()
+            if isinstance(entry, Record)
+        }
+        images = []
+        for image, summary in summaries.items():
+            record = readable.get(f'image/{image}')
+            placement = readable.get(f'placement/{image}')
+            info = None if record is None else read_image_info(record)
+            images.append(
+                plan.ImageState(
+                    image,
+                    # The policy of a sealed record cannot be read.
+                    None if record is None or record.sealed else info,
+                    is_deleted=bool(
+                        record and info and (record.is_marker or info.deleted)
+                    ),
+                    is_orphan=f'image/{image}' not in present
+                    and summary.is_orphan(self._clock.monotonic()),
+                    replica_set=decisions.replica_set_of(placement),
+                    prefetch_requests=decisions.prefetch_requests(placement),
+                    excluded_sites=self._exclusions.for_image(image),
+                )
+            )
+        return images
 
-class _CachedPlanner(NamedTuple):
-    """A cached planner with its precomputed distances between sites.
+    def _with_replicas(
+        self, image: plan.ImageState, nodes: Sequence[str]
+    ) -> plan.ImageState:
+        """Add the complete replicas that the nodes report for an image."""
+        assert image.info is not None
+        complete = [
+            timed.report
+            for timed in lookup.read_reports(self._records, image.info, nodes)
+            if timed.report.is_complete
+        ]
+        return dataclasses.replace(
+            image,
+            # The first plan has already removed the expired requests.
+            prefetch_requests={},
+            replicas=plan.CompleteReplicas(
+                frozenset(report.site for report in complete),
+                max((report.stored_bytes for report in complete), default=0),
+            ),
+        )
 
-    :ivar topology: (name, zone, is leaving) of each site
-    :ivar expires_at: monotonic time at which the cache entry expires
-    """
+    # -- actions ----------------------------------------------------------
+    def _execute(self, observation: plan.Observation) -> set[str]:
+        """Plan an observation, and apply the actions.
 
-    planner: Planner
-    topology: set[tuple[str, str, bool]]
-    expires_at: float
+        :returns: the images that must be planned again with their replicas
+        """
+        unread = set()
+        for action in plan.plan_placement(observation, self._clock.time_us()):
+            match action:
+                case plan.ReadReports(image):
+                    unread.add(image)
+                case plan.AssignSites():
+                    self._assign_sites(action)
+                case plan.ClearReplicaSet(image):
+                    self._write('placement', image, _clear_replica_set)
+                case plan.RemovePrefetches(image, expired_at):
+                    self._remove_prefetches(image, expired_at)
+                case plan.ClearOrphan(image):
+                    self._clear_orphan(image)
+                case plan.ApproveQuota(image):
+                    self._approve_quota(image)
+                case plan.ExcludeSite(backlog):
+                    self._exclude_site(backlog)
+                case plan.ProbeSite(site):
+                    self._probe(site)
+                case _:
+                    assert_never(action)
+        return unread
+
+    def _write(
+        self,
+        kind: str,
+        image: str,
+        change: Callable[[Record | None], _Changes],
+    ) -> _Changes:
+        """Update a record atomically, and return the changes that were made.
+
+        :param change: checks the current record again, which may be newer than
+            the observation, and returns the changes or None
+        """
+        changes: _Changes = None
+
+        def tracked(present: Record | None) -> _Changes:
+            nonlocal changes
+            changes = change(present)
+            return changes
+
+        try:
+            self._records.update(kind, image, tracked)
+        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+            self._incidents.failed(f'Placement of image {image}', error)
+            return None
+        if changes:
+            self._notifier.written()
+        return changes
+
+    def _assign_sites(self, action: plan.AssignSites) -> None:
+        image, selected = action.image, action.replica_set
+        if not self._write(
+            'placement',
+            image,
+            lambda present: _store_replica_set(present, selected),
+        ):
+            return
+        LOG.info(
+            'Image %s is assigned to %s: %s',
+            image,
+            ', '.join(selected.sites) or 'no site',
+            selected.reason,
+        )
+        self._release_space(image, selected.sites)
+        for site in action.new_sites:
+            self._reservations[site].by_image[image] = action.bytes_per_site
+
+    def _release_space(self, image: str, kept: Collection[str]) -> None:
+        """Release an image's reservations, except at the ``kept`` sites."""
+        for site, reservations in self._reservations.items():
+            if site not in kept:
+                reservations.by_image.pop(image, None)
+
+    def _remove_prefetches(self, image: str, expired_at: int | None) -> None:
+        if self._prefetch_removals >= _MAX_PREFETCH_REMOVALS:
+            return  # The next check queues the image again.
+        removed = self._write(
+            'placement',
+            image,
+            lambda present: _remove_requests(present, expired_at),
+        )
+        self._prefetch_removals += bool(removed)
+        if removed and expired_at is not None:
+            LOG.info(
+                'Image %s: the prefetch request for %s has expired, so the '
+                'replica can be evicted when space is needed',
+                image,
+                ', '.join(sorted(site for site, _ in PREFETCHES.of(removed))),
+            )
+
+    def _clear_orphan(self, image: str) -> None:
+        # A deletion marker normally clears the placement record. An image that
+        # never existed, such as one invented by a faulty peer, has no marker.
+        if self._write('placement', image, _clear_placement):
+            LOG.info(
+                'Cleared the placement record of image %s, which does not '
+                'exist',
+                image,
+            )
+
+    def _approve_quota(self, image: str) -> None:
+        if self._write('image', image, _remove_quota_mark):
+            LOG.info(
+                "Image %s is now within its project's replica quota and "
+                'will be replicated',
+                image,
+            )
+
+    def _exclude_site(self, backlog: plan.SiteBacklog) -> None:
+        LOG.warning(
+            'Site %s has replicated none of its %d missing images in %s: '
+            'choosing other sites where the placement policy allows it',
+            backlog.site,
+            len(backlog.images),
+            units.span(backlog.unfinished_seconds),
+        )
+        self._exclusions.add_stalled_site(backlog.site, backlog.images)
+        self._health.restart_stall_timer(backlog.site)
+        self._enqueue(backlog.images)
+
+    def _probe(self, site: str) -> None:
+        peer = self._peers.get(site)
+        if peer is not None and not peer.is_gossip_peer:
+            peer.schedule_probe()
 
 
-def _to_replica_set(image: PlannerImage, plan: Plan) -> ReplicaSet:
-    return ReplicaSet(
-        plan.sites,
-        plan.reason,
-        image.rule.replicas,
-        plan.shortfall,
-        plan.replicas if plan.primary else 0,
-    )
+def _site_topology(site: Record) -> tuple[str, bool] | None:
+    """Return a site's zone and whether it is draining, or None if retired."""
+    if membership.retired(site):
+        return None
+    return decisions.zone_of(site), membership.leaving(site)
+
+
+# -- record changes ----------------------------------------------------------
+def _store_replica_set(placement: Record | None, new: ReplicaSet) -> _Changes:
+    if not new.replaces(decisions.replica_set_of(placement)):
+        return None
+    return {replica_set.FIELD: replica_set.to_document(new)}
+
+
+def _clear_replica_set(placement: Record | None) -> _Changes:
+    if decisions.replica_set_of(placement) is None:
+        return None
+    return {replica_set.FIELD: None}
+
+
+def _remove_requests(
+    placement: Record | None, expired_at: int | None
+) -> _Changes:
+    return {
+        PREFETCHES.field(site): REMOVED
+        for site, request in decisions.prefetch_requests(placement).items()
+        if expired_at is None or request.until <= expired_at
+    } or None
+
+
+def _clear_placement(placement: Record | None) -> _Changes:
+    return {
+        **(_remove_requests(placement, None) or {}),
+        **(_clear_replica_set(placement) or {}),
+    } or None
+
+
+def _remove_quota_mark(image: Record | None) -> _Changes:
+    values = {} if image is None else resolved_values(image)
+    deletion = values.get('deletion') or {}
+    if deletion.get('deleted') or deletion.get('status'):
+        return None
+    return {quota.FIELD: REMOVED} if values.get(quota.FIELD) else None

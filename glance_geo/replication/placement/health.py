@@ -1,253 +1,246 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Monitors whether images have as many healthy replicas as required.
+"""Finds the images that have fewer healthy replicas than required.
 
-Repair is automatic and happens elsewhere: the chunk backend pulls a damaged
-replica again, and the placement controller replaces a lost site. This module
-determines which images are still under-replicated, since when, and why. It
-also has dead sites and sites that replicate nothing excluded from placement.
-
-Each image is monitored by the site that coordinates it.
+A replica counts only if its node reports it as healthy and its site is not
+dead. Repair happens elsewhere: the replica controller downloads a damaged
+replica again, and the placement controller replaces a lost or stalled site.
+This module determines which images are still under-replicated, since when, and
+why. Each image is monitored by the site that coordinates it.
 """
 
 import collections
 import dataclasses
 import itertools
-import logging
-import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, NamedTuple
 
 from glance_geo.core import errors, units
+from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.core.placement.plan import Coordination, SiteBacklog
 from glance_geo.core.records.record import Record
-from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import (
+    PullStatus,
+    ReplicaState,
+    representative,
+)
+from glance_geo.core.topology import NodeName
+from glance_geo.core.user_messages import shorten
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.placement.under_replication import (
-    Nodes,
-    UnderReplication,
-    find_under_replication,
-)
-from glance_geo.replication.replicas.coordinator import Coordinator
-from glance_geo.replication.replicas.watcher import ImageController
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.clock import Clock
 
-LOG = logging.getLogger(__name__)
-
-# Checks are not urgent, so reports are processed in batches.
-_CHECK_SECONDS = 60.0
-# Maximum duration of one check. Checks use at most a tenth of the time.
+# Maximum duration of one check, which delays the planning of new images.
 _TIME_SLICE_SECONDS = 0.5
-_PART = 10
-# A site that reports progress gets this multiple of the timeout per image.
-_SLOWEST = 7
 # An image under-replicated for less time may simply be in transfer.
-_LONG_SECONDS = 3600
+_OVERDUE_SECONDS = 3600
 # Maximum number of images listed in the status.
 _MAX_LISTED = 100
+# Maximum number of sites named in one reason.
+_MAX_NAMED_SITES = 5
+
+Nodes = Mapping[str, Collection[NodeName]]
+"""Member site name -> names of its nodes."""
 
 
-def _now() -> int:
-    return time.time_ns() // 1000
+@dataclasses.dataclass(frozen=True)
+class UnderReplication:
+    """Describes an image that has fewer healthy replicas than required.
 
-
-class ReplicaHealthMonitor(ImageController):
-    """Detects and tracks images that have fewer replicas than required.
-
-    Each site monitors the images for which it is responsible, as their home
-    site or its substitute. Thread-safe.
-
-    :param detector: detects dead sites, which have been unreachable for longer
-        than the configured timeout
-    :param on_dead_sites_changed: called with the new set of dead sites
-    :param exclude_site: called with (image ID, site) if the site has made no
-        progress on its missing replicas within the same timeout
+    :ivar healthy: number of healthy replicas
+    :ivar required: number of replicas that the placement policy requires
+    :ivar since: earliest known time at which a replica was missing, in
+        microseconds since the Unix epoch
+    :ivar reason: short explanation for operators
+    :ivar sites: site -> number of chunks present, for required sites that have
+        space but no healthy replica
     """
 
-    def __init__(
-        self,
-        coordinator: Coordinator,
-        peers: PeerTable,
-        on_dead_sites_changed: Callable[[Collection[str]], None],
-        exclude_site: Callable[[str, str], None],
-    ):
-        self._coordinator = coordinator
-        self._records = coordinator.records
-        self._peers = peers
-        self._on_dead_sites_changed = on_dead_sites_changed
-        self._exclude_site = exclude_site
-        # Image ID -> home site, for images that need replicas at several
-        # sites.
-        self._watched: dict[str, str | None] = {}
-        # Images to check, in order. An image that is requeued goes last.
-        self._due = collections.OrderedDict[str, None]()
-        # All nodes and the dead sites, as of the previous check.
-        self._sites: tuple[frozenset[str], frozenset[str]] | None = None
-        self._missing: dict[str, UnderReplication] = {}
-        # Site -> (time of its last progress, time when it last completed an
-        # image), for sites that are missing replicas.
-        self._idle: dict[str, tuple[float, float]] = {}
-        self.worker = Worker('replicas', self._run)
+    healthy: int
+    required: int
+    since: int
+    reason: str
+    sites: Mapping[str, int]
 
-    @property
-    def workers(self) -> Sequence[Worker]:
-        return [self.worker]
-
-    # -- change notifications ---------------------------------------------
-    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
-        properties = image_info.properties
-        if (
-            properties.get('geo_policy') in policy.MULTI_SITE_POLICIES
-            and not image_info.deleted
-        ):
-            self._watched[image_info.image] = image_info.home
-            self._due[image_info.image] = None
-        else:
-            self._watched.pop(image_info.image, None)
-            self._missing.pop(image_info.image, None)
-
-    def report_changed(self, report: Replica | None) -> None:
-        if report and report.image in self._watched:
-            self._due[report.image] = None
-
-    # -- worker -----------------------------------------------------------
-    def _run(self) -> float:
-        if not self._coordinator.can_act:
-            self._missing.clear()
-            self._sites = None
-            return _CHECK_SECONDS
-        if not self._watched:
-            return _CHECK_SECONDS
-        began = time.monotonic()
-        self.run_once()
-        took = time.monotonic() - began
-        return max(_PART * took, 0.0 if self._due else _CHECK_SECONDS)
-
-    def run_once(self) -> None:
-        """Check queued images for missing replicas, for at most half a second.
-
-        Also reports changes of the dead sites, and excludes stalled sites from
-        placement. Safe to call repeatedly.
-        """
-        nodes = self._nodes()
-        dead_sites = self._peers.update_downtimes(nodes.keys())
-        # Compare nodes too: a node can leave while its site remains.
-        sites = (
-            frozenset(itertools.chain.from_iterable(nodes.values())),
-            frozenset[str](dead_sites),
+    def text(self) -> str:
+        """Return the replica counts, start time and reason as one line."""
+        return (
+            f'{self.healthy} of {self.required} replicas are healthy, since '
+            f'{units.moment(self.since)}: {self.reason}'
         )
-        if sites != self._sites:
-            if sites[1] != (self._sites or ((), frozenset()))[1]:
-                self._on_dead_sites_changed(sites[1])
-            self._sites = sites
-            self._due.update(dict.fromkeys(self._watched))
-        unreachable = self._coordinator.unreachable_sites(nodes)
-        deadline = time.monotonic() + _TIME_SLICE_SECONDS
-        while self._due and time.monotonic() < deadline:
-            # Dequeue first, so that a concurrent report requeues the image.
-            image, _ = self._due.popitem(last=False)
-            shortfall = self._check_image(
-                image, nodes, unreachable, dead_sites
-            )
-            self._record_result(image, shortfall)
-        self._exclude_stalled_sites(dead_sites)
 
-    def _nodes(self) -> Nodes:
+    def as_fields(self) -> dict[str, Any]:
+        """Return the replica counts, start time and reason for JSON output."""
         return {
-            site: membership.nodes_of(record, site)
-            for site, record in self._coordinator.sites().items()
+            'healthy_replicas': self.healthy,
+            'required_replicas': self.required,
+            'since': units.moment(self.since),
+            'reason': self.reason,
         }
 
-    def _placed(self, image: str) -> ImageInfo | None:
-        """Return the image if it currently needs replicas, otherwise None."""
+
+class _Tracked(NamedTuple):
+    """An under-replicated image's home site and missing replicas."""
+
+    home: str | None
+    shortfall: UnderReplication
+
+
+class _StallTimer(NamedTuple):
+    """The monotonic times at which a site with a backlog last reported
+    progress, and last completed an image.
+    """
+
+    progressed_at: float
+    completed_at: float
+
+
+class ReplicaHealthMonitor:
+    """Tracks the under-replicated images that this site coordinates.
+
+    Any thread may queue or discard images and read the status. The other
+    methods belong to the placement controller's task.
+    """
+
+    def __init__(self, clock: Clock, records: RecordReader, peers: PeerTable):
+        self._clock = clock
+        self._records = records
+        self._peers = peers
+        # The images to check, in order, with their home sites.
+        self._queue = collections.OrderedDict[str, str | None]()
+        self._nodes: Nodes = {}
+        self._dead_sites: Mapping[str, float] = {}
+        self._tracked: dict[str, _Tracked] = {}
+        self._stall_timers: dict[str, _StallTimer] = {}
+
+    def enqueue(self, image: str, home: str | None) -> None:
+        """Count an image's replicas again in one of the next checks."""
+        self._queue[image] = home
+
+    def discard(self, image: str) -> None:
+        """Stop reporting an image that no longer needs several sites."""
+        self._tracked.pop(image, None)
+        # A check that is running now could still add the image.
+        self.enqueue(image, None)
+
+    def reset(self) -> None:
+        """Forget all images, because this node has none to monitor."""
+        self._queue.clear()
+        self._tracked, self._stall_timers, self._nodes = {}, {}, {}
+
+    def set_sites(
+        self, sites: Mapping[str, Record], dead_sites: Mapping[str, float]
+    ) -> bool:
+        """Set the sites whose replicas count.
+
+        :param sites: the record of each member site
+        :param dead_sites: the downtime in seconds of each dead site
+        :returns: True if all images must be checked again
+        """
+        nodes = _nodes_by_site(sites.values())
+        # Compare the nodes, because a node can leave while its site remains.
+        has_changed = (
+            dead_sites.keys() != self._dead_sites.keys()
+            or _all_nodes(nodes) != _all_nodes(self._nodes)
+        )
+        self._nodes, self._dead_sites = nodes, dead_sites
+        return has_changed
+
+    def check(self, coordination: Coordination) -> bool:
+        """Count the replicas of the queued images, for at most half a second.
+
+        :returns: True if the queue is now empty
+        """
+        for image, (home, _) in list(self._tracked.items()):
+            if not coordination.coordinates(image, home):
+                self._tracked.pop(image, None)  # The home site is back.
+        deadline = self._clock.monotonic() + _TIME_SLICE_SECONDS
+        while self._queue and self._clock.monotonic() < deadline:
+            # Dequeue first, so that a concurrent report requeues the image.
+            image, home = self._queue.popitem(last=False)
+            shortfall = (
+                self._find(image, self._nodes, self._dead_sites)
+                if coordination.coordinates(image, home)
+                else None
+            )
+            self._track(image, home, shortfall)
+        return not self._queue
+
+    def _find(
+        self, image: str, nodes: Nodes, dead_sites: Mapping[str, float]
+    ) -> UnderReplication | None:
         try:
             record = self._records.get('image', image)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None  # already logged; must not block other images
-        image_info = None if record is None else read_image_info(record)
-        return (
-            image_info
-            if image_info is not None
-            and image in self._watched
+        if record is None:
+            return None
+        image_info = read_image_info(record)
+        if not (
+            needs_several_sites(image_info)
             and image_info.ready
             and (image_info.manifests or image_info.files)
-            else None
-        )
-
-    def _check_image(
-        self,
-        image: str,
-        nodes: Nodes,
-        unreachable: Collection[str],
-        dead_sites: Mapping[str, float],
-    ) -> UnderReplication | None:
-        """Return an image's missing replicas.
-
-        :returns: None if there are none, or another site monitors the image
-        """
-        home = self._watched.get(image)
-        if not self._coordinator.coordinates(image, home, nodes, unreachable):
-            return None
-        image_info = self._placed(image)
-        if image_info is None:
+        ):
             return None
         return find_under_replication(
-            self._records, image_info, nodes, dead_sites, _now()
+            self._records, image_info, nodes, dead_sites, self._clock.time_us()
         )
 
-    def _record_result(
-        self, image: str, shortfall: UnderReplication | None
+    def _track(
+        self, image: str, home: str | None, shortfall: UnderReplication | None
     ) -> None:
-        before = self._missing.get(image)
-        for site, present in before.sites.items() if before else ():
+        """Store the result of a check, and credit the sites' progress."""
+        tracked = self._tracked.get(image)
+        for site, present in (
+            tracked.shortfall.sites.items() if tracked else ()
+        ):
             if shortfall is None or site not in shortfall.sites:
-                self._idle.pop(site, None)  # the site completed its replica
-            elif shortfall.sites[site] > present and site in self._idle:
-                self._idle[site] = time.monotonic(), self._idle[site][1]
-        if shortfall is None:
-            self._missing.pop(image, None)
-            return
-        if before is not None:
-            shortfall = dataclasses.replace(
-                shortfall, since=min(before.since, shortfall.since)
-            )
-        self._missing[image] = shortfall
-
-    def _exclude_stalled_sites(self, dead_sites: Mapping[str, float]) -> None:
-        """Exclude sites that have not replicated their images in time."""
-        now, missing_by_site = time.monotonic(), dict[str, list[str]]()
-        local_site = self._coordinator.site
-        for image, shortfall in dict(self._missing).items():
-            for site in shortfall.sites:
-                # A site is not at fault if no healthy source exists.
-                if (
-                    shortfall.healthy
-                    and site not in dead_sites
-                    and site != local_site
-                ):
-                    missing_by_site.setdefault(site, []).append(image)
-        self._idle = {
-            site: self._idle.get(site, (now, now)) for site in missing_by_site
-        }
-        timeout = self._peers.dead_after
-        for site, images in missing_by_site.items():
-            idle, unfinished = (now - since for since in self._idle[site])
-            if not timeout or (
-                idle < timeout and unfinished < _SLOWEST * timeout
+                self.restart_stall_timer(site)  # It completed its replica.
+            elif (
+                shortfall.sites[site] > present and site in self._stall_timers
             ):
-                continue
-            LOG.warning(
-                'Site %s has replicated none of its %d missing images in '
-                '%s: choosing other sites where the placement policy allows '
-                'it',
+                self._stall_timers[site] = self._stall_timers[site]._replace(
+                    progressed_at=self._clock.monotonic()
+                )
+        if shortfall is None:
+            self._tracked.pop(image, None)
+            return
+        if tracked is not None:
+            since = min(tracked.shortfall.since, shortfall.since)
+            shortfall = dataclasses.replace(shortfall, since=since)
+        self._tracked[image] = _Tracked(home, shortfall)
+
+    def backlogs(self) -> list[SiteBacklog]:
+        """Return the images that each other site should be replicating, and
+        start the stall timers of the sites that had none.
+        """
+        images_by_site = collections.defaultdict[str, list[str]](list)
+        for image, (_, shortfall) in list(self._tracked.items()):
+            # A site is not at fault if no healthy source exists.
+            for site in shortfall.sites if shortfall.healthy else ():
+                if site not in self._dead_sites and site != self._peers.site:
+                    images_by_site[site].append(image)
+        now = self._clock.monotonic()
+        self._stall_timers = {
+            site: self._stall_timers.get(site, _StallTimer(now, now))
+            for site in images_by_site
+        }
+        return [
+            SiteBacklog(
                 site,
-                len(images),
-                units.span(unfinished),
+                images_by_site[site],
+                now - timer.progressed_at,
+                now - timer.completed_at,
             )
-            del self._idle[site]
-            for image in images:
-                self._exclude_site(image, site)
+            for site, timer in self._stall_timers.items()
+        ]
+
+    def restart_stall_timer(self, site: str) -> None:
+        """Give a site the full stall timeout again."""
+        self._stall_timers.pop(site, None)
 
     # -- status -----------------------------------------------------------
     def describe_missing(self, image: str) -> str | None:
@@ -257,15 +250,10 @@ class ReplicaHealthMonitor(ImageController):
 
         :returns: None if the image has all required replicas
         """
-        image_info = self._placed(image)
-        if image_info is None:
-            return None
-        shortfall = find_under_replication(
-            self._records,
-            image_info,
-            self._nodes(),
+        shortfall = self._find(
+            image,
+            _nodes_by_site(self._records.list('site')),
             self._peers.dead_sites(),
-            _now(),
         )
         return None if shortfall is None else shortfall.text()
 
@@ -276,22 +264,169 @@ class ReplicaHealthMonitor(ImageController):
         ``overdue`` counts images that have been under-replicated for over an
         hour, and ``unavailable`` those among them with no healthy replica.
         """
-        shortfalls = dict(self._missing)
-        before = _now() - _LONG_SECONDS * 1_000_000
+        shortfalls = {
+            image: tracked.shortfall
+            for image, tracked in list(self._tracked.items())
+        }
+        before = self._clock.time_us() - _OVERDUE_SECONDS * 1_000_000
+        overdue = [
+            each for each in shortfalls.values() if each.since <= before
+        ]
         oldest = sorted(
             shortfalls, key=lambda image: (shortfalls[image].since, image)
         )
         return {
             'images': len(shortfalls),
-            'overdue': sum(
-                shortfall.since <= before for shortfall in shortfalls.values()
-            ),
-            'unavailable': sum(
-                not shortfall.healthy and shortfall.since <= before
-                for shortfall in shortfalls.values()
-            ),
+            'overdue': len(overdue),
+            'unavailable': sum(not each.healthy for each in overdue),
             'oldest': {
                 image: shortfalls[image].as_fields()
                 for image in oldest[:_MAX_LISTED]
             },
         }
+
+
+def needs_several_sites(image_info: ImageInfo) -> bool:
+    """Return True if an image exists, and its policy asks for replicas."""
+    return (
+        image_info.properties.get('geo_policy') in policy.MULTI_SITE_POLICIES
+        and not image_info.deleted
+    )
+
+
+def _nodes_by_site(sites: Iterable[Record]) -> Nodes:
+    return {
+        record.id: membership.nodes_of(record, record.id)
+        for record in sites
+        if not membership.retired(record)
+    }
+
+
+def _all_nodes(nodes: Nodes) -> set[NodeName]:
+    return set(itertools.chain.from_iterable(nodes.values()))
+
+
+def find_under_replication(
+    records: RecordReader,
+    image_info: ImageInfo,
+    nodes: Nodes,
+    dead_sites: Mapping[str, float],
+    now: int,
+) -> UnderReplication | None:
+    """Compare an image's healthy replicas with its placement policy.
+
+    :param nodes: member site -> its nodes
+    :param dead_sites: site -> seconds for which it has been unreachable, for
+        sites whose replicas no longer count
+    :param now: current time in microseconds since the Unix epoch
+    :returns: the shortfall, or None if the image has enough replicas
+    """
+    # A temporary prefetched replica does not replace a required one.
+    placement = Placement(records, image_info, include_prefetch=False)
+    required = placement.required_at(nodes.keys())
+    reports = _best_reports(records, image_info, nodes, required)
+    healthy = _healthy_sites(reports, dead_sites)
+    chosen = placement.selected_replicas
+    count = len(required)
+    if image_info.needs_replica_set and not (chosen and chosen.chunk_replicas):
+        count = (
+            policy.parse_replica_count(
+                image_info.properties.get('geo_replicas')
+            )
+            or count
+        )
+        if len(healthy) < count:
+            # Until there are enough, a replica at any allowed site counts.
+            others = _best_reports(
+                records, image_info, nodes, nodes.keys() - required
+            )
+            healthy |= {
+                site
+                for site in _healthy_sites(others, dead_sites)
+                if placement.at(site).allowed
+            }
+    if len(healthy) >= count:
+        return None
+    lacking = sorted(required - healthy)
+    reasons = [
+        f'{site}: {_reason(reports.get(site), dead_sites.get(site))}'
+        for site in lacking[:_MAX_NAMED_SITES]
+    ]
+    if len(lacking) > _MAX_NAMED_SITES:
+        reasons.append(f'and {len(lacking) - _MAX_NAMED_SITES} more sites')
+    if chosen is None and not reasons:
+        reasons.append('no site has been chosen yet')
+    elif chosen is not None and (chosen.shortfall or not reasons):
+        reasons.append(chosen.reason)
+    return UnderReplication(
+        len(healthy),
+        count,
+        min(
+            (
+                _since(reports.get(site), dead_sites.get(site), now)
+                for site in lacking
+            ),
+            default=now,
+        ),
+        '; '.join(reasons),
+        {
+            site: reports[site].report.present_chunks if site in reports else 0
+            for site in lacking
+            if _pull(reports.get(site)).state != ReplicaState.DOES_NOT_FIT
+        },
+    )
+
+
+def _best_reports(
+    records: RecordReader,
+    image_info: ImageInfo,
+    nodes: Nodes,
+    sites: Iterable[str],
+) -> dict[str, lookup.TimedReport]:
+    """Return site -> the report of the node that represents the site."""
+    by_site: dict[str, list[lookup.TimedReport]] = {}
+    for timed in lookup.read_reports(
+        records, image_info, [node for site in sites for node in nodes[site]]
+    ):
+        by_site.setdefault(timed.report.site, []).append(timed)
+    return {site: representative(group) for site, group in by_site.items()}
+
+
+def _healthy_sites(
+    reports: Mapping[str, lookup.TimedReport], dead_sites: Collection[str]
+) -> set[str]:
+    return {
+        site
+        for site, timed in reports.items()
+        if timed.report.is_healthy and site not in dead_sites
+    }
+
+
+def _pull(timed: lookup.TimedReport | None) -> PullStatus:
+    """Return the download in a report; an unreported one is waiting."""
+    return (timed and timed.report.pull) or PullStatus(ReplicaState.WAITING)
+
+
+def _reason(
+    timed: lookup.TimedReport | None, dead_seconds: float | None
+) -> str:
+    """Return a short reason why a site has no healthy replica."""
+    if dead_seconds is not None:
+        return 'site is dead'
+    pull = _pull(timed)
+    state = str(pull.state)
+    error = pull.error
+    return shorten(f'{state} ({error})' if error else state)
+
+
+def _since(
+    timed: lookup.TimedReport | None, dead_seconds: float | None, now: int
+) -> int:
+    """Return since when a site has lacked a healthy replica (Unix
+    microseconds).
+    """
+    if dead_seconds is not None:
+        return now - int(dead_seconds * 1_000_000)
+    since = _pull(timed).since or now
+    # The reporting node's clock may be wrong.
+    return int(since) if 0 < since < now else now

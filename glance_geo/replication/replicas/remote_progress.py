@@ -8,9 +8,9 @@ that are downloading it instead.
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent import futures
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
@@ -57,6 +57,13 @@ class _CachedResponse(NamedTuple):
     until: float
 
 
+class ReplicaHealth(Protocol):
+    """Compares an image's healthy replicas with its placement policy."""
+
+    def describe_missing(self, image: str) -> str | None:
+        """Return one line on an image's missing replicas, or None."""
+
+
 class ClusterProgress:
     """Polls other agents for the live download progress of an image.
 
@@ -65,8 +72,6 @@ class ClusterProgress:
     :param local_progress: the progress at this node
     :param peers: the other sites, with their reachability
     :param nodes: clients for the other nodes of this site
-    :ivar missing: returns a description of an image's missing replicas, or
-        None
     """
 
     def __init__(
@@ -76,13 +81,14 @@ class ClusterProgress:
         local_progress: LocalProgress,
         peers: Mapping[str, Peer],
         nodes: NodeClients,
+        health: ReplicaHealth,
     ):
         self._site = site
         self._records = records
         self._local_progress = local_progress
         self._peers = peers
         self._nodes = nodes
-        self.missing: Callable[[str], str | None] = lambda image: None
+        self._health = health
         self._lock = threading.Lock()
         self._cache: dict[tuple[str, str], _CachedResponse] = {}
         self._in_flight: set[tuple[str, str]] = set()
@@ -131,7 +137,7 @@ class ClusterProgress:
                 ),
             ),
             'away': sorted(unreachable),
-            'missing': self.missing(image),
+            'missing': self._health.describe_missing(image),
         }
 
     def handle_request(

@@ -49,6 +49,11 @@ class ImageController(ABC):
     def begin(self) -> None:  # noqa: B027
         """Queue any initial work. Called once, before the workers start."""
 
+    def caught_up(self) -> None:  # noqa: B027
+        """Note that all records have been passed to the controller at least
+        once. Called after every pass over the changed records.
+        """
+
     def report_changed(self, report: Replica | None) -> None:  # noqa: B027
         """Handle a node's new or changed replica report. Must be idempotent.
 
@@ -189,6 +194,8 @@ class ImageWatcher:
                     if isinstance(image, Record):
                         self._notify(image)
         self._cursor = vector
+        for controller in self._controllers:
+            controller.caught_up()
         return seen
 
     def _notify(self, image: Record) -> None:
