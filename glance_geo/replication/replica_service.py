@@ -15,7 +15,6 @@ from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
-from glance_geo.replication.placement.prefetch import PrefetchScheduler
 from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
@@ -58,7 +57,6 @@ class ReplicaService:
     :ivar chunks: manages the replicas in the chunk store
     :ivar placement: chooses the sites that store each image
     :ivar glance: manages the image data in site-local Glance stores
-    :ivar prefetch: tracks prefetch deadlines
     :ivar health: detects under-replicated images
     :ivar watcher: notifies the other components of changed records
     :ivar drain: hands off all images before the site is switched off
@@ -141,7 +139,6 @@ class ReplicaService:
             agent_settings.replica_quotas,
             self.health,
         )
-        self.prefetch = PrefetchScheduler(site)
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
         self.events = Events(contacts.peers, lambda: self.watcher.has_begun)
         self.watcher: ImageWatcher = ImageWatcher(
@@ -154,7 +151,6 @@ class ReplicaService:
                 ipfs,
                 self.glance,
                 self.placement,
-                self.prefetch,
                 self.events,
             ],
             ReportCompactor(runtime.clock, records, node),

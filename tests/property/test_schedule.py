@@ -8,6 +8,7 @@ import itertools
 import random
 
 import pytest
+from glance_geo.replication.api.messages import NAMES_MAXIMUM
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,7 +18,6 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.core.transfer.seeding_log import SeedingLog
-from glance_geo.replication.api.messages import NAMES_MAXIMUM
 
 
 # -- the schedule -------------------------------------------------------------

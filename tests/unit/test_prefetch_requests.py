@@ -22,7 +22,6 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch as operations
-from glance_geo.replication.placement.prefetch import PrefetchScheduler
 from tests.support.placement_nodes import MINUTE, PlacementNode
 
 ID = '00000000-0000-4000-8000-000000000000'
@@ -255,12 +254,6 @@ def expire(records, site='paris', silent=()):
     return PlacementNode(site, records, silent).follow()
 
 
-def follow(records, scheduler):
-    """Pass all placement records to the scheduler, as the watcher does."""
-    for entry in records.list('placement'):
-        scheduler.record_changed(entry)
-
-
 def test_expired_requests_are_removed():
     records = store()
     create(records)
@@ -308,27 +301,8 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
     assert records.backend.get(f'placement/{ID}') is None
 
 
-def test_earliest_deadline_comes_first():
-    records = store()
-    scheduler = PrefetchScheduler('rennes')
-    due = {1: NOW + 3 * HOUR, 2: NOW + HOUR, 3: None, 4: NOW + 2 * HOUR}
-    names = {n: f'00000000-0000-4000-8000-{n:012}' for n in due}
-    for number, by in due.items():
-        create(records, names[number])
-        request = PrefetchRequest(LATER.until, by)
-        request_prefetch(
-            records, 'rennes', request=request, image=names[number]
-        )
-    follow(records, scheduler)
-    assert [*scheduler.deadlines()] == [names[2], names[4], names[1]]
-    operations.cancel(records, [names[4]])
-    follow(records, scheduler)
-    assert scheduler.deadlines() == {names[2]: due[2], names[1]: due[1]}
-
-
 def test_thousands_of_requests_are_processed_quickly():
     records = store()
-    scheduler = PrefetchScheduler('rennes')
     field = PREFETCHES.field('rennes')
     images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
     for number, image in enumerate(images):
@@ -339,9 +313,5 @@ def test_thousands_of_requests_are_processed_quickly():
             'placement', image, lambda _, value=value: {field: value}
         )
     began = time.process_time()
-    for entry in records.replication.newer({}):
-        if entry.kind == 'placement':
-            scheduler.record_changed(entry)
-    assert [*scheduler.deadlines()] == images
     assert expire(records) == 0
     assert time.process_time() - began < 2
