@@ -14,7 +14,6 @@ import dataclasses
 import functools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement.planner import Plan, Planner, PlannerImage
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.quota import (
@@ -23,7 +22,7 @@ from glance_geo.core.placement.quota import (
     ReplicaQuotas,
 )
 from glance_geo.core.placement.replica_set import ReplicaSet, coordinator_site
-from glance_geo.core.placement.rules import parse_rule
+from glance_geo.core.placement.rules import PlacementRule
 
 # A site that reports progress gets this multiple of the stall timeout to
 # complete one image.
@@ -101,10 +100,25 @@ class CompleteReplicas:
 
 
 @dataclasses.dataclass(frozen=True)
+class ImageSpec:
+    """The facts in an image record that determine its replica set.
+
+    :ivar size: logical size in bytes
+    :ivar rule: None if the image's policy or quota calls for no replica set
+    :ivar has_data: the upload has finished, so the image can be replicated
+    """
+
+    home: str | None
+    size: int
+    rule: PlacementRule | None
+    has_data: bool
+
+
+@dataclasses.dataclass(frozen=True)
 class ImageState:
     """An image that the local site coordinates, and its placement record.
 
-    :ivar info: None if the image record is missing or unreadable
+    :ivar spec: None if the image record is missing or unreadable
     :ivar is_orphan: the image record has been missing for so long that it is
         no longer expected
     :ivar prefetch_requests: the requests by site name
@@ -113,7 +127,7 @@ class ImageState:
     """
 
     id: str
-    info: ImageInfo | None
+    spec: ImageSpec | None
     is_deleted: bool = False
     is_orphan: bool = False
     replica_set: ReplicaSet | None = None
@@ -319,7 +333,7 @@ def _remove_obsolete(image: ImageState, now: int) -> Iterator[Action]:
             yield ClearOrphan(image.id)
         return
     if image.replica_set and (
-        image.is_deleted or (image.info and not image.info.needs_replica_set)
+        image.is_deleted or (image.spec and image.spec.rule is None)
     ):
         yield ClearReplicaSet(image.id)
     if requests and image.is_deleted:
@@ -375,23 +389,18 @@ def _planner_images(
 ) -> Iterator[PlannerImage]:
     """Yield the images that have data and need a replica set."""
     for image in images:
-        info = image.info
-        if not (
-            info
-            and info.needs_replica_set
-            and info.ready
-            and (info.manifests or info.files)
-        ):
+        spec = image.spec
+        if image.is_deleted or not (spec and spec.rule and spec.has_data):
             continue
         replicas = image.replicas or CompleteReplicas()
         # The home site has or will have the image, and never evicts it.
-        home = info.home if info.home in cluster.zones else None
+        home = spec.home if spec.home in cluster.zones else None
         yield PlannerImage(
             image.id,
             # Use the logical size until a complete replica exists.
-            replicas.stored_bytes or info.size or 0,
-            info.home,
-            parse_rule(info.properties),
+            replicas.stored_bytes or spec.size,
+            spec.home,
+            spec.rule,
             complete_at=replicas.sites.union([home] if home else []),
             decided=image.replica_set.sites if image.replica_set else (),
             full_sites=image.excluded_sites,
@@ -401,7 +410,7 @@ def _planner_images(
             # coordinator may still be planning the same image.
             keep_in_place=not cluster.has_coordinates
             or not cluster.coordination.is_regular_coordinator(
-                image.id, info.home
+                image.id, spec.home
             ),
         )
 

@@ -25,6 +25,7 @@ from glance_geo.core.placement import plan, quota, replica_set
 from glance_geo.core.placement.planner import Planner, PlannerSite
 from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.placement.rules import parse_rule
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
@@ -515,15 +516,21 @@ class PlacementController(ImageController):
         )
 
     def _reconcile_batch(self, batch: Iterable[str]) -> None:
-        images = self._observe_images(self._coordinated(batch))
-        if not images:
+        summaries = self._coordinated(batch)
+        if not summaries:
             return
+        images, infos = self._observe_images(summaries)
         cluster = self._cluster_state()
         unread = self._execute(plan.Observation(cluster, images))
         if unread:
             nodes = membership.nodes_at(self._sites.values())
             images = [
-                self._with_replicas(image, nodes)
+                dataclasses.replace(
+                    image,
+                    # The first plan has already removed the expired requests.
+                    prefetch_requests={},
+                    replicas=self._complete_replicas(infos[image.id], nodes),
+                )
                 for image in images
                 if image.id in unread
             ]
@@ -683,61 +690,55 @@ class PlacementController(ImageController):
 
     def _observe_images(
         self, summaries: Mapping[str, _Summary]
-    ) -> list[plan.ImageState]:
-        """Read the image and placement records of some images."""
-        if not summaries:
-            return []
+    ) -> tuple[list[plan.ImageState], dict[str, ImageInfo]]:
+        """Read the image and placement records of some images.
+
+        :returns: the state of each image, and the readable images by ID
+        """
         keys = [
             f'{kind}/{image}'
             for image in summaries
             for kind in ('image', 'placement')
         ]
-        present = {entry.key: entry for entry in self._records.states(keys)}
-        readable = {
-            key: entry
-            for key, entry in present.items()
-            if isinstance(entry, Record)
-        }
-        images = []
+        entries = {entry.key: entry for entry in self._records.states(keys)}
+        now = self._clock.monotonic()
+        images, infos = [], {}
         for image, summary in summaries.items():
-            record = readable.get(f'image/{image}')
-            placement = readable.get(f'placement/{image}')
-            info = None if record is None else read_image_info(record)
+            record = entries.get(f'image/{image}')
+            entry = entries.get(f'placement/{image}')
+            placement = entry if isinstance(entry, Record) else None
+            spec, is_deleted = None, False
+            if isinstance(record, Record):
+                infos[image] = image_info = read_image_info(record)
+                is_deleted = record.is_marker or image_info.deleted
+                # The policy of a sealed record cannot be read.
+                spec = None if record.sealed else _image_spec(image_info)
             images.append(
                 plan.ImageState(
                     image,
-                    # The policy of a sealed record cannot be read.
-                    None if record is None or record.sealed else info,
-                    is_deleted=bool(
-                        record and info and (record.is_marker or info.deleted)
-                    ),
-                    is_orphan=f'image/{image}' not in present
-                    and summary.is_orphan(self._clock.monotonic()),
+                    spec,
+                    is_deleted,
+                    is_orphan=record is None and summary.is_orphan(now),
                     replica_set=decisions.replica_set_of(placement),
-                    prefetch_requests=decisions.prefetch_requests(placement),
+                    prefetch_requests=decisions.prefetch_requests(placement)
+                    if summary.prefetch_expires_at is not None
+                    else {},
                     excluded_sites=self._exclusions.for_image(image),
                 )
             )
-        return images
+        return images, infos
 
-    def _with_replicas(
-        self, image: plan.ImageState, nodes: Sequence[str]
-    ) -> plan.ImageState:
-        """Add the complete replicas that the nodes report for an image."""
-        assert image.info is not None
+    def _complete_replicas(
+        self, image_info: ImageInfo, nodes: Sequence[str]
+    ) -> plan.CompleteReplicas:
         complete = [
             timed.report
-            for timed in lookup.read_reports(self._records, image.info, nodes)
+            for timed in lookup.read_reports(self._records, image_info, nodes)
             if timed.report.is_complete
         ]
-        return dataclasses.replace(
-            image,
-            # The first plan has already removed the expired requests.
-            prefetch_requests={},
-            replicas=plan.CompleteReplicas(
-                frozenset(report.site for report in complete),
-                max((report.stored_bytes for report in complete), default=0),
-            ),
+        return plan.CompleteReplicas(
+            frozenset(report.site for report in complete),
+            max((report.stored_bytes for report in complete), default=0),
         )
 
     # -- actions ----------------------------------------------------------
@@ -871,6 +872,17 @@ class PlacementController(ImageController):
         peer = self._peers.get(site)
         if peer is not None and not peer.is_gossip_peer:
             peer.schedule_probe()
+
+
+def _image_spec(image_info: ImageInfo) -> plan.ImageSpec:
+    return plan.ImageSpec(
+        image_info.home,
+        image_info.size or 0,
+        parse_rule(image_info.properties)
+        if image_info.needs_replica_set
+        else None,
+        image_info.ready and bool(image_info.manifests or image_info.files),
+    )
 
 
 def _site_topology(site: Record) -> tuple[str, bool] | None:
