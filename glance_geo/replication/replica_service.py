@@ -19,7 +19,6 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
-from glance_geo.replication.replicas.coordinator import Coordinator
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.glance_backend import (
     GlanceBackend,
@@ -119,13 +118,6 @@ class ReplicaService:
             local_stores,
             contacts.heartbeat.is_leader,
             settings.trash_days,
-        )
-        coordinator = Coordinator(
-            site,
-            contacts.leader_records,
-            contacts.peers,
-            contacts.heartbeat.is_leader,
-            exchange.written,
         )
         self.health = ReplicaHealthMonitor(
             runtime.clock, records, contacts.peers

@@ -4,7 +4,6 @@
 - ``watcher`` notifies the components of changed records
 - ``controller`` reconciles a store's replicas with the records, and
   ``fetch_queue`` runs its background fetches
-- ``coordinator`` selects the site that coordinates an image
 - ``chunk_backend`` manages replicas in the chunk store, ``ipfs_backend`` those
   in IPFS, and ``glance_backend`` those in Glance's site-local stores
 - ``capacity`` checks for space
