@@ -166,11 +166,12 @@ class Agent:
         )
         self.chunks = self.storage.chunks
         self.monitor = Monitor(
+            runtime,
             site,
             records,
             catalogue,
             self.status,
-            self.storage.local_progress.current_reports,
+            self.storage.local_progress,
         )
         self._tombstone_worker = Worker(
             'tombstones',
@@ -381,7 +382,6 @@ class Agent:
         # Stop these first: requests blocked on them would delay server
         # shutdown.
         self.transfers.traffic.stop()
-        self.storage.cluster_progress.stop()
         self._tombstone_worker.stop(0)
         if self._expiry is not None:
             self._expiry.stop()
@@ -413,7 +413,7 @@ class Agent:
         self.contacts.publisher.mark()
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
-        self.monitor.catalogue.recheck_conflicts()
+        self.monitor.catalogue.prune()
         self.sync_service.leader_tasks.run_once()
         if self.storage.drain.progress is None:
             # Another node of this site may have started a drain.

@@ -132,8 +132,8 @@ class ReplicaService:
             self.health,
         )
         contacts.publisher.free = lambda: store.capacity().free_for_replicas
-        self.events = Events(contacts.peers, lambda: self.watcher.has_begun)
-        self.watcher: ImageWatcher = ImageWatcher(
+        self.events = Events(runtime.clock, contacts.peers)
+        self.watcher = ImageWatcher(
             runtime,
             records,
             [
@@ -152,6 +152,7 @@ class ReplicaService:
             runtime.clock, site, records, self.chunks, ipfs, traffic.tracker
         )
         self.cluster_progress = ClusterProgress(
+            runtime,
             site,
             records,
             self.local_progress,

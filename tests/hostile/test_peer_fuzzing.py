@@ -19,6 +19,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import progress
 from glance_geo.operations import images
 from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas import remote_progress
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
 from glance_geo.replication.rpc import framing, messages
 from tests.hostile import members, mutations, ordinary
@@ -95,13 +96,14 @@ def test_p7_malformed_requests_do_no_harm(met, share, rng):
 
 def watch(site, peer):
     """Poll a peer for the progress of an image and render it."""
-    watching = site.agent.storage.cluster_progress
-    watching._poll_one((IMAGE, peer.site), peer)
+    reports = ()
+    with contextlib.suppress(errors.GeoError):
+        reports = remote_progress.request_reports(peer, IMAGE)
     for place in images.list_replicas(
         site.records,
         site.records.get('image', IMAGE),
         site.agent.peers,
-        watching._cache[IMAGE, peer.site].reports,
+        reports,
     ):
         assert json.dumps(progress.as_fields(place.progress, 1))
 

@@ -3,14 +3,13 @@
 
 import contextlib
 import http.client
-import threading
-import time
+import itertools
 
 import httpx
 import pytest
 
-from glance_geo.replication.monitoring.board import WATCHERS_MAXIMUM, Board
 from glance_geo.replication.monitoring.catalogue import View
+from glance_geo.replication.monitoring.page import WATCHERS_MAXIMUM, Board
 from tests.support import agents, status_sites
 from tests.support.labs import wait
 
@@ -44,24 +43,27 @@ def test_head_requests_use_no_watcher_slot(site):
             assert client.head(f'{site.url}events').status_code == 200
 
 
-def test_ever_new_searches_get_a_quarter_of_one_thread():
-    spans, threads = [], set()
+def test_ever_new_searches_get_a_quarter_of_one_thread(runtime, simulation):
+    clock, spans = runtime.clock, []
 
-    def slowly(view):
-        began = time.monotonic()
-        time.sleep(0.25)
-        threads.add(threading.current_thread())
-        spans.append((began, time.monotonic()))
-        return {}
+    class SlowModel:
+        def overview(self):
+            return {}
 
-    board = Board({'overview': lambda _: {}, 'list': slowly})
-    board.worker.start()
-    searches = map(str, range(10_000))
-    wait(lambda: (board.watch(View(next(searches))), spans[1:])[1], 60)
-    board.worker.stop()
-    (began, ended), (again, _) = spans[:2]
-    assert again - ended > 2.9 * (ended - began)
-    assert len(threads) == 1
+        def image_list(self, view):
+            began = clock.monotonic()
+            clock.sleep(0.25)
+            spans.append((began, clock.monotonic()))
+            return {}
+
+    board = Board(runtime, SlowModel())
+    board.start()
+    for search in range(WATCHERS_MAXIMUM):
+        board.watch(View(str(search)))
+        simulation.run(0.2)
+    assert len(spans) > 4
+    for (began, ended), (again, _) in itertools.pairwise(spans):
+        assert again - ended > 2.9 * (ended - began)
 
 
 @pytest.mark.parametrize(

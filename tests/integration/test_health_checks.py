@@ -16,9 +16,7 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.operations import conflicts
-from glance_geo.replication.monitoring import healthz, metrics
-from glance_geo.replication.monitoring.probe import Probe
-from glance_geo.replication.monitoring.systemd import Notifier
+from glance_geo.replication.monitoring import health, metrics
 from tests.support import agents, nodes, servers, status_sites
 from tests.support.labs import wait
 
@@ -40,7 +38,7 @@ for event in events.SQLEvent:
 
 def checked(status):
     response = webob.Request.blank('/healthz').get_response(
-        healthz.with_healthz(None, status)
+        health.with_healthz(None, status)
     )
     return (
         response.status_int,
@@ -97,11 +95,13 @@ def test_a_node_that_rejects_writes_is_failing(site, trouble):
     assert (code, state, len(reasons)) == (503, 'failing', 1)
 
 
-def test_without_its_backend_an_agent_is_failing_and_not_restarted():
+def test_without_its_backend_an_agent_is_failing_and_not_restarted(
+    threaded_runtime,
+):
     def status():
         raise errors.BackendUnavailable('redis://secret')
 
-    probe = Probe(status, timeout=120)
+    probe = health.StatusProbe(threaded_runtime, status, timeout=120)
     code, _, (reason,) = checked(probe.status)
     assert code == 503 and 'backend' in reason and 'secret' not in reason
     assert '{site="paris",state="failing"} 1.0' in scraped(probe.status)
@@ -109,12 +109,19 @@ def test_without_its_backend_an_agent_is_failing_and_not_restarted():
     probe.stop()
 
 
-def test_a_hung_agent_is_failing_and_starves_the_watchdog(systemd):
+def test_a_hung_agent_is_failing_and_starves_the_watchdog(
+    systemd, threaded_runtime
+):
     resume, calls = threading.Event(), []
-    probe = Probe(lambda: calls.append(1) or resume.wait(120), timeout=0.3)
-    notifier = Notifier(
+    probe = health.StatusProbe(
+        threaded_runtime,
+        lambda: calls.append(1) or resume.wait(120),
+        timeout=0.3,
+    )
+    notifier = health.SystemdNotifier(
+        threaded_runtime,
         {'NOTIFY_SOCKET': systemd.getsockname(), 'WATCHDOG_USEC': '40000'},
-        probe.responds,
+        probe,
     )
     notifier.start()
     assert systemd.recv(99) == b'READY=1'
@@ -138,7 +145,7 @@ def test_conflicts_are_counted_until_they_are_resolved(site):
     for image in images:
         site.conflict(image)
     site.follow()
-    site.agent.monitor.catalogue.recheck_conflicts()
+    site.agent.monitor.catalogue.prune()
     assert counted(3)
     conflicts.resolve(
         site.records, 'image', resolved, 'os', conflicts.KeepValue()
@@ -150,7 +157,7 @@ def test_conflicts_are_counted_until_they_are_resolved(site):
     conflicts.resolve(
         site.records, 'image', unseen, 'os', conflicts.KeepValue()
     )
-    site.agent.monitor.catalogue.recheck_conflicts()
+    site.agent.monitor.catalogue.prune()
     assert counted(0)
 
 

@@ -19,6 +19,7 @@ from glance_geo.operations.images import ImageReplicationStatus
 from glance_geo.replication.replicas import remote_progress as asking
 from glance_geo.replication.replicas import watcher
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
+from glance_geo.replication.rpc import messages
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, wait
 from tests.support.commands import answer, at_site
@@ -274,7 +275,7 @@ def test_p7_invalid_progress_from_a_peer_is_not_shown(slow, monkeypatch):
         '_calls',
         {
             **rennes.agent.peer_server._calls,
-            asking.CALL: lambda peer, document: (
+            messages.PROGRESS.path: lambda peer, document: (
                 requests.append(peer),
                 {'reports': next(bad_reports)},
             )[1],
@@ -293,15 +294,18 @@ def test_a_peer_that_refuses_the_call_is_not_asked_each_time(
 ):
     _, rennes, nantes = slow
     calls = dict(rennes.agent.peer_server._calls)
-    del calls[asking.CALL]
+    del calls[messages.PROGRESS.path]
     monkeypatch.setattr(rennes.agent.peer_server, '_calls', calls)
     rows(nantes, monkeypatch)
-    requests, ask = [], nantes.agent.peers['rennes'].ask
+    requests, call = [], nantes.agent.peers['rennes'].call
     monkeypatch.setattr(
         nantes.agent.peers['rennes'],
-        'ask',
-        lambda path, *rest: (requests.append(path), ask(path, *rest))[1],
+        'call',
+        lambda route, request: (
+            requests.append(route.path),
+            call(route, request),
+        )[1],
     )
     for _ in range(10):
         assert rows(nantes, monkeypatch)['rennes']['transferred_bytes'] is None
-    assert requests.count(asking.CALL) <= 1
+    assert requests.count(messages.PROGRESS.path) <= 1

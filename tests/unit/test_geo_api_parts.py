@@ -89,9 +89,10 @@ def test_seals_are_not_counted_as_writes():
     assert vectors.count_writes_ahead(vector, {'a.x': 5, 'b.x': 9}) == 5
 
 
-def test_missed_events_are_reported_as_incomplete(monkeypatch):
+def test_missed_events_are_reported_as_incomplete(monkeypatch, runtime):
     monkeypatch.setattr(events, 'MAX_EVENTS', 2)
-    event_log = events.Events({}, lambda: True)
+    event_log = events.Events(runtime.clock, {})
+    event_log.caught_up()
 
     def after(at, images):
         for image in images:

@@ -2,13 +2,10 @@
 """The agent's metrics, health check, status page and event log.
 
 - ``monitor``: assembles the components
-- ``probe``: collects and caches the agent's status
-- ``healthz``: the health check for load balancers
-- ``systemd``: readiness and watchdog notifications
-- ``metrics``: the Prometheus endpoint
+- ``metrics``: the Prometheus endpoint and the definitions of all metrics
+- ``health``: the health check for load balancers, and systemd's watchdog
+- ``page``: the status page's WSGI application, whose files are in static/
+- ``page_model``: the content of the status page
 - ``catalogue``: an in-memory index of images, transfers and conflicts
 - ``events``: recent changes to images, replicas and links
-- ``page``: the status page's WSGI application, whose files are in static/
-- ``board``: keeps the page's sections up to date; ``overview`` and ``rows``
-  build their content
 """

@@ -44,22 +44,27 @@ class Catalogue:
     """In-memory index of images, transfers and conflicts, for monitoring.
 
     Thread-safe.
-
-    :ivar lists_images: whether to index images as well as conflicts. This
-        takes about 300 bytes per image, and only the status page needs it.
     """
 
     def __init__(self, records: SiteRecords):
         self._records = records
-        self.lists_images = False
-        self._lock = threading.RLock()
+        self._lists_images = False
+        self._lock = threading.Lock()
         self._images: dict[str, tuple[int, str]] = {}
-        # In both dictionaries the values are update sequence numbers, in
-        # ascending order.
+        # In these dictionaries the values are update sequence numbers. The
+        # first two are in ascending order.
         self._conflicts: dict[str, int] = {}
         self._transferring: dict[str, int] = {}
-        self._invalid: set[str] = set()
+        self._invalid: dict[str, int] = {}
         self._sequence = itertools.count()
+
+    def include_images(self) -> None:
+        """Index the images and transfers in the records that follow.
+
+        This takes about 300 bytes per image, and only the status page needs
+        it.
+        """
+        self._lists_images = True
 
     def note(self, record: Record) -> None:
         """Update the index with a new or changed metadata record.
@@ -68,12 +73,14 @@ class Catalogue:
         # Peers validate only the records that the agents replicate.
         if not self._records.replicates and _invalid_reason(record):
             with self._lock:
-                self._invalid.add(record.key)
+                self._invalid[record.key] = next(self._sequence)
         if record.kind in collisions.USER_KEYED_KINDS:
-            self._note_conflicts(record.key, self._is_in_conflict(record))
-        if self.lists_images and record.kind == 'image':
+            has_conflicts = self._is_in_conflict(record)
+            with self._lock:
+                self._note_conflicts(record.key, has_conflicts)
+        if self._lists_images and record.kind == 'image':
             self._note_image(record)
-        if self.lists_images and record.kind == 'holding':
+        if self._lists_images and record.kind == 'holding':
             report = Replica.from_record(record)
             if report and report.pull:
                 self._note_transfer(report.image)
@@ -86,15 +93,30 @@ class Catalogue:
         corrected or removed.
         """
         with self._lock:
-            keys = heapq.nsmallest(_RECHECK_BATCH, self._invalid)
-            reasons = {
-                record.key: reason
-                for record in (self._records.states(keys) if keys else ())
-                if isinstance(record, Record)
-                and (reason := _invalid_reason(record))
-            }
-            self._invalid -= {*keys} - reasons.keys()
+            keys = dict(heapq.nsmallest(_RECHECK_BATCH, self._invalid.items()))
+        reasons = {
+            record.key: reason
+            for record in (self._records.states(list(keys)) if keys else ())
+            if isinstance(record, Record)
+            and (reason := _invalid_reason(record))
+        }
+        with self._lock:
+            for key in keys.keys() - reasons.keys():
+                # A concurrent update from the record watcher is newer.
+                if self._invalid.get(key) == keys[key]:
+                    del self._invalid[key]
         return reasons
+
+    def prune(self) -> None:
+        """Remove the entries that have ended without a change of a record.
+
+        Call this periodically.
+        """
+        self._recheck_conflicts()
+        with self._lock:
+            # A site can report a download after the image was deleted.
+            for image in self._transferring.keys() - self._images.keys():
+                del self._transferring[image]
 
     # -- conflicts --------------------------------------------------------
     def _is_in_conflict(self, record: Record) -> bool:
@@ -103,10 +125,10 @@ class Catalogue:
         ) and not self._records.gc.is_deleted_or_expired(record)
 
     def _note_conflicts(self, key: str, has_conflicts: bool) -> None:
-        with self._lock:
-            self._conflicts.pop(key, None)
-            if has_conflicts:
-                self._conflicts[key] = next(self._sequence)
+        """Update one key. Requires the lock."""
+        self._conflicts.pop(key, None)
+        if has_conflicts:
+            self._conflicts[key] = next(self._sequence)
 
     def conflicts(self) -> list[str]:
         """Return the keys of the metadata records that have unresolved
@@ -115,7 +137,7 @@ class Catalogue:
         with self._lock:
             return list(self._conflicts)
 
-    def recheck_conflicts(self) -> None:
+    def _recheck_conflicts(self) -> None:
         """Remove resolved conflicts from the index, one batch per call.
 
         This periodic check is needed because anti-entropy can resolve a
@@ -155,6 +177,7 @@ class Catalogue:
         """Remove a deleted image from the index, given its ID."""
         with self._lock:
             self._images.pop(image, None)
+            self._transferring.pop(image, None)
 
     def find(self, view: View) -> tuple[int, list[str]]:
         """Search the indexed images by name or ID prefix.

@@ -3,10 +3,10 @@
 
 import collections
 import itertools
-import threading
-import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
+
+import cachetools
 
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.records.record import Record
@@ -14,7 +14,7 @@ from glance_geo.core.records.resolution import conflicts
 from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas.watcher import ImageController
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.clock import Clock
 
 MAX_EVENTS = 5000
 """Number of events that an agent retains."""
@@ -35,29 +35,29 @@ class Event(NamedTuple):
 
 
 class Events(ImageController):
-    """Records recent image, replica and link events in memory. Thread-safe.
+    """Records recent image, replica and link events in memory.
+
+    Only the record watcher's task adds events. Any thread may read them.
 
     :param peers: the other sites, with their reachability
-    :param is_live: returns False while a starting agent replays existing
-        records, which must not produce events
     """
 
-    def __init__(self, peers: Mapping[str, Peer], is_live: Callable[[], bool]):
+    def __init__(self, clock: Clock, peers: Mapping[str, Peer]):
+        self._clock = clock
         self._peers = peers
-        self._is_live = is_live
-        self._lock = threading.Lock()
+        # The records that a starting agent replays must not produce events.
+        self._is_live = False
         self._events = collections.deque[Event]()
         # The log is complete for all times after _since.
-        self._since = self._last = time.time_ns() // 1000
-        self._states = collections.OrderedDict[object, object]()
+        self._since = self._last = clock.time_us()
+        self._states = cachetools.LRUCache[object, object](MAX_EVENTS)
         self._unreachable: set[str] = set()
 
-    @property
-    def workers(self) -> Sequence[Worker]:
-        return ()
+    def caught_up(self) -> None:
+        self._is_live = True
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
-        if not self._is_live():
+        if not self._is_live:
             return
         state = image_info.deleted or hash(
             (
@@ -75,7 +75,7 @@ class Events(ImageController):
             )
 
     def report_changed(self, report: Replica | None) -> None:
-        if not report or not self._is_live():
+        if not report or not self._is_live:
             return
         state = report.state
         if self._differs((report.image, report.node), state):
@@ -87,6 +87,7 @@ class Events(ImageController):
         return [('Checking which sites are reachable', self._check_links)]
 
     def _check_links(self) -> None:
+        self._unreachable.intersection_update(self._peers)
         for site, peer in list(self._peers.items()):
             if peer.reachable is False and site not in self._unreachable:
                 self._unreachable.add(site)
@@ -99,19 +100,17 @@ class Events(ImageController):
         """Store a state; return True if the previous one differs or is
         unknown.
         """
-        with self._lock:
-            before = self._states.pop(key, None)
-            self._states[key] = state
-            if len(self._states) > MAX_EVENTS:
-                self._states.popitem(last=False)
+        before = self._states.get(key)
+        self._states[key] = state
         return before != state
 
     def _add(self, kind: str, image: str | None, site: str | None) -> None:
-        with self._lock:
-            self._last = max(self._last + 1, time.time_ns() // 1000)
-            self._events.append(Event(self._last, kind, image, site))
-            if len(self._events) > MAX_EVENTS:
-                self._since = self._events.popleft().at
+        self._last = max(self._last + 1, self._clock.time_us())
+        self._events.append(Event(self._last, kind, image, site))
+        if len(self._events) > MAX_EVENTS:
+            # In this order, a reader cannot overlook the loss of the event.
+            self._since = self._events[0].at
+            self._events.popleft()
 
     def answer(self, query: Mapping[str, Any]) -> dict[str, Any]:
         """Return the recorded events that match a query, oldest first.
@@ -121,14 +120,12 @@ class Events(ImageController):
         :returns: ``events``, and ``complete``, which is False if events after
             that time may have been discarded
         """
-        with self._lock:
-            matches = (
-                event._asdict()
-                for event in self._events
-                if event.at > query['after']
-                and query['of'] in (None, event.image)
-            )
-            return {
-                'events': list(itertools.islice(matches, query['limit'])),
-                'complete': query['after'] >= self._since,
-            }
+        matches = (
+            event._asdict()
+            for event in self._events.copy()
+            if event.at > query['after'] and query['of'] in (None, event.image)
+        )
+        return {
+            'events': list(itertools.islice(matches, query['limit'])),
+            'complete': query['after'] >= self._since,
+        }

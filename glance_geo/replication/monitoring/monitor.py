@@ -1,23 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Assembles an agent's metrics, health check and status page."""
 
-import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
-from glance_geo.core import decisions, errors
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.replicas.model import Replica
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.status import AgentStatus
-from glance_geo.replication.monitoring import healthz, metrics, overview
-from glance_geo.replication.monitoring.board import Board
-from glance_geo.replication.monitoring.catalogue import PAGE, Catalogue, View
-from glance_geo.replication.monitoring.page import StatusPage
-from glance_geo.replication.monitoring.probe import Probe
-from glance_geo.replication.monitoring.rows import Rows
-from glance_geo.replication.monitoring.systemd import Notifier
-from glance_geo.replication.replicas import replica_status
+from glance_geo.replication.monitoring import health, metrics
+from glance_geo.replication.monitoring.catalogue import Catalogue
+from glance_geo.replication.monitoring.page import Board, StatusPage
+from glance_geo.replication.monitoring.page_model import (
+    LocalReports,
+    PageModel,
+)
+from glance_geo.replication.runtime.runtime import Runtime
 
 _SQL_EVENTS = {event.encode(): event.name.lower() for event in SQLEvent}
 
@@ -25,36 +22,31 @@ _SQL_EVENTS = {event.encode(): event.name.lower() for event in SQLEvent}
 class Monitor:
     """Provides an agent's metrics endpoint, status page and systemd watchdog.
 
-    No thread is started until one of them is used.
+    No task is started until one of them is used.
 
+    :param catalogue: the index to which the record watcher passes every
+        changed record
     :param status: returns the agent's status
-    :param live: given an image ID, returns the current state and download
-        progress of this node's replicas of the image
-    :ivar catalogue: in-memory index of images and conflicts for monitoring;
-        the caller must pass it every changed metadata record
     """
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         records: SiteRecords,
         catalogue: Catalogue,
         status: Callable[[], AgentStatus],
-        live: Callable[[str], Iterable[Replica]],
+        local_reports: LocalReports,
     ):
-        self._site = site
-        self._records = records
-        self._probe = Probe(status)
         self.catalogue = catalogue
-        self._rows = Rows(records, self.catalogue, live)
+        self._runtime = runtime
+        self._site = site
+        self._probe = health.StatusProbe(runtime, status)
         self._board = Board(
-            {
-                'overview': self._overview,
-                'list': self._list,
-                'row': self._rows.image,
-            }
+            runtime,
+            PageModel(runtime, records, catalogue, self._probe, local_reports),
         )
-        self._notifier: Notifier | None = None
+        self._notifier: health.SystemdNotifier | None = None
         self._sql = dict.fromkeys(_SQL_EVENTS.values(), 0)
 
     def metrics(self) -> Any:
@@ -62,7 +54,7 @@ class Monitor:
         ``/healthz``.
         """
         status = self._probe.status
-        return healthz.with_healthz(
+        return health.with_healthz(
             metrics.application(status, self._site), status
         )
 
@@ -76,9 +68,9 @@ class Monitor:
         :raises ConfigurationInvalid: the XStatic-D3 package is missing
         """
         page = StatusPage(self._board, host)
-        self.catalogue.lists_images = True
-        self._board.worker.start()
-        return healthz.with_healthz(page, self._probe.status)
+        self.catalogue.include_images()
+        self._board.start()
+        return health.with_healthz(page, self._probe.status)
 
     def notify(self, environment: Mapping[str, str]) -> None:
         """Notify systemd that the agent is ready, and start watchdog
@@ -89,14 +81,16 @@ class Monitor:
 
         :param environment: the environment variables of the process
         """
-        self._notifier = Notifier(environment, self._probe.responds)
+        self._notifier = health.SystemdNotifier(
+            self._runtime, environment, self._probe
+        )
         self._notifier.start()
 
     def stop(self) -> None:
-        """Stop the watchdog, status page and status collection threads."""
+        """Stop the watchdog, status page and status collection tasks."""
         if self._notifier is not None:
             self._notifier.stop()
-        self._board.worker.stop()
+        self._board.stop()
         self._probe.stop()
 
     def count_sql_event(self, datagram: bytes) -> bool:
@@ -123,29 +117,3 @@ class Monitor:
             'invalid_records': self.catalogue.invalid(),
             'sql': dict(self._sql),
         }
-
-    def _overview(self, _: None) -> dict[str, Any]:
-        try:
-            status = self._probe.status()
-        except errors.GeoError as error:
-            return {'error': str(error), 'at': time.time()}
-        self._rows.nodes = replica_status.members(self._records, status.sites)
-        zones = decisions.member_zones(self._records.list('site'))
-        transferring = [
-            *list(status.pulling)[:PAGE],
-            *self.catalogue.transferring(),
-        ]
-        return {
-            **overview.build_overview(status, zones),
-            'at': self._probe.collected_at,
-            'sites': [
-                {'site': site, 'zone': zones.get(site, '')}
-                for site in self._rows.nodes
-            ],
-            'conflicts': self._rows.conflicts(),
-            'images': list(dict.fromkeys(transferring)),
-        }
-
-    def _list(self, view: View) -> dict[str, Any]:
-        count, images = self.catalogue.find(view)
-        return {'count': count, 'page_size': PAGE, 'images': images}

@@ -6,16 +6,16 @@ coarse steps. While a user is watching an image, this module polls the agents
 that are downloading it instead.
 """
 
+import dataclasses
+import functools
+import math
 import threading
-import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent import futures
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.records import fields
 from glance_geo.core.replicas.model import (
     PULL_STATES,
     Replica,
@@ -26,10 +26,12 @@ from glance_geo.replication.cluster.membership import NODES_MAXIMUM
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.progress import LocalProgress
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.cache import ExpiringCache
+from glance_geo.replication.runtime.runtime import Runtime
 
-CALL = '/v1/progress'
 # Time to wait for responses. Later ones are shown in the next poll.
 _WAIT_SECONDS = 1.0
 _CONCURRENCY = 8
@@ -39,6 +41,8 @@ _MAX_SITES = 64
 _ACTIVE_SECONDS = 1.5
 _IDLE_SECONDS = 10.0
 _UNREACHABLE_SECONDS = 60.0
+_MAX_CACHED_POLLS = 10_000
+_CACHE_SECONDS = 60.0
 # A finished transfer is still shown for this long.
 _RECENT_SECONDS = 600
 # Each store of a node can have several reports.
@@ -47,14 +51,16 @@ _MAX_REPORTS = 8 * NODES_MAXIMUM
 Reports = Sequence[Replica]
 
 
-class _CachedResponse(NamedTuple):
-    """The cached progress response of one agent.
+@dataclasses.dataclass
+class _Poll:
+    """The cached progress of one image at one agent.
 
-    :ivar until: monotonic time at which to poll the agent again
+    :ivar due: monotonic time at which to poll the agent again; infinite while
+        a request is in progress
     """
 
-    reports: Reports
-    until: float
+    reports: Reports = ()
+    due: float = -math.inf
 
 
 class ReplicaHealth(Protocol):
@@ -76,6 +82,7 @@ class ClusterProgress:
 
     def __init__(
         self,
+        runtime: Runtime,
         site: str,
         records: RecordReader,
         local_progress: LocalProgress,
@@ -89,18 +96,12 @@ class ClusterProgress:
         self._peers = peers
         self._nodes = nodes
         self._health = health
-        self._lock = threading.Lock()
-        self._cache: dict[tuple[str, str], _CachedResponse] = {}
-        self._in_flight: set[tuple[str, str]] = set()
-        self._pool = futures.ThreadPoolExecutor(
-            _CONCURRENCY, thread_name_prefix='progress'
+        self._clock = runtime.clock
+        self._limit = runtime.limit(_CONCURRENCY)
+        # The key is (image ID, name of the site or node).
+        self._polls = ExpiringCache[tuple[str, str], _Poll](
+            runtime, _MAX_CACHED_POLLS, _CACHE_SECONDS
         )
-
-    def stop(self) -> None:
-        """Cancel the queued progress requests, without waiting for running
-        ones.
-        """
-        self._pool.shutdown(wait=False, cancel_futures=True)
 
     # -- request handlers -------------------------------------------------
     def collect_progress(self, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -141,34 +142,19 @@ class ClusterProgress:
         }
 
     def handle_request(
-        self, caller: str, request: Mapping[str, Any]
-    ) -> dict[str, Any]:
+        self, caller: str, request: messages.ProgressRequest
+    ) -> messages.LiveReports:
         """Answer another agent's request for the live progress of an image.
 
         :param caller: the requesting site. Another site also receives the
             cached reports of this site's other nodes.
-        :returns: the replica reports under the key ``reports``
-        :raises PeerMisbehaved: the request has no valid image ID
         """
-        image = request.get('image')
-        if not fields.is_name(image):
-            raise errors.PeerMisbehaved(
-                'invalid progress request: the field "image" is missing or '
-                'malformed'
-            )
-        assert isinstance(image, str)
-        return {
-            'reports': _encode_reports(
-                *self._local_progress.current_reports(image),
-                # A handler never waits for other nodes. Their responses are
-                # cached for the next request.
-                *(
-                    ()
-                    if caller == self._site
-                    else self._poll(image, self._same_site_nodes(), 0.0)
-                ),
-            )
-        }
+        reports = [*self._local_progress.current_reports(request.image)]
+        if caller != self._site:
+            # A handler never waits for other nodes. Their responses are cached
+            # for the next request.
+            reports += self._poll(request.image, self._same_site_nodes(), 0.0)
+        return messages.LiveReports(_encode_reports(*reports))
 
     def _same_site_nodes(self) -> dict[str, PeerClient]:
         return {
@@ -183,7 +169,7 @@ class ClusterProgress:
         record = self._records.get('image', image)
         if record is None:
             return
-        recent_cutoff = time.time_ns() // 1000 - _RECENT_SECONDS * 1_000_000
+        recent_cutoff = self._clock.time_us() - _RECENT_SECONDS * 1_000_000
         for replica in replica_status.list_replicas(
             self._records,
             read_image_info(record),
@@ -207,38 +193,37 @@ class ClusterProgress:
 
         :param wait: maximum wait for responses, in seconds
         """
-        keys = {(image, name): peer for name, peer in peers.items()}
-        now = time.monotonic()
-        with self._lock:
-            self._cache = {
-                key: cached
-                for key, cached in self._cache.items()
-                if now < cached.until + _UNREACHABLE_SECONDS
-            }
-            due = [
-                key
-                for key in keys.keys() - self._in_flight
-                if key not in self._cache or now >= self._cache[key].until
-            ]
-            self._in_flight.update(due)
-        futures.wait(
-            [self._pool.submit(self._poll_one, key, keys[key]) for key in due],
-            wait,
-        )
-        with self._lock:
-            return [
-                report
-                for key in keys
-                if key in self._cache
-                for report in self._cache[key].reports
-            ]
+        now = self._clock.monotonic()
+        polls, responses = [], []
+        for name, peer in peers.items():
+            with self._polls.locked((image, name), _Poll) as poll:
+                polls.append(poll)
+                if now < poll.due:
+                    continue
+                poll.due = math.inf
+            responded = threading.Event()
+            responses.append(responded)
+            self._limit.spawn(
+                'progress',
+                functools.partial(self._refresh, poll, image, peer, responded),
+            )
+        for responded in responses:
+            remaining = now + wait - self._clock.monotonic()
+            if remaining <= 0 or not self._clock.wait(responded, remaining):
+                break
+        return [report for poll in polls for report in poll.reports]
 
-    def _poll_one(self, key: tuple[str, str], peer: PeerClient) -> None:
+    def _refresh(
+        self,
+        poll: _Poll,
+        image: str,
+        peer: PeerClient,
+        responded: threading.Event,
+    ) -> None:
         reports: Reports = ()
         seconds = _UNREACHABLE_SECONDS
         try:
-            received = peer.ask(CALL, {'image': key[0]}).get('reports')
-            reports = _validate_reports(received, key[0], peer.site)
+            reports = request_reports(peer, image)
             seconds = (
                 _IDLE_SECONDS
                 if reports and all(map(_is_idle, reports))
@@ -247,11 +232,9 @@ class ClusterProgress:
         except errors.GeoError:
             pass  # live progress is optional, and the peer may be down
         finally:
-            with self._lock:
-                self._cache[key] = _CachedResponse(
-                    reports, time.monotonic() + seconds
-                )
-                self._in_flight.discard(key)
+            poll.reports = reports
+            poll.due = self._clock.monotonic() + seconds
+            responded.set()
 
 
 def _encode_reports(*reports: Replica) -> list[dict[str, Any]]:
@@ -268,13 +251,16 @@ def _is_idle(report: Replica) -> bool:
     )
 
 
-def _validate_reports(received: object, image: str, site: str) -> Reports:
-    """Validate and decode the replica reports in a site's response.
+def request_reports(peer: PeerClient, image: str) -> Reports:
+    """Request an agent's live replica reports about an image.
 
     :raises PeerMisbehaved: they are malformed, or describe another site or
         image
+    :raises GeoError: the request failed
     """
-    if isinstance(received, list) and len(received) <= _MAX_REPORTS:
+    site, request = peer.site, messages.ProgressRequest(image)
+    received = peer.call(messages.PROGRESS, request).reports
+    if len(received) <= _MAX_REPORTS:
         reports = decode_reports(received)
         if len(reports) == len(received) and all(
             (report.image, report.site) == (image, site)

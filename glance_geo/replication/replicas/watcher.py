@@ -125,11 +125,6 @@ class ImageWatcher:
             self._task,
         ]
 
-    @property
-    def has_begun(self) -> bool:
-        """Whether the records that existed at startup have been processed."""
-        return bool(self._cursor)
-
     def start(self) -> None:
         """Initialize the controllers, then start their workers and the
         watcher.

@@ -181,6 +181,18 @@ class ImageDataRequest(Message, frozen=True, kw_only=True):
         return Priority.from_wire(self.purpose)
 
 
+class ProgressRequest(Message, frozen=True):
+    """Requests the live progress of an image at the nodes of a site."""
+
+    image: Name
+
+
+class LiveReports(Message, frozen=True):
+    """Replica reports with transfer statistics; see ``Replica``."""
+
+    reports: list[Unchecked]
+
+
 class ChunksRequest(ImageDataRequest, frozen=True, kw_only=True):
     """Requests chunks by name."""
 
@@ -321,7 +333,7 @@ SITE_RECORD = PeerRoute(
 JOIN = PeerRoute('/v1/join', Empty, Document, KIB, access=Access.INVITED)
 LEAVE = PeerRoute('/v1/leave', Document, Document, _LARGE)
 PROBE = PeerRoute('/v1/reach', Document, Document, 64 * KIB)
-PROGRESS = PeerRoute('/v1/progress', Document, Document, KIB)
+PROGRESS = PeerRoute('/v1/progress', ProgressRequest, LiveReports, KIB)
 LEASES = PeerRoute('/v1/leases', Document, Document, 80 * KIB)
 CHUNKS = PeerRoute(
     '/v1/chunks', ChunksRequest, FrameStream, 256 * KIB, PeerPool.DATA
