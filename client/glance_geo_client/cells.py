@@ -9,7 +9,9 @@ from cliff import columns
 _RED, _GREEN, _YELLOW = 31, 32, 33
 _COLOURS = {
     **dict.fromkeys(('alive', 'complete', 'shard'), _GREEN),
-    **dict.fromkeys(('suspect', 'leaving', 'pulling', 'waiting'), _YELLOW),
+    **dict.fromkeys(
+        ('suspect', 'leaving', 'pulling', 'waiting', 'paused'), _YELLOW
+    ),
     **dict.fromkeys(('down', 'failed', 'does not fit'), _RED),
 }
 

@@ -214,9 +214,10 @@ class ImageShow(output.Lister):
     has its part of an image that is spread over several sites.
 
     An incomplete replica that the placement policy requires is "pulling",
-    "waiting" (for its turn or for free space), "failed" (the site will retry)
-    or "does not fit". At other sites, the state is "partial" if users have
-    read some of the image there, and otherwise "none".
+    "waiting" (for its turn or for free space), "paused" (by an operator),
+    "failed" (the site will retry) or "does not fit". At other sites, the state
+    is "partial" if users have read some of the image there, and otherwise
+    "none".
 
     Transferred is the amount of data that the site received for the image. The
     lines below the table give errors and the reasons for the placement. Use -f

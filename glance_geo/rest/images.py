@@ -203,9 +203,10 @@ def _summary(
 def list_replicas(call: Call) -> Document:
     """List the replicas of an image, with their state and download progress.
 
-    There is one entry for each site and store, from the node with the most
-    complete replica. Callers with ``geo:get_details`` get one entry for each
-    node.
+    There is one entry for each site and store. It describes the node that has
+    a complete replica, otherwise a node that is downloading the image,
+    otherwise the node that has the most data. Callers with ``geo:get_details``
+    get one entry for each node.
     """
     site, image = call.site, call.image
     status = images.get_status(

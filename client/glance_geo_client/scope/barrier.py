@@ -235,7 +235,13 @@ class Barrier:
         ]
         if not replicas:
             return 'no data yet' if everywhere else None
-        best = max(replicas, key=lambda replica: replica['present_bytes'] or 0)
+        best = max(
+            replicas,
+            key=lambda replica: (
+                replica['state'] == 'pulling',
+                replica['present_bytes'] or 0,
+            ),
+        )
         is_complete = any(
             replica['state'] in ('complete', 'shard') for replica in replicas
         )

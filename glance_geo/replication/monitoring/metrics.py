@@ -379,8 +379,8 @@ FAMILIES = (
     MetricFamily(
         'pulls{state}',
         lambda status: status.pulls,
-        'Number of replicas to download, by state: pulling, waiting, failed '
-        'or does not fit.',
+        'Number of replicas to download, by state: pulling, waiting, paused, '
+        'failed or does not fit.',
     ),
     MetricFamily(
         'pulls_failing',

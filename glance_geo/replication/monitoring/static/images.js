@@ -8,7 +8,7 @@ import {
   joinWithDots, shellQuote, tone, urgency,
 } from './format.js';
 
-const PENDING_STATES = ['pulling', 'waiting', 'failed', 'does not fit'];
+const PENDING_STATES = ['pulling', 'waiting', 'paused', 'failed', 'does not fit'];
 const LEGEND_STATES = ['complete', 'pulling', 'waiting', 'failed', 'partial', 'none'];
 const CELL_PIXELS = 58;
 const WIDE_CELL_PIXELS = 110;
