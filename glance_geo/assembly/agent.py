@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from glance_geo.replication.pki.tls import Credentials
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
     from glance_geo.replication.rpc.limits import Limits
+    from glance_geo.replication.rpc.local_client import retired_path
     from glance_geo.replication.rpc.peer_client import PeerClient
     from glance_geo.replication.rpc.transport import Transport
     from glance_geo.replication.settings import AgentSettings
@@ -67,8 +68,10 @@ def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
     member, and ``SiteRetired`` if the site was retired.
     """
     from glance_geo.replication.cluster.admission import Admission
+    from glance_geo.replication.runtime.clock import SystemClock
 
     return Admission(
+        SystemClock(),
         records(conf),
         conf[options.GROUP].site_name,
         [site for site, _, _ in agent_options.peers(conf)],
@@ -165,7 +168,7 @@ def _client(
     return admission.ClientFactory(
         SystemClock(),
         records(conf),
-        admission.Admission(records(conf), local_site, [site]),
+        admission.Admission(SystemClock(), records(conf), local_site, [site]),
         functools.partial(_transport, conf, node_credentials),
         lambda: agent_options.advertised(conf, node_credentials.addresses),
     ).connect(site, address)
@@ -236,11 +239,8 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         lambda: agent_options.advertised(conf, node_credentials.addresses),
         discovers=True,
         nodes=_nodes(conf),
+        keys=node_credentials,
     )
-    agent.contacts.publisher.zone = settings.zone
-
-
-    agent.peer_table.dead_after = settings.site_dead_after
 
     return agent
 
@@ -295,7 +295,7 @@ def _host() -> str:
 
 def _settings(conf: cfg.ConfigOpts) -> AgentSettings:
     from glance_geo.replication.settings import AgentSettings
-    from glance_geo.replication.sync.gossip import Intervals
+    from glance_geo.replication.sync.peer_sync import Intervals
 
     group = conf[options.GROUP]
     transfer_rate, site_transfer_rates = transfer_options.transfer_rates(conf)
@@ -315,6 +315,7 @@ def _settings(conf: cfg.ConfigOpts) -> AgentSettings:
         default_fill=group.geo_fill,
         replica_quotas=placement_options.replica_quotas(conf),
         site_dead_after=group.site_dead_after_hours * 3600,
+        retired_marker=Path(retired_path(group.agent_socket)),
         read_stall_timeout=group.read_stall_timeout,
     )
 

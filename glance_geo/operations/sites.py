@@ -21,6 +21,7 @@ from glance_geo.operations import agents, quarantine, record_files
 from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 
 
@@ -315,6 +316,7 @@ def bootstrap_from(
         quarantine.reset_metadata(records)
 
     result = bootstrap.run(
+        SystemClock(),
         records,
         peer,
         begin,

@@ -10,13 +10,11 @@ import functools
 import logging
 import time
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
 from glance_geo.core import health
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records.record import Context
 from glance_geo.core.status import AgentStatus, from_document
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
@@ -33,12 +31,9 @@ from glance_geo.replication.api.local_server import LocalActions, LocalServer
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
 from glance_geo.replication.cluster import site_keys
-from glance_geo.replication.cluster.admission import Admission, ClientFactory
 from glance_geo.replication.cluster.certificate_expiry import (
     CertificateMonitor,
 )
-from glance_geo.replication.cluster.peer_directory import PeerDirectory
-from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.tls import Credentials
@@ -53,10 +48,7 @@ from glance_geo.replication.replicas.glance_backend import (
 from glance_geo.replication.replicas.ipfs_backend import IPFSStores
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.limits import Limits
-from glance_geo.replication.rpc.local_client import (
-    notification_path,
-    retired_path,
-)
+from glance_geo.replication.rpc.local_client import notification_path
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
@@ -64,6 +56,7 @@ from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import claim_verification
+from glance_geo.replication.sync.attestations import SigningKeys
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer_service import TransferService
 
@@ -94,52 +87,34 @@ class Agent:
         address: Callable[[], Address | None] = lambda: None,
         discovers: bool = False,
         nodes: SiteNodes | None = None,
+        keys: SigningKeys | None = None,
         runtime: Runtime | None = None,
     ):
         self.runtime = runtime = runtime or Runtime.system()
         self.site = site = settings.site
-        self.node = node = settings.node
+        self.node = settings.node
         intervals, rules = settings.intervals, settings.replicas
         self._records = records
         self._store = store
         self._intervals = intervals
         self._started_at = time.monotonic()
         ipfs = ipfs or IPFSStores()
-        admission = Admission(records, site, peers)
-        self.clients = ClientFactory(
-            runtime.clock, records, admission, new_transport, address
-        )
-        self.peer_table = PeerTable(
-            runtime.clock,
-            site,
-            records,
-            [self.clients.connect(*peer) for peer in peers.items()],
-            intervals.silence,
-            intervals.sync,
-        )
-        self.peer_table.recovered.subscribe(self._on_site_reachable)
-        self.contacts = PeerDirectory(
-            runtime,
-            site,
-            node,
-            records,
-            admission,
-            self.peer_table,
-            address,
-            self.clients.connect if discovers else None,
-            nodes,
-            self._nodes_changed,
-        )
         self.sync_service = MetadataSyncService(
             runtime,
             settings,
-            self.contacts,
             records,
-            intervals,
-            rules.trash_days,
+            peers,
+            new_transport,
+            discovers,
+            nodes,
+            address,
+            lambda: store.capacity().free_for_replicas,
+            keys,
             location_keys,
-            self._changed,
         )
+        self.clients = self.sync_service.clients
+        self.contacts = self.sync_service.contacts
+        self.peer_table = self.contacts.peers
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
             runtime,
@@ -173,17 +148,19 @@ class Agent:
             self.status,
             self.storage.local_progress,
         )
-        self._tombstone_worker = Worker(
-            'tombstones',
-            self._run_maintenance,
-            initial_delay=intervals.tombstones,
+        self._maintenance_task = runtime.task(
+            'maintenance', self._run_maintenance, intervals.tombstones
         )
+        self._pauses_task = runtime.task(
+            'pauses', self.transfers.traffic.reload_pauses
+        )
+        self._connect_signals()
         self.record_handlers = RecordHandlers(
             site,
             records,
             self.sync_service.digests,
             self.sync_service.attested,
-            self,
+            self.sync_service,
         )
         self.chunk_handlers = ChunkHandlers(
             runtime,
@@ -199,6 +176,15 @@ class Agent:
         self._servers: dict[str, RunningServer] = {}
         self._credentials: Credentials | None = None
         self._expiry: CertificateMonitor | None = None
+
+    def _connect_signals(self) -> None:
+        retry_downloads = self.chunks.controller.retry_now
+        self.sync_service.changed.subscribe(self.storage.watcher.changed)
+        self.sync_service.notified.subscribe(self._pauses_task.wake)
+        self.peer_table.recovered.subscribe(retry_downloads)
+        self.peer_table.recovered.subscribe(self.storage.ipfs.retry_now)
+        # Take over the downloads that were assigned to a stopped node.
+        self.contacts.heartbeat.changed.subscribe(retry_downloads)
 
     def _peer_server(self) -> PeerServer:
         """Create the WSGI application that handles requests from other
@@ -325,7 +311,6 @@ class Agent:
             self.local_server, agent_socket, limits
         )
         self.contacts.join(credentials.certificate)
-        self.sync_service.attested.signer = lambda: credentials.signer
         self.sync_service.leader_tasks.announce()
         self.transfers.traffic.reload_pauses()
         self.storage.drain.start()
@@ -353,18 +338,18 @@ class Agent:
                 or self.monitor.count_sql_event(datagram)
             ),
         )
-        self.contacts.publisher.marker = Path(retired_path(agent_socket))
         self.contacts.publisher.mark()
         self._credentials = credentials
         self._expiry = CertificateMonitor(
-            credentials, lambda: self.peers.values()
+            self.runtime, credentials, self.peer_table
         )
-        self._expiry.start()
+        self._expiry.task.start()
         self.contacts.start()
         self.storage.start()
         self._estimate()  # gossip peers are chosen by distance
         self.sync_service.start()
-        self._tombstone_worker.start()
+        self._maintenance_task.start()
+        self._pauses_task.start()
         LOG.info(
             'Agent of node %s is listening on %s:%d; peers: %s',
             self.node,
@@ -382,9 +367,9 @@ class Agent:
         # Stop these first: requests blocked on them would delay server
         # shutdown.
         self.transfers.traffic.stop()
-        self._tombstone_worker.stop(0)
+        self._maintenance_task.stop(0)
         if self._expiry is not None:
-            self._expiry.stop()
+            self._expiry.task.stop(0)
         for serving in self._servers.values():
             serving.stop()
         self.monitor.stop()
@@ -397,64 +382,25 @@ class Agent:
 
     # -- periodic maintenance ---------------------------------------------
     def _estimate(self) -> None:
-        self._tombstone_worker.attempt(
+        self._maintenance_task.attempt(
             'Estimating distances between sites',
             self.sync_service.distances.estimate,
         )
 
     def _run_maintenance(self) -> float:
         self._estimate()
-        self._tombstone_worker.attempt(
-            'Tombstone garbage collection', self._run_maintenance_tasks
+        self._maintenance_task.attempt(
+            'Periodic maintenance', self._run_maintenance_tasks
         )
         return self._intervals.tombstones
 
     def _run_maintenance_tasks(self) -> None:
-        self.contacts.publisher.mark()
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
         self.monitor.catalogue.prune()
-        self.sync_service.leader_tasks.run_once()
         if self.storage.drain.progress is None:
             # Another node of this site may have started a drain.
             self.storage.drain.worker.wake()
-
-    # -- event handlers ---------------------------------------------------
-    def _changed(self) -> None:
-        """Wake the image watcher after local records have changed."""
-        self.storage.watcher.changed()
-
-    def _on_site_reachable(self) -> None:
-        """Retry failed downloads, because a site has become reachable
-        again.
-        """
-        self.chunks.controller.retry_now()
-        self.storage.ipfs.retry_now()
-
-    def _nodes_changed(self) -> None:
-        """Handle a new leader, or a node that joined or left this site."""
-        self.sync_service.nodes_changed()
-        # Take over the downloads that were assigned to a stopped node.
-        self.chunks.controller.retry_now()
-
-    def on_pull(
-        self, site: str, vector: Context, address: Address | None
-    ) -> None:
-        """Note the state of a site that pulls records."""
-        self.sync_service.asked(site, vector, address)
-
-    def on_notification(self, site: str, news: Context | None) -> None:
-        """Handle a change notification from another node.
-
-        A notification from another site triggers a pull. One from this site
-        means that another local node has stored new records, so this node
-        notifies the peers that pull from it.
-        """
-        if site == self.site:
-            self.transfers.traffic.reload_pauses()
-            self.sync_service.written()
-        else:
-            self.syncs.on_notification(site, news)
 
     # -- status -----------------------------------------------------------
     @property
@@ -464,8 +410,9 @@ class Agent:
             *self.sync_service.workers,
             *self.storage.workers,
             *self.contacts.workers,
-            self._tombstone_worker,
-            *([self._expiry.worker] if self._expiry is not None else []),
+            self._maintenance_task,
+            self._pauses_task,
+            *([self._expiry.task] if self._expiry is not None else []),
         ]
 
     def status(self) -> AgentStatus:

@@ -131,7 +131,6 @@ class ReplicaService:
             agent_settings.replica_quotas,
             self.health,
         )
-        contacts.publisher.free = lambda: store.capacity().free_for_replicas
         self.events = Events(runtime.clock, contacts.peers)
         self.watcher = ImageWatcher(
             runtime,

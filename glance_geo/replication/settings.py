@@ -3,12 +3,13 @@
 
 import dataclasses
 from collections.abc import Mapping
+from pathlib import Path
 
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 
 
 @dataclasses.dataclass(frozen=True)
@@ -26,6 +27,8 @@ class AgentSettings:
         its replicas are re-created elsewhere; 0 means never
     :ivar read_stall_timeout: seconds that a download in progress waits for an
         unavailable source
+    :ivar retired_marker: path of the file that tells glance-api that the site
+        is retired; None if the node runs no glance-api
     """
 
     site: str
@@ -43,3 +46,4 @@ class AgentSettings:
     )
     site_dead_after: float = 86_400.0
     read_stall_timeout: float = 30.0
+    retired_marker: Path | None = None

@@ -2,29 +2,38 @@
 """Assembles and runs the components that replicate a site's metadata."""
 
 import dataclasses
-import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
-from glance_geo.core.topology import Address
-from glance_geo.replication.cluster import admission, retirement, site_keys
+from glance_geo.core.topology import Address, NodeName
+from glance_geo.replication.cluster import (
+    admission,
+    membership,
+    retirement,
+    site_keys,
+)
 from glance_geo.replication.cluster.discovery import Discovery
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.invitations import Invitations
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
+from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.cluster.site_status import LocalNode
 from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import leader_tasks
-from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync.attestations import Attestations, SigningKeys
 from glance_geo.replication.sync.change_feed import ChangeFeedWatcher
-from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
+from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
+from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.index_check import PeriodicIndexCheck
+from glance_geo.replication.sync.peer_sync import SyncContext
 from glance_geo.replication.sync.tombstone_gc import TombstoneStats
 
 
@@ -32,10 +41,22 @@ class MetadataSyncService:
     """Runs an agent's metadata replication: gossip, anti-entropy, discovery
     and failure detection.
 
-    :param trash_days: minimum number of days to keep deleted records
+    The service needs no sockets or threads of its own, so a simulation can run
+    it with simulated keys and clients.
+
+    :param addresses: the sites in the ``peers`` option
+    :param new_transport: creates the connections of one client
+    :param discovers: whether to contact other sites and nodes too
+    :param registry: the site's node registry; None for a single-node site
+    :param address: returns this node's advertised address, or None
+    :param free_bytes: returns the space that is available for new replicas
+    :param keys: signs this site's attestations; None disables them
     :param location_keys: returns the location signing keys that this site
         accepts
-    :param changed: called after any local or replicated change of records
+    :ivar contacts: the other sites and nodes
+    :ivar changed: emitted after any local or replicated change of records
+    :ivar notified: emitted when another node of this site sends a change
+        notification
     :ivar syncs: the synchronizer for each peer site
     :ivar discovery: discovers further sites; None if disabled
     """
@@ -43,39 +64,72 @@ class MetadataSyncService:
     def __init__(
         self,
         runtime: Runtime,
-        agent_settings: AgentSettings,
-        contacts: PeerDirectory,
+        settings: AgentSettings,
         records: SiteRecords,
-        intervals: Intervals,
-        trash_days: float,
+        addresses: Mapping[str, Address],
+        new_transport: Callable[[], Transport],
+        discovers: bool,
+        registry: SiteNodes | None,
+        address: Callable[[], Address | None],
+        free_bytes: Callable[[], int],
+        keys: SigningKeys | None,
         location_keys: site_keys.Keys,
-        changed: Callable[[], None],
     ):
-        site, peers = contacts.site, contacts.peers
-        self._records = records
-        self._contacts = contacts
-        self._changed = changed
+        site, intervals = settings.site, settings.intervals
+        trust = admission.Admission(runtime.clock, records, site, addresses)
+        self.clients = admission.ClientFactory(
+            runtime.clock, records, trust, new_transport, address
+        )
+        peers = PeerTable(
+            runtime.clock,
+            site,
+            records,
+            [self.clients.connect(*peer) for peer in addresses.items()],
+            intervals.silence,
+            intervals.sync,
+            settings.site_dead_after,
+        )
+        local = LocalNode(
+            site,
+            NodeName(settings.node),
+            settings.zone,
+            address,
+            free_bytes,
+            settings.retired_marker,
+        )
+        contacts = PeerDirectory(
+            runtime,
+            local,
+            records,
+            trust,
+            peers,
+            self.clients.connect if discovers else None,
+            registry,
+        )
         is_leader = contacts.heartbeat.is_leader
-        self.digests = DigestCache(
-            records, intervals.audit, lambda: self.syncs.audit_soon()
-        )
-        self.attested = Attestations(
-            site, functools.partial(admission.check_peer, records)
-        )
-        self.syncs = PeerSyncs(
+        self._records = records
+        self.contacts = contacts
+        self._gc_interval = intervals.tombstones
+        self.changed = Signal()
+        self.notified = Signal()
+        self._written = Signal()
+        self.digests = DigestCache(records)
+        self.attested = Attestations(site, records, keys)
+        context = SyncContext(
+            runtime,
             records,
             peers,
             intervals,
-            changed=self._on_records_received,
-            is_leader=is_leader,
-            digests=self.digests,
-            attested=self.attested,
+            self.digests,
+            self.attested,
+            is_leader,
         )
+        self.syncs = PeerSyncs(context)
         self.discovery = (
             None
             if contacts.connect is None
             else Discovery(
-                site,
+                runtime,
                 contacts.admission,
                 peers,
                 contacts.connect,
@@ -83,71 +137,121 @@ class MetadataSyncService:
             )
         )
         self.liveness = LivenessMonitor(runtime, peers)
-        self.distances = Distances(site, contacts.leader_records, peers)
+        self.distances = Distances(runtime, contacts.leader_records, peers)
         self.invitations = Invitations(site, records, contacts.admission)
         self.location_keys = site_keys.SiteKeys(site, records, location_keys)
-        self.index = PeriodicIndexCheck(records, intervals.audit, is_leader)
+        self.index = PeriodicIndexCheck(
+            runtime, records, intervals.audit, is_leader
+        )
         self.tombstones = TombstoneStats()
         self.leader_tasks = leader_tasks.LeaderTasks(
-            site,
+            runtime.random,
             contacts.leader_records,
             peers,
             contacts.publisher,
             self.location_keys,
-            trash_days,
+            settings.replicas.trash_days,
             self.tombstones,
             is_leader,
         )
-        self._feed = ChangeFeedWatcher(records, self.written)
+        self.scanner = DigestScanner(runtime, self.digests, intervals.audit)
+        self.feed = ChangeFeedWatcher(runtime, records, self._written)
+        self.gc_task = runtime.task(
+            'tombstones', self._collect_garbage, intervals.tombstones
+        )
+        self.announce_task = runtime.task('site-record', self._announce)
+        self.marker_task = runtime.task('retirement', contacts.publisher.mark)
+        self._connect_signals(context.received)
+
+    def _connect_signals(self, received: Signal) -> None:
+        contacts = self.contacts
+        self.changed.subscribe(self.scanner.task.wake)
+        self.notified.subscribe(self._written.emit)
+        self._written.subscribe(self.changed.emit)
+        self._written.subscribe(self.syncs.written)
+        received.subscribe(self.changed.emit)
+        received.subscribe(self.marker_task.wake)
+        received.subscribe(contacts.nodes.notify_soon)
+        if self.discovery is not None:
+            received.subscribe(self.discovery.task.wake)
+        self.digests.damage_found.subscribe(self.syncs.audit_soon)
+        contacts.heartbeat.changed.subscribe(self.syncs.selection_task.wake)
+        contacts.heartbeat.changed.subscribe(self.announce_task.wake)
+
+    def _tasks(self) -> list[PeriodicTask]:
+        """Return the tasks that this site needs besides gossip."""
+        tasks = [
+            self.liveness.task,
+            self.announce_task,
+            self.marker_task,
+            self.gc_task,
+        ]
+        if self.discovery is not None:
+            tasks.append(self.discovery.task)
+        # With a backend that replicates itself, every site would read all
+        # records over the wide-area links.
+        if not self._records.replicates:
+            tasks += [self.index.task, self.scanner.task]
+        if self._records.has_change_feed:
+            tasks.append(self.feed.task)
+        return tasks
 
     def start(self) -> None:
-        self.index.start()
-        self.digests.start()
         self.syncs.start()
-        self.liveness.worker.start()
-        if self.discovery is not None:
-            self.discovery.start()
-        self._feed.start()
+        for task in self._tasks():
+            task.start()
 
     def stop(self) -> None:
-        self._feed.stop()
-        self.liveness.worker.stop(0)
+        for task in self._tasks():
+            task.stop(0)
         if self.discovery is not None:
-            self.discovery.stop()
-        self.index.stop()
-        self.digests.stop()
+            self.discovery.task.stop()  # it may be creating clients
         self.syncs.stop()
 
-    # -- change notifications ---------------------------------------------
     def written(self) -> None:
         """Notify the local components and the peers that this site has written
         records.
         """
-        self._changed()
-        self.digests.changed()
-        self.syncs.written()
+        self._written.emit()
 
-    def _on_records_received(self) -> None:
-        """Notify the local components and nodes that a peer delivered new
-        records.
-        """
-        self._contacts.publisher.mark()
-        self._changed()
-        self.digests.changed()
-        self._contacts.nodes.notify_soon()
-        if self.discovery is not None:
-            self.discovery.refresh_soon()
-
-    def nodes_changed(self) -> None:
-        """Reselect the gossip peers and republish the site record after this
-        site's nodes or leader changed.
-        """
-        self.syncs.choose_soon()
+    # -- tasks --------------------------------------------------------------
+    def _announce(self) -> None:
+        """Publish the site record after the site's nodes or leader changed."""
         self.leader_tasks.announce()
         self.syncs.written()
 
+    def _collect_garbage(self) -> float:
+        self.marker_task.wake()
+        self.gc_task.attempt(
+            'Forgetting retired sites', self._forget_retired_sites
+        )
+        self.gc_task.attempt(
+            'Tombstone garbage collection', self.leader_tasks.run_once
+        )
+        return self._gc_interval
+
+    def _forget_retired_sites(self) -> None:
+        retired = membership.retired_sites(self._records.list('site'))
+        self.contacts.peers.update_retired(retired)
+        self.contacts.nodes.forget(retired)
+        self.attested.forget(retired)
+
     # -- requests from other sites ----------------------------------------
-    def asked(
+    def on_notification(self, site: str, news: Context | None) -> None:
+        """Handle a change notification from another node.
+
+        A notification from another site triggers a pull. One from this site
+        means that another local node has stored new records, so this node
+        notifies the peers that pull from it.
+
+        :param news: version vector of the announced writes, if specified
+        """
+        if site == self.contacts.site:
+            self.notified.emit()
+        else:
+            self.syncs.on_notification(site, news)
+
+    def on_pull(
         self, site: str, vector: Context, address: Address | None
     ) -> None:
         """Note the details that a site sent when it pulled metadata records.
@@ -175,25 +279,18 @@ class MetadataSyncService:
         :param request: contains the site's version vector under ``vector``
         :raises PeerRefused: writes or image data exist only at that site
         """
-        named = self._contacts.admission.named
-        admission.take_over(self._records, self._contacts.site, site, named)
+        named = self.contacts.admission.named
+        admission.take_over(self._records, self.contacts.site, site, named)
         retirement.release(
-            self._records, site, self._contacts.site, request.get('vector')
+            self._records, site, self.contacts.site, request.get('vector')
         )
         self.written()
         return {}
 
     # -- status -----------------------------------------------------------
     @property
-    def workers(self) -> Sequence[Worker]:
-        return [
-            *self.syncs.workers,
-            self.liveness.worker,
-            *([self.discovery.worker] if self.discovery is not None else []),
-            self.index.worker,
-            self.digests.worker,
-            *self._feed.workers,
-        ]
+    def workers(self) -> Sequence[PeriodicTask]:
+        return [*self.syncs.workers, *self._tasks()]
 
     def links(self, request: dict[str, Any]) -> dict[str, Any]:
         """Return the reachability and replication state of each peer site.
@@ -232,7 +329,7 @@ class MetadataSyncService:
             URLs)
         """
         return {
-            'sites': self._contacts.peers.sites(),
+            'sites': self.contacts.peers.sites(),
             'peers': [sync.status() for _, sync in sorted(self.syncs.items())],
             'tombstones': dataclasses.asdict(self.tombstones),
             'index': self.index.status(),

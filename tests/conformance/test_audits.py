@@ -9,9 +9,8 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.property.sync import Peer, pull
-from tests.support import metadata_backends
+from tests.support import audits, metadata_backends
 
 
 @pytest.mark.parametrize('name', metadata_backends.NAMES)
@@ -25,8 +24,8 @@ def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
     if paris.replicates:
         # A self-replicating backend has one change feed consumer, which an
         # audit must not disturb.
-        maintenance = PeerMaintenance(
-            paris, Peer(paris), 60, 3600, digests=digest_cache
+        maintenance = audits.maintenance(
+            paris, Peer(paris), digests=digest_cache
         )
         assert not maintenance.audit() and maintenance.last.compared == 30
         assert (
@@ -35,9 +34,7 @@ def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
         return
     rennes = RecordStore(MemoryBackend(), 'rennes')
     pull(rennes, paris)
-    maintenance = PeerMaintenance(
-        paris, Peer(rennes), 60, 3600, digests=digest_cache
-    )
+    maintenance = audits.maintenance(paris, Peer(rennes), digests=digest_cache)
     assert not maintenance.audit() and maintenance.last.compared == 30
     for number in (3, 7):
         paris.backend.delete(f'image/{number}')

@@ -21,7 +21,10 @@ from glance_geo.db.records.node_registry import (
 )
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.leader import leader_only
-from glance_geo.replication.cluster.site_status import SiteRecordPublisher
+from glance_geo.replication.cluster.site_status import (
+    LocalNode,
+    SiteRecordPublisher,
+)
 from tests.support import metadata_backends
 from tests.support.site_nodes import NAMES, Nodes
 
@@ -193,10 +196,11 @@ class Work:
         self.node = site.start(name)
         self.records = RecordStore(site.engine, 'paris')
         self._standing = SiteRecordPublisher(
-            'paris',
-            name,
+            LocalNode('paris', name, '', lambda: None, lambda: 0, None),
             leader_only(self.records, lambda: self.node.is_leader),
             (),
+            dict,
+            lambda address: None,
         )
 
     def announce(self):

@@ -17,6 +17,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
 from glance_geo.operations import record_files
 from glance_geo.replication.replicas import watcher
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from tests.support import agents, disks
 from tests.support.agents import Site, wait
@@ -125,14 +126,18 @@ def test_p1_bootstrap_starts_only_with_enough_space(disk, rng):
         limits.check_free_space(store.backend, count, size)
 
     with pytest.raises(errors.DiskFull, match='--export'):
-        bootstrap.run(store, peer, begun.append, directory=str(directory))
+        bootstrap.run(
+            SystemClock(), store, peer, begun.append, directory=str(directory)
+        )
     assert free_space.free(directory) > 50 * MB, 'nothing is left of it'
     fill(directory, 30 * MB)
     with pytest.raises(errors.DiskFull, match='Nothing was changed'):
-        bootstrap.run(store, peer, begun.append, check_space=check)
+        bootstrap.run(
+            SystemClock(), store, peer, begun.append, check_space=check
+        )
     assert not begun and store.get('image', 'mine')
     (directory / 'something else').unlink()
-    bootstrap.run(store, peer, begun.append, check_space=check)
+    bootstrap.run(SystemClock(), store, peer, begun.append, check_space=check)
     assert begun and store.get('image', 'i399')
     store.backend.close()
 

@@ -21,15 +21,15 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.sync import stability_rounds, tombstone_gc
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.pull import pull
 from tests.support import metadata_backends
 from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.convergence import Wire
-from tests.support.peers import peer_table
+from tests.support.peers import peer_table, sync_context
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -458,12 +458,9 @@ def collect_tombstones(stores):
 def peer_sync(stores, at, to):
     peer = Wire(stores[at], stores[to])
     peer.vector, peer.notify = None, lambda news: None
+    peers = peer_table(at, stores[at], [peer])
     return PeerSync(
-        stores[at],
-        peer_table(at, stores[at], [peer])[to],
-        1.0,
-        PeerMaintenance(stores[at], peer, 60, 3600),
-        lambda sync: None,
+        sync_context(Runtime.system(), stores[at], peers), peers[to]
     )
 
 

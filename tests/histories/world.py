@@ -38,6 +38,7 @@ from glance_geo.replication.replicas.glance_backend import (
     NO_STORES,
     GlanceBackend,
 )
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.sync import (
     bootstrap,
@@ -118,7 +119,7 @@ class Site:
             clock=HybridClock(lambda: self._world.wall + self.skew),
         )
         self.api = DataAPI(self._log, self)
-        # The first site has no range digests, and is audited by record.
+        # The first site audits by record, as with a shared backend.
         self.digests = (
             None
             if self.site == self._world.names[0]
@@ -304,7 +305,9 @@ class World:
             site.records, site.members(), _ANY_AGE_DAYS, stats
         )
         self.forgot = self.forgot or stats.collected > 0
-        record_compaction.prune_siblings(site.records, at, site.members())
+        record_compaction.prune_siblings(
+            site.records, at, site.members(), random.Random()
+        )
         record_compaction.collect_field_tombstones(
             site.records, at, site.members()
         )
@@ -367,7 +370,7 @@ class World:
             self.began_anew = True
 
         with contextlib.suppress(errors.SiteRetired):
-            bootstrap.run(site.records, peer, begin)
+            bootstrap.run(SystemClock(), site.records, peer, begin)
         site.open(site.records.backend)
         return {number for number in exported if number is not None}
 

@@ -93,7 +93,7 @@ def exchange(sync):
     """
     sync.pull_soon()
     sync.notify_soon()
-    sync.maintenance._gossip_due = 0
+    sync.maintenance._round_due = 0
     sync.maintenance._audit_due = 0
     return sync.attempt()
 

@@ -227,7 +227,7 @@ def run_maintenance(agent):
         records, agent.site, agent.peer_table.members()
     )
     record_compaction.prune_siblings(
-        records, agent.site, agent.peer_table.members()
+        records, agent.site, agent.peer_table.members(), agent.runtime.random
     )
     retirement.find_sole_replicas(records, 'nantes')
     agent.contacts.publisher.announce()

@@ -24,6 +24,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import malicious_clients
@@ -112,7 +113,11 @@ def test_p7_a_retired_sites_key_reads_its_own_record_and_nothing_else(
     assert accepted_paths(paris, thief) == {STANDING}
     assert membership.retired(paris.records.get('site', 'nantes'))
     sites['nantes'].renew_keys()
-    bootstrap.run(sites['nantes'].records, client(sites, 'nantes', 'paris'))
+    bootstrap.run(
+        SystemClock(),
+        sites['nantes'].records,
+        client(sites, 'nantes', 'paris'),
+    )
     sync_sites(sites)
     assert not membership.retired(rennes.records.get('site', 'nantes'))
     for at in (paris, rennes):
@@ -141,7 +146,9 @@ def test_p7_bootstrap_requires_admission(sites):
         errors.SiteRetired, match='site admit nantes" at site paris'
     ):
         bootstrap.run(
-            sites['nantes'].records, client(sites, 'nantes', 'paris')
+            SystemClock(),
+            sites['nantes'].records,
+            client(sites, 'nantes', 'paris'),
         )
     with pytest.raises(errors.PeerRefused, match='not retired'):
         membership.admit(sites['paris'].records, 'rennes', 'paris')
@@ -323,7 +330,7 @@ def test_p7_site_removed_from_all_peer_lists_is_rejected(sites):
     paris, rennes, nantes = sites.values()
     now = [0.0]
     for site in sites.values():
-        site.agent.contacts.admission._clock = lambda: now[0]
+        site.expire_trust_cache(lambda: now[0])
     sync_sites(sites)
 
     def gets_in(site):

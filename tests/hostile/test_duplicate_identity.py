@@ -34,9 +34,7 @@ def begin(tmp_path, authority, monkeypatch):
         site = Site(name, tmp_path / folder, authority)
         site.serve()
         site.connect(peers, finds=True)
-        site.agent.contacts.admission._clock = lambda: float(
-            'inf'
-        )  # disables caching
+        site.expire_trust_cache()  # disables caching
         if keeps:
             keep_record(site)
         made.append(site)

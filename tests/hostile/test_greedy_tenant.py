@@ -380,7 +380,10 @@ def test_p4_pruning_a_deleted_image_is_not_a_conflict(scaled):
         site.api.image_destroy(user(GREEDY), id)
         assert site.records.digests()
         assert (
-            record_compaction.prune_siblings(site.records, 'paris', SITES) == 1
+            record_compaction.prune_siblings(
+                site.records, 'paris', SITES, random.Random()
+            )
+            == 1
         )
         left = site.records.get('image', id)
         assert len(codec.encode(left)) < PART

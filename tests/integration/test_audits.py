@@ -3,8 +3,7 @@
 
 import pytest
 
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
-from tests.support import agents
+from tests.support import agents, audits
 from tests.support.agents import Site
 
 authority = agents.authority  # a fixture
@@ -64,20 +63,20 @@ def test_p4_agents_compare_ranges(pair, monkeypatch):
 
 
 def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
-    """It has no range digests yet, so its records are compared one by one."""
+    """A site with few records scans them on the first request."""
     paris, rennes = pair
     paths = record_requests(paris, monkeypatch)
     lose_and_repair(rennes, rennes.agent.syncs['paris'].maintenance)
-    assert set(paths) == {'/v1/ranges', '/v1/digest', '/v1/states'}
+    assert set(paths) == {'/v1/ranges', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.rejections.state()
     assert not paris.serving.state()['rejected']
 
 
-def test_p4_a_site_without_range_digests_audits(pair, monkeypatch):
+def test_p4_agents_compare_all_records_for_a_shared_backend(pair, monkeypatch):
     paris, rennes = pair
     paris.agent.sync_service.digests.prepare()
     paths = record_requests(paris, monkeypatch)
     peer = rennes.agent.peers['paris']
-    lose_and_repair(rennes, PeerMaintenance(rennes.records, peer, 60, 3600))
+    lose_and_repair(rennes, audits.maintenance(rennes.records, peer))
     assert set(paths) == {'/v1/digest', '/v1/states'}

@@ -18,6 +18,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine, record_files
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
 from tests.support.damage import damage
@@ -108,13 +109,17 @@ def test_p1_metadata_is_reset_only_after_the_download_succeeds(
 
     undo = fault(paris)
     with pytest.raises(errors.GeoError):
-        bootstrap.run(nantes, client(sites, 'nantes', 'paris'), begin)
+        bootstrap.run(
+            SystemClock(), nantes, client(sites, 'nantes', 'paris'), begin
+        )
     assert not begun
     assert (list(nantes.everything()), nantes.replication.vector()) == before
     # The site still has its old metadata, so it is not a member yet.
     assert membership.retired(paris.records.get('site', 'nantes'))
     undo()
-    bootstrap.run(nantes, client(sites, 'nantes', 'paris'), begin)
+    bootstrap.run(
+        SystemClock(), nantes, client(sites, 'nantes', 'paris'), begin
+    )
     assert begun == [['alone']]
     assert not membership.retired(paris.records.get('site', 'nantes'))
     assert nantes.get('image', 'alone') is None
@@ -144,10 +149,10 @@ def test_p1_a_link_failure_after_the_download_loses_nothing(sites):
         lambda seen: quarantine.reset_metadata(nantes),
     )
     with pytest.raises(errors.Unreachable, match='Run the command again'):
-        bootstrap.run(*run)
+        bootstrap.run(SystemClock(), *run)
     assert resolved_values(nantes.get('image', 'i'))['name'] == 'x'
     undo()
-    bootstrap.run(*run)
+    bootstrap.run(SystemClock(), *run)
     assert nantes.digests() == paris.records.digests()
 
 

@@ -279,7 +279,9 @@ def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):
         peer(paris).notify()
 
 
-def test_p9_an_expiry_warning_is_logged_once_a_day(pair, tmp_path, caplog):
+def test_p9_an_expiry_warning_is_logged_once_a_day(
+    pair, tmp_path, caplog, threaded_runtime
+):
     paris, rennes = pair
     ca.create_node(
         rennes.authority,
@@ -293,9 +295,9 @@ def test_p9_an_expiry_warning_is_logged_once_a_day(pair, tmp_path, caplog):
     assert rennes.credentials.reload(immediately=True)
     peer(paris).notify()
     monitor = certificate_expiry.CertificateMonitor(
-        paris.credentials, lambda: [peer(paris)]
+        threaded_runtime, paris.credentials, paris.agent.peer_table
     )
-    monitor.start()
+    monitor.task.start()
     try:
         wait(lambda: 'rennes/rennes in 11 days' in caplog.text)
         assert 'paris/paris' not in caplog.text
@@ -306,7 +308,7 @@ def test_p9_an_expiry_warning_is_logged_once_a_day(pair, tmp_path, caplog):
         wait(lambda: paris.credentials.certificate != before)
         assert caplog.text.count('rennes/rennes in') == 1
     finally:
-        monitor.stop()
+        monitor.task.stop()
 
 
 def test_expiry_is_described_in_days():

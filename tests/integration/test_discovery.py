@@ -13,11 +13,12 @@ from glance_geo.core.topology import Address
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import admission, discovery, retirement
-from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
+from glance_geo.replication.runtime.clock import SystemClock
+from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
 from tests.support import agents, forgery
 from tests.support.agents import IMAGE, Site, data_of, read, wait
-from tests.support.peers import peer_table
+from tests.support.peers import peer_table, sync_context
 
 pytestmark = pytest.mark.system
 
@@ -33,9 +34,7 @@ def make(tmp_path, authority):
         site = Site(name, tmp_path, authority)
         site.serve()
         site.connect(peers, finds)
-        site.agent.contacts.admission._clock = lambda: float(
-            'inf'
-        )  # disables the cache
+        site.expire_trust_cache()
         started.append(site)
         site.run()
         return site
@@ -114,10 +113,10 @@ def test_a_site_that_advertises_no_address_is_not_contacted(make):
     rennes = make('rennes', paris)
     trust(paris, 'rennes', 'old')
     wait(lambda: rennes.records.get('site', 'old'))
-    runs = rennes.agent.sync_service.discovery.worker.status()['runs']
+    runs = rennes.agent.sync_service.discovery.task.status()['runs']
     wait(
         lambda: (
-            rennes.agent.sync_service.discovery.worker.status()['runs']
+            rennes.agent.sync_service.discovery.task.status()['runs']
             > runs + 1
         )
     )
@@ -186,7 +185,9 @@ def test_p6_fake_sites_do_not_delay_replication(make):
     assert read(rennes, manifest) == data_of(300_000)
 
 
-def test_p3_discovery_continues_beyond_the_untried_limit(monkeypatch):
+def test_p3_discovery_continues_beyond_the_untried_limit(
+    monkeypatch, threaded_runtime
+):
     """The sites respond, and most of them are not gossip peers."""
 
     def answers(sync):
@@ -203,10 +204,10 @@ def test_p3_discovery_continues_beyond_the_untried_limit(monkeypatch):
             )
         )
     peers = peer_table('paris', records)
-    syncs = PeerSyncs(records, peers, Intervals(), bool)
+    syncs = PeerSyncs(sync_context(threaded_runtime, records, peers))
     site_discovery = discovery.Discovery(
-        'paris',
-        admission.Admission(records, 'paris', others),
+        threaded_runtime,
+        admission.Admission(SystemClock(), records, 'paris', others),
         peers,
         lambda site, address: mock.Mock(
             site=site, host='10.0.0.1', rtt=None, vector=None
@@ -242,7 +243,7 @@ def test_p6_fake_sites_displace_only_sites_of_the_same_member():
 )
 def test_p7_an_invalid_address_is_ignored(text, make):
     paris = make('paris')
-    paris.agent.contacts.publisher._address = lambda: text
+    paris.reconfigure(address=lambda: text)
     with forgery.without_validation():
         paris.agent.contacts.publisher.announce()
     assert admission.address_of(paris.records.get('site', 'paris')) is None

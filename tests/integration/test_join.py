@@ -40,7 +40,7 @@ class Member(Site):
     def begin(self, *peers):
         self.serve()
         self.connect(peers, finds=True)
-        self.agent.contacts.admission._clock = lambda: float('inf')
+        self.expire_trust_cache()
         self.run()
 
     def begin_again(self, *peers):

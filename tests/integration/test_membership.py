@@ -13,6 +13,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import anti_entropy, bootstrap
 from tests.support import audits, manual_sync
 from tests.support.agents import Site, wait
@@ -188,6 +189,7 @@ def test_p4_a_retired_site_blocks_nothing_and_is_rejected(sites):
         quarantine.reset_metadata(nantes)
 
     bootstrap.run(
+        SystemClock(),
         nantes,
         client(sites, 'nantes', 'paris'),
         begin,
@@ -276,9 +278,9 @@ def test_a_new_site_can_bootstrap_from_any_member(sites, tmp_path):
     lyon = Site('lyon', tmp_path, tmp_path / 'ca')
     peer = lyon.client('nantes', sites['nantes'].port)
     with pytest.raises(errors.PeerRefused, match='peers'):
-        bootstrap.run(lyon.records, peer)
+        bootstrap.run(SystemClock(), lyon.records, peer)
     sites['nantes'].agent.contacts.admission.named.add('lyon')
-    result = bootstrap.run(lyon.records, peer)
+    result = bootstrap.run(SystemClock(), lyon.records, peer)
     assert (result.merged, result.dropped) == (0, 0)
     assert lyon.records.digests() == sites['nantes'].records.digests()
     peer.close()
@@ -289,7 +291,7 @@ def test_agents_audit_and_collect_tombstones_automatically(sites):
     create(sites['paris'], 'i', name='x')
     for site in sites.values():
         site.run()
-        site.agent._tombstone_worker.start()
+        site.agent.sync_service.gc_task.start()
     try:
         wait(
             lambda: all(

@@ -565,7 +565,7 @@ def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
         assert 'site paris is unreachable' in table and 'of 8.6 MiB' in table
     # When the source returns, the pull completes and all sites see that.
     left[0] = 1 << 30
-    rennes.agent._on_site_reachable()
+    rennes.agent.peer_table.recovered.emit()
     for site in half[0]:
         wait(
             lambda s=site: (

@@ -4,7 +4,7 @@
 import pytest
 from studylib import real
 
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 
 
 @pytest.mark.long

@@ -31,7 +31,7 @@ def start(tmp_path, authority, monkeypatch):
 
     def prepare(site, free_space):
         free = free_space.get(site.name, 1 << 40)
-        site.agent.contacts.publisher.free = lambda: free
+        site.reconfigure(free_bytes=lambda: free)
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:
         yield start
@@ -167,7 +167,7 @@ def test_sites_report_free_space_in_steps(start):
     publisher = paris.agent.contacts.publisher
 
     def told(free):
-        publisher.free = lambda: free
+        paris.reconfigure(free_bytes=lambda: free)
         publisher.announce()
         return resolved_values(paris.records.get('site', 'paris'))['site'][
             'free'

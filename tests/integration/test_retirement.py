@@ -14,6 +14,7 @@ from glance_geo.core.replicas.lookup import live_reports
 from glance_geo.db import api
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc.local_client import LocalAgent, retired_path
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
 from tests.support.agents import wait
@@ -181,7 +182,7 @@ def test_p8_a_retired_site_is_not_asked_for_a_lease(sites):
 def at_site(site, tmp_path):
     """Return a data API that is connected to the site's agent."""
     path = str(tmp_path / f'{site.name}.sock')
-    site.agent.contacts.publisher.marker = tmp_path / retired_path(path)
+    site.reconfigure(retired_marker=tmp_path / retired_path(path))
     node_agent = LocalAgent(path)
     site_api = api.load('memory://', site=site.name, node_agent=node_agent)
     site_api.records.backend = site.records.backend
@@ -242,7 +243,7 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     nantes = sites['nantes'].records
     nantes.backend.reset()
     nantes.rollbacks.renew_incarnation()
-    bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
+    bootstrap.run(SystemClock(), nantes, client(sites, 'nantes', 'paris'))
     sites['nantes'].agent.contacts.publisher.mark()
     for write in WRITES.values():
         write(data_api)
@@ -260,7 +261,7 @@ def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
     nantes = sites['nantes'].records
     nantes.backend.reset()
     nantes.rollbacks.renew_incarnation()
-    bootstrap.run(nantes, client(sites, 'nantes', 'paris'))
+    bootstrap.run(SystemClock(), nantes, client(sites, 'nantes', 'paris'))
     with pytest.raises(errors.SiteRetired):  # rennes has not heard of it
         sites['nantes'].agent.syncs['rennes'].run_once()
     assert not membership.retired(nantes.get('site', 'nantes'))
@@ -335,9 +336,15 @@ def test_p7_a_site_retired_without_revocation_needs_new_keys_too(sites):
     membership.admit(paris, 'nantes', 'paris')
     with pytest.raises(errors.PeerRefused, match='revoked'):
         bootstrap.run(
-            sites['nantes'].records, client(sites, 'nantes', 'paris')
+            SystemClock(),
+            sites['nantes'].records,
+            client(sites, 'nantes', 'paris'),
         )
     sites['nantes'].renew_keys()
     # Admitting twice revokes keys only once.
     membership.admit(paris, 'nantes', 'paris')
-    bootstrap.run(sites['nantes'].records, client(sites, 'nantes', 'paris'))
+    bootstrap.run(
+        SystemClock(),
+        sites['nantes'].records,
+        client(sites, 'nantes', 'paris'),
+    )

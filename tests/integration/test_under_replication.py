@@ -35,10 +35,10 @@ def start(tmp_path, authority, monkeypatch):
     """
 
     def prepare(site, zones):
-        publisher = site.agent.contacts.publisher
-        publisher.zone = zones.get(site.name, 'eu')
         free = 1 << 60 if site.name in zones else 1 << 40
-        publisher.free = lambda: free
+        site.reconfigure(
+            zone=zones.get(site.name, 'eu'), free_bytes=lambda: free
+        )
         site.agent.peer_table.dead_after = 0
 
     with starting(tmp_path, authority, monkeypatch, prepare) as start:

@@ -25,6 +25,7 @@ from glance_geo.db.records.local_state import load_round
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api import record_handlers
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import (
     anti_entropy,
     bootstrap,
@@ -118,7 +119,7 @@ def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     paris, rennes = sites(2)
     damage(paris, 'image/i', how)
     nantes = RecordStore(MemoryBackend(), 'nantes')
-    result = bootstrap.run(nantes, _Bootstrap(paris, nantes))
+    result = bootstrap.run(SystemClock(), nantes, _Bootstrap(paris, nantes))
     assert result.lacking == ['image/i']
     assert nantes.get('image', 'k')
     # The bootstrapped site cannot make other sites remove the record.

@@ -24,7 +24,7 @@ ZONES = {'paris': 'eu-west', 'rennes': 'eu-north', 'nantes': 'us'}
 def zoned(sites):
     """Return the sites once they know each other's zones."""
     for site in sites:
-        site.agent.contacts.publisher.zone = ZONES[site.name]
+        site.reconfigure(zone=ZONES[site.name])
         site.agent.sync_service.leader_tasks.announce()
         site.agent.sync_service.written()
     for site in sites:

@@ -34,6 +34,7 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import (
     anti_entropy,
     bootstrap,
@@ -253,7 +254,9 @@ class Convergence(RuleBasedStateMachine):
         # A restored source admits no site until it has caught up: its agent
         # answers 503, and the operator retries.
         with contextlib.suppress(errors.SiteRetired, errors.SiteStale):
-            bootstrap.run(store, Wire(store, self.sites[source]))
+            bootstrap.run(
+                SystemClock(), store, Wire(store, self.sites[source])
+            )
 
     @rule(site=some_site)
     def collect_tombstones_somewhere(self, site):

@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sites whose agents run in this process and connect over TLS."""
 
+import dataclasses
 import math
+import types
 
 import pytest
 from geolab import uploads
@@ -23,7 +25,7 @@ from glance_geo.replication.rpc.messages import PeerPool
 from glance_geo.replication.rpc.transport import HTTPSTransport
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from tests.support.polling import poll
@@ -125,6 +127,7 @@ class Site:
             local_stores=self.local_stores,
             address=self.address,
             discovers=finds,
+            keys=self.credentials,
             nodes=(
                 BackendNodeRegistry(
                     self.records.local_state, node, node, Heartbeat(0.2)
@@ -133,9 +136,18 @@ class Site:
                 else None
             ),
         )
-        self.agent.sync_service.attested.signer = lambda: (
-            self.credentials.signer
-        )
+
+    def reconfigure(self, **facts):
+        """Change facts that the site publishes; see ``LocalNode``."""
+        publisher = self.agent.contacts.publisher
+        publisher.local = dataclasses.replace(publisher.local, **facts)
+
+    def expire_trust_cache(self, monotonic=lambda: math.inf):
+        """Give the cache of trusted sites another clock, which by default
+        disables it.
+        """
+        clock = types.SimpleNamespace(monotonic=monotonic)
+        self.agent.contacts.admission._clock = clock
 
     def address(self):
         return Address('127.0.0.1', self.port) if self.finds else None
@@ -149,7 +161,9 @@ class Site:
         return admission.ClientFactory(
             SystemClock(),
             self.records,
-            admission.Admission(self.records, self.name, [site]),
+            admission.Admission(
+                SystemClock(), self.records, self.name, [site]
+            ),
             self.transport,
             self.address,
         ).connect(site, Address('127.0.0.1', port))
@@ -178,14 +192,18 @@ class Site:
         self.agent.contacts.heartbeat.join()
         self.agent.sync_service.leader_tasks.announce()
         self.agent.contacts.heartbeat.start()
-        self.agent.contacts.nodes.worker.start()
+        self.agent.contacts.nodes.task.start()
+        self.agent.sync_service.announce_task.start()
+        self.agent.sync_service.marker_task.start()
+        self.agent.syncs.forwarding_task.start()
+        self.agent._pauses_task.start()
         self.agent.storage.watcher.start()
         if self.agent.sync_service.discovery is None:
             for sync in self.agent.syncs.values():
                 sync.start()
         else:
             self.agent.syncs.start()
-            self.agent.sync_service.discovery.start()
+            self.agent.sync_service.discovery.task.start()
             self.agent.storage.drain.start()
 
     def create(self, data, **properties):

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Both audit methods: record by record (older peers), and by Merkle ranges."""
-
-import time
+"""Both audit methods: by record (shared backends), and by Merkle ranges."""
 
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import anti_entropy, merkle_ranges
 from glance_geo.replication.sync.digest_cache import DigestCache
+from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 
 _honest = merkle_ranges.answer
 BY_RECORD, BY_RANGES = 'by record', 'by ranges'
@@ -23,14 +23,13 @@ def by_ranges(log, peer, digest_cache=None):
     )
     while audit.step():
         pass
-    assert audit._by_record is None, 'it was not audited by ranges'
     return audit.done
 
 
 def compare(log, peer, digest_cache):
-    """Audit a site against a peer, by ranges if both have digests.
+    """Audit a site against a peer, by ranges if it has digests.
 
-    :param digest_cache: the site's cache; None simulates an older release
+    :param digest_cache: the site's cache; None compares by record
     """
     if digest_cache is None:
         return anti_entropy.audit(log, peer)
@@ -38,6 +37,26 @@ def compare(log, peer, digest_cache):
     while audit.step():
         pass
     return audit.done
+
+
+def maintenance(records, peer, digests=None, clock=None):
+    """Return the periodic work of a site with a peer.
+
+    :param digests: the site's digest cache; None compares by record, as with a
+        shared backend
+    """
+    work = PeerMaintenance(
+        clock or SystemClock(),
+        records,
+        peer,
+        DigestCache(records) if digests is None else digests,
+        lambda site: None,
+        60.0,
+        3600.0,
+    )
+    if digests is None:
+        work._begin = lambda: anti_entropy.FullScanAudit(records, peer)
+    return work
 
 
 def digests_of(store):
@@ -70,7 +89,7 @@ def each_way(request, monkeypatch):
         return request.param
 
     def answer(digest_cache, document):
-        digest_cache.prepare(time.monotonic())
+        digest_cache.prepare(rescan=True)
         return _honest(digest_cache, document)
 
     monkeypatch.setattr(merkle_ranges, 'answer', answer)

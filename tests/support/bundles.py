@@ -9,6 +9,7 @@ from geolab import uploads
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.operations import bundle_import, bundles, site_inventory
 from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import agents
 from tests.support.agents import Site
@@ -43,7 +44,7 @@ def opened(site, folder, *named):
 
     :param named: the sites in its ``peers`` option
     """
-    check = Admission(site.records, site.name, named).check
+    check = Admission(SystemClock(), site.records, site.name, named).check
     return bundle_import.open_bundle(
         folder, node(site), site.credentials.signer, check
     )

@@ -6,6 +6,9 @@ from unittest import mock
 from glance_geo.core.failure_detector import GRACE_SECONDS
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.runtime.clock import SystemClock
+from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync.digest_cache import DigestCache
+from glance_geo.replication.sync.peer_sync import Intervals, SyncContext
 
 
 def peer_table(site, records, others=(), clock=None):
@@ -20,5 +23,24 @@ def peer_table(site, records, others=(), clock=None):
         for other in others
     ]
     return PeerTable(
-        clock or SystemClock(), site, records, clients, GRACE_SECONDS, 10.0
+        clock or SystemClock(),
+        site,
+        records,
+        clients,
+        GRACE_SECONDS,
+        10.0,
+        86_400.0,
+    )
+
+
+def sync_context(runtime, records, peers, intervals=None):
+    """Return the context for the exchanges of a site's leader."""
+    return SyncContext(
+        runtime,
+        records,
+        peers,
+        intervals or Intervals(),
+        DigestCache(records),
+        Attestations(peers.site, records, None),
+        lambda: True,
     )

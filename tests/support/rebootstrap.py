@@ -4,6 +4,7 @@
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
 from tests.support.manual_sync import client, create, sync_sites
@@ -47,7 +48,7 @@ class Nantes:
         create(sites['paris'], 'i', name='x')
         records = self.open()
         records.update('site', 'nantes', lambda present: {'site': {}})
-        bootstrap.run(records, client(sites, 'nantes', 'paris'))
+        bootstrap.run(SystemClock(), records, client(sites, 'nantes', 'paris'))
         records.create('image', 'alone', lambda present: {'name': 'mine'})
         records.quarantine.add('damaged', 'image/z', 'a test', b'\1z')
         records.backend.close()

@@ -5,6 +5,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import fields
+from glance_geo.db.backends.memory import MemoryBackend
+from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc import framing
@@ -38,9 +40,8 @@ def make(tmp_path_factory):
             name,
             *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')),
         )
-        attestations = Attestations(name)
-        attestations.signer = lambda: credentials.signer
-        return attestations
+        records = RecordStore(MemoryBackend(), name)
+        return Attestations(name, records, credentials)
 
     return create
 

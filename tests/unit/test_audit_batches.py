@@ -13,7 +13,6 @@ from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_maintenance as sync_upkeep
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import BATCH, Link, sites, sync_all
 
@@ -77,7 +76,7 @@ def test_p4_interrupted_audit_resumes(rng):
     anti_entropy.audit(rennes, uninterrupted)
     disturb(rng, [rennes], 12)
     link = Link(paris)
-    maintenance = PeerMaintenance(rennes, link, 60.0, 3600.0)
+    maintenance = audits.maintenance(rennes, link)
     cuts = audits.audit_over_flaky_link(maintenance, link, rng, 4)
     assert alike([paris, rennes])
     assert maintenance.last.merged == maintenance.repaired > 0
@@ -95,7 +94,7 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
     """
     monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 2)
     paris, rennes = sites(rng, 2)
-    maintenance = PeerMaintenance(rennes, Link(paris), 60.0, 3600.0)
+    maintenance = audits.maintenance(rennes, Link(paris))
     maintenance._audit_due = 0.0
     steps = 0
     while not maintenance.audits:

@@ -47,21 +47,13 @@ def test_p4_backend_without_sequence_numbers_sends_no_write_list():
     assert notifications.news({'changed': 1_700_000_000_000}, {A: 1}) is None
 
 
-@pytest.fixture
-def now(monkeypatch):
-    """Set the clock."""
-    time = [100.0]
-    monkeypatch.setattr(notifications.time, 'monotonic', lambda: time[0])
-    return time
-
-
-def test_p4_second_peer_is_asked_only_after_a_delay(now):
-    pending = notifications.PendingPulls()
+def test_p4_second_peer_is_asked_only_after_a_delay(runtime):
+    pending = notifications.PendingPulls(runtime.clock)
     assert pending.pause({A: 5}) == 0
-    now[0] += 0.25
+    runtime.clock.sleep(0.25)
     assert pending.pause({A: 5}) == 0.75
     assert pending.pause({A: 4}) == 0.75
     assert pending.pause({A: 6}) == 0, 'that is newer'
     assert pending.pause({A: 6, B: 1}) == 0, 'a part of it is asked of nobody'
-    now[0] += 2
+    runtime.clock.sleep(2)
     assert pending.pause({A: 6}) == 0

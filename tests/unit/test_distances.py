@@ -56,11 +56,11 @@ def peers(log):
 
 
 @pytest.fixture
-def due(monkeypatch):
-    """Advance the clock on every call, so that an update is always due."""
+def due(runtime):
+    """A runtime whose clock jumps, so that an update is always due."""
     hours = itertools.count(1_000_000)
-    clock = mock.Mock(time=lambda: 3600 * 24 * next(hours))
-    monkeypatch.setattr(distances, 'time', clock)
+    runtime.clock = mock.Mock(time=lambda: 3600 * 24 * next(hours))
+    return runtime
 
 
 def position(log):
@@ -68,7 +68,7 @@ def position(log):
 
 
 def test_p9_distance_of_an_unreached_site_is_estimated(log, peers, due):
-    estimator = Distances('paris', log, peers)
+    estimator = Distances(due, log, peers)
     estimator.estimate()
     estimator.estimate()
     far = peers[UNMEASURED]
@@ -110,14 +110,14 @@ def test_p9_nearest_source_is_tried_first(log, peers):
 def test_full_mesh_publishes_no_position(log, peers, due):
     for peer in peers.values():
         peer.is_gossip_peer = True
-    Distances('paris', log, peers).estimate()
+    Distances(due, log, peers).estimate()
     assert position(log) is None
 
 
 def test_only_the_leader_publishes_the_position(log, peers, due):
-    Distances('paris', leader_only(log, lambda: False), peers).estimate()
+    Distances(due, leader_only(log, lambda: False), peers).estimate()
     assert position(log) is None
-    Distances('paris', leader_only(log, lambda: True), peers).estimate()
+    Distances(due, leader_only(log, lambda: True), peers).estimate()
     assert position(log) is not None
 
 

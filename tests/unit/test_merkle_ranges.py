@@ -6,7 +6,6 @@ number of records. A faulty peer can neither corrupt nor block a site.
 """
 
 import itertools
-import time
 import uuid
 
 import pytest
@@ -18,8 +17,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import anti_entropy, merkle_ranges
 from glance_geo.replication.sync import peer_maintenance as sync_upkeep
-from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
+from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
 from tests.property.sync import pull
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import Counting, Link, sites, sync_all
@@ -51,8 +49,8 @@ class Ranged(Link):
         return framing.unpack(answer)['ranges']
 
 
-def run(records, peer, own, since=0.0):
-    audit = merkle_ranges.RangeAudit(records, peer, own, since=since)
+def run(records, peer, own):
+    audit = merkle_ranges.RangeAudit(records, peer, own)
     while audit.step():
         pass
     return audit.done
@@ -112,7 +110,7 @@ def test_p4_interrupted_range_audit_resumes(rng):
     own, link = DigestCache(rennes), Ranged(paris)
     for key in rng.sample(sorted(expected), 30):
         rennes.backend.delete(key)
-    maintenance = PeerMaintenance(rennes, link, 60.0, 3600.0, digests=own)
+    maintenance = audits.maintenance(rennes, link, digests=own)
     audits.audit_over_flaky_link(maintenance, link, rng, 3)
     assert {record.key for record in rennes.everything()} == expected
     assert maintenance.last.merged == maintenance.repaired == 30
@@ -126,8 +124,8 @@ def test_p4_pulls_run_between_audit_steps(rng, monkeypatch):
     monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 1)
     paris, rennes = sites(rng, 2)
     paris.create('image', 'new', lambda present: {'name': 'new'})
-    maintenance = PeerMaintenance(
-        rennes, Ranged(paris), 60, 3600, digests=DigestCache(rennes)
+    maintenance = audits.maintenance(
+        rennes, Ranged(paris), digests=DigestCache(rennes)
     )
     assert not maintenance.run_once()
     maintenance.audit_soon()
@@ -139,25 +137,44 @@ def test_p4_pulls_run_between_audit_steps(rng, monkeypatch):
     assert steps > 1 and rennes.get('image', 'new')
 
 
-def test_peer_without_digests_is_audited_by_record(rng):
-    """A peer that has just started has not computed its digests yet."""
+def test_p4_an_audit_waits_for_a_peer_that_is_still_scanning(rng, runtime):
+    """The peer answers "retry", and reads a bounded number of records."""
     paris, rennes = sites(rng, 2)
     paris.create('image', 'new', lambda present: {'name': 'new'})
-
-    class Starting(Link):
-        def ranges(self, sums):
-            return merkle_ranges.answer(
-                DigestCache(self.origin), {'ranges': sums}
-            )['ranges']
-
-    maintenance = PeerMaintenance(
-        rennes, Starting(paris), 60, 3600, digests=DigestCache(rennes)
+    link = Ranged(paris)
+    starting = DigestCache(paris)
+    link.ranges = lambda sums: audits.ranges_response(starting, sums)
+    maintenance = audits.maintenance(
+        rennes, link, DigestCache(rennes), runtime.clock
     )
-    assert (
+    with pytest.raises(anti_entropy.PeerNotReady, match='still scanning'):
         maintenance.audit()
-        and maintenance.last.merged == maintenance.repaired == 1
-    )
+    assert not starting.is_ready and not link.calls
+    maintenance.audit_soon()
+    assert not maintenance.run_once() and not maintenance.unfinished
+    starting.prepare()
+    assert not maintenance.run_once(), 'the retry is not due yet'
+    runtime.clock.sleep(30)
+    assert maintenance.run_once()
+    assert maintenance.last.merged == maintenance.repaired == 1
     assert rennes.get('image', 'new')
+
+
+def test_p4_a_restored_site_scans_its_records_at_once(
+    rng, runtime, simulation
+):
+    """Peers cannot audit it before, so it does not wait for the interval."""
+    _, rennes = sites(rng, 2)
+    own = DigestCache(rennes)
+    DigestScanner(runtime, own, 3600.0).task.start()
+    simulation.run(60)
+    assert own.is_ready and own.completed_scans == 1
+    rennes.rollbacks.renew_incarnation()
+    assert not own.is_ready
+    simulation.run(15)
+    assert own.is_ready and own.completed_scans == 2
+    simulation.run(3620)
+    assert own.completed_scans == 3
 
 
 def test_nearly_empty_site_is_repaired_in_batches(rng):
@@ -216,9 +233,7 @@ def test_p7_invalid_range_response_is_rejected(what, rng):
     before = rennes.digests()
     link = Ranged(paris)
     link.ranges = lambda sums: WRONG[what]
-    maintenance = PeerMaintenance(
-        rennes, link, 60, 3600, digests=DigestCache(rennes)
-    )
+    maintenance = audits.maintenance(rennes, link, digests=DigestCache(rennes))
     with pytest.raises(errors.PeerMisbehaved):
         maintenance.audit()
     assert rennes.digests() == before and not maintenance.unfinished
@@ -323,15 +338,16 @@ def test_digests_follow_every_change(rng):
 def test_rescan_reports_changes_on_disk(rng):
     paris, rennes = sites(rng, 2)
     notifications = []
-    own = DigestCache(rennes, 3600.0, lambda: notifications.append(1))
+    own = DigestCache(rennes)
+    own.damage_found.subscribe(lambda: notifications.append(1))
     own.prepare()
     key = rng.choice(sorted(as_read(rennes)))
     rennes.backend.delete(key)
     own.prepare()
     assert key in own._tree.records('') and not notifications
-    own.prepare(time.monotonic())
+    own.prepare(rescan=True)
     assert own._tree.records('') == as_read(rennes) and notifications == [1]
-    own.prepare(time.monotonic())
+    own.prepare(rescan=True)
     assert notifications == [1]
 
 
@@ -382,7 +398,7 @@ def test_digests_are_rebuilt_after_a_rollback(rng):
 def test_writes_during_a_scan_are_included(rng):
     _, rennes = sites(rng, 2)
     own = DigestCache(rennes)
-    while own._scan_batch():
+    while own.scan_batch():
         rennes.create(
             'image',
             f'{rng.getrandbits(64):016x}',

@@ -19,6 +19,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.histories import peers
@@ -60,7 +61,10 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     )
     progress_steps, link = [], FlakyLink(stores[0], rng)
     result = bootstrap.run(
-        new, link, progress=lambda *step: progress_steps.append(step)
+        SystemClock(),
+        new,
+        link,
+        progress=lambda *step: progress_steps.append(step),
     )
     assert link.cuts > 3
     # Each interruption resends at most one page. Records that two sites wrote
@@ -88,11 +92,11 @@ def test_p1_failed_fetch_changes_nothing(rng):
     before, begun = (new.digests(), new.replication.vector()), []
     probe = Marked(stores[0])
     with tempfile.TemporaryFile() as file:
-        bootstrap.fetch(probe, file)
+        bootstrap.fetch(SystemClock(), probe, file)
     for left in range(probe.calls):
         link = Marked(stores[0], left)
         with pytest.raises(errors.Unreachable):
-            bootstrap.run(new, link, begun.append)
+            bootstrap.run(SystemClock(), new, link, begun.append)
         assert (
             not begun and (new.digests(), new.replication.vector()) == before
         )
@@ -281,7 +285,7 @@ def test_p4_pages_over_the_wire(rng):
     create_markers(paris, 2 * BATCH + 1)
     new = RecordStore(MemoryBackend(), 'lyon')
     paths, link = connect(paris, new)
-    bootstrap.run(new, link)
+    bootstrap.run(SystemClock(), new, link)
     assert new.digests() == paris.digests()
     assert paths.count('/v1/records') > 60
 

@@ -42,10 +42,16 @@ def record_server(
 ) -> PeerServer:
     """Return a WSGI application that serves a site's records to members."""
     handlers = RecordHandlers(
-        site, records, digests, Attestations(site), _NoSync()
+        site,
+        records,
+        DigestCache(records) if digests is None else digests,
+        Attestations(site, records, None),
+        _NoSync(),
     )
     return PeerServer(
-        SystemClock(), Admission(records, site, members), handlers.endpoints()
+        SystemClock(),
+        Admission(SystemClock(), records, site, members),
+        handlers.endpoints(),
     )
 
 

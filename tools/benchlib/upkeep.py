@@ -235,7 +235,7 @@ def _peers(node, folder, results):
     total = sum(1 for _ in node.records.all_states())
     peer.cut = max(total // 2, framing.PAGE + 1)  # after at least one page
     results['bootstrap'], _ = _timed(
-        lambda: bootstrap.run(other.records, peer)
+        lambda: bootstrap.run(SystemClock(), other.records, peer)
     )
     results['bootstrap_request'] = peer.longest
     results['sent_again'] = peer.frames - total

@@ -26,7 +26,10 @@ from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk.sqlite import ConnectionPool
-from glance_geo.replication.cluster.site_status import SiteRecordPublisher
+from glance_geo.replication.cluster.site_status import (
+    LocalNode,
+    SiteRecordPublisher,
+)
 from glance_geo.store.chunks import compression, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
@@ -271,7 +274,12 @@ def cloud(
         trusted = [*names, *names][
             position + 1 : position + 1 + _TRUSTED_SITES
         ]
-        SiteRecordPublisher(name, node_name(name), records, trusted).announce()
+        local = LocalNode(
+            name, node_name(name), '', lambda: None, lambda: 0, None
+        )
+        SiteRecordPublisher(
+            local, records, trusted, dict, lambda address: None
+        ).announce()
         part = range(len(all_images), (position + 1) * images // len(names))
         site_images = {
             all_ids[number]: manifest_ids[number] for number in part

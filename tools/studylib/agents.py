@@ -20,7 +20,7 @@ from glance_geo.core.topology import node_name
 from glance_geo.db.site_records import open_records
 from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 from studylib.cloud import creation
 from studylib.network import Traffic
 from studylib.relay import Address, Relay

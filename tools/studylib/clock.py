@@ -26,7 +26,6 @@ from glance_geo.replication.pki import certificates
 from glance_geo.replication.runtime import clock as agent_clock
 from glance_geo.replication.runtime.pool import Job, Scheduler, Timer
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.runtime.worker_pool import PooledWorker, WorkerPool
 
 DRAWN_SECONDS = 24.0
 """Simulated time at which sites first choose new random gossip peers."""
@@ -225,29 +224,6 @@ class _Rounds:
                 self._made.clear()
             self._made[id(document)] = document, parsed
         return parsed
-
-
-class SimulatedPool(WorkerPool):
-    """Runs an agent's workers on the simulated clock, without threads."""
-
-    def __init__(self, clock: Clock, process: Process) -> None:
-        super().__init__('simulated')
-        self._clock = clock
-        self._process = process
-
-    def schedule(self, worker: PooledWorker, seconds: float) -> None:
-        at = self._clock.now + seconds
-        if worker.due is not None and worker.due <= at:
-            return
-        worker.due = at
-
-        def run() -> None:
-            # Skip this run if the worker was rescheduled in the meantime.
-            if worker.due == at:
-                worker.due = None
-                worker.run()
-
-        self._clock.after(seconds, run, self._process)
 
 
 class AgentClock(agent_clock.Clock):

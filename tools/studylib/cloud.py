@@ -15,8 +15,11 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import stability_rounds as round_notes
 from glance_geo.db.records.local_state import ROUND
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster.site_status import SiteRecordPublisher
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.cluster.site_status import (
+    LocalNode,
+    SiteRecordPublisher,
+)
+from glance_geo.replication.sync.peer_sync import Intervals
 from studylib.clock import Clock
 from studylib.layers import BaseLayer, LayeredBackend, SharedLayeredBackend
 from studylib.network import Network, nodes_of
@@ -57,15 +60,21 @@ def _announce(
     addresses = nodes_of(site, nodes)
     first, address = next(iter(addresses.items()))
     SiteRecordPublisher(
-        site,
-        first,
+        LocalNode(
+            site,
+            first,
+            '',
+            lambda: address if nodes > 1 else None,
+            lambda: 0,
+            None,
+        ),
         records,
         named,
-        lambda: address if nodes > 1 else None,
         lambda: {
             name: Node(node_address)
             for name, node_address in addresses.items()
         },
+        lambda address: None,
     ).announce()
 
 

@@ -221,7 +221,7 @@ def _fetch(running: _Running) -> None:
         running.client(running.names[1]) as client,
         tempfile.TemporaryFile(dir=running.folder) as file,
     ):
-        bootstrap.fetch(client, file)
+        bootstrap.fetch(SystemClock(), client, file)
 
 
 def _change(running: _Running) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core import overlay
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 from studylib import scale
 from studylib.agents import Agents, Exchange
 from studylib.clock import DRAWN_SECONDS

@@ -7,7 +7,7 @@ import statistics
 import uuid
 from typing import Any
 
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 from studylib.clock import DRAWN_SECONDS
 from studylib.cloud import Cloud, Progress, image
 from studylib.network import Traffic

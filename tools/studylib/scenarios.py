@@ -10,7 +10,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import digests
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import retirement
-from glance_geo.replication.sync.gossip import Intervals
+from glance_geo.replication.sync.peer_sync import Intervals
 from studylib.cloud import Cloud, Progress, image
 from studylib.sites import Node, Site
 

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Simulated sites and nodes.
 
-They assemble the real record store, RPC server, replication and leader
-election as ``glance_geo.replication.agent`` does.
+They run the agent's ``MetadataSyncService`` and RPC server on the simulated
+clock and network.
 """
 
-import functools
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any
@@ -16,31 +15,20 @@ from glance_geo.core.topology import Address, NodeName
 from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
-from glance_geo.replication.cluster import admission, site_keys
-from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.cluster.leader import (
-    NodeHeartbeat,
-    SingleNodeRegistry,
-    leader_only,
-    own_nodes,
-)
-from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.cluster.site_status import SiteRecordPublisher
+from glance_geo.replication.cluster import site_keys
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
-from glance_geo.replication.rpc.node_clients import NodeClients
-from glance_geo.replication.sync import leader_tasks
-from glance_geo.replication.sync.attestations import Attestations
-from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.gossip import Intervals, PeerSyncs
-from glance_geo.replication.sync.tombstone_gc import TombstoneStats
-from studylib.clock import Clock, Process, SimulatedPool
+from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
+from glance_geo.replication.rpc import messages
+from glance_geo.replication.settings import AgentSettings
+from glance_geo.replication.sync.gossip import PeerSyncs
+from glance_geo.replication.sync.peer_sync import Intervals
+from glance_geo.replication.sync_service import MetadataSyncService
+from studylib.clock import Clock, Process
 from studylib.layers import LayeredBackend
 from studylib.network import Network, SimulatedTransport, nodes_of
 from studylib.records import SimulatedRecords
 
-_TRASH_DAYS = 0.0
-_FEED_SECONDS = 10.0
 # The sizes of real certificates and signatures.
 _CERTIFICATE_BYTES, _SIGNATURE_BYTES = 480, 71
 
@@ -50,6 +38,11 @@ class SimulatedSigner(Signer):
 
     def __init__(self, site: str):
         self._site = site
+
+    @property
+    def signer(self) -> Signer:
+        """The signer never changes, so it is its own ``SigningKeys``."""
+        return self
 
     def sign(self, text: bytes) -> Signed:
         return Signed(
@@ -68,15 +61,40 @@ def _noise(seed: bytes, length: int) -> bytes:
     return hashlib.shake_128(seed).digest(length)
 
 
+class _NodeRecords(SimulatedRecords):
+    """Calls a function between reading and writing the site's own record."""
+
+    def __init__(
+        self,
+        engine: LayeredBackend,
+        site: str,
+        before_write: Callable[[], None],
+    ):
+        super().__init__(engine, site)
+        self._before_write = before_write
+
+    def update(
+        self, kind: str, id: str, change: Any, *more: Any, **options: Any
+    ) -> Any:
+        def observed(present: Record | None) -> Any:
+            changes = change(present)
+            if changes is not None and (kind, id) == ('site', self.site):
+                self._before_write()
+            return changes
+
+        return super().update(kind, id, observed, *more, **options)
+
+
 class Node:
     """One node of a site, with its agent.
 
     :param others: addresses of all other sites
     :param named: the sites that this site vouches for
     :ivar records: the site's record store
+    :ivar service: the metadata half of the agent
     :ivar syncs: replication with the other sites
-    :ivar has_looked: called when the node is leader and is about to change a
-        record
+    :ivar has_looked: called when the node is leader and is about to change the
+        site's record
     """
 
     def __init__(
@@ -92,19 +110,28 @@ class Node:
         intervals: Intervals,
     ):
         self.site, self.name = site, name
-        self.records = SimulatedRecords(engine, site)
+        self.records = _NodeRecords(engine, site, self._before_announcing)
         self.process = Process(clock)
+        self.runtime = clock.runtime(self.process)
         self.has_looked: Callable[[Node], None] = lambda node: None
         self._clock = clock
         self._network = network
         self._host = nodes[name].host
-        self._intervals = intervals
-        self._check = functools.partial(admission.check_peer, self.records)
-        pool = SimulatedPool(clock, self.process)
         # A single node does not advertise its address, since all sites know
         # it.
         address = nodes[name] if len(nodes) > 1 else None
-        self.presence = NodeHeartbeat(
+        self.service = MetadataSyncService(
+            self.runtime,
+            AgentSettings(
+                site,
+                name,
+                intervals=intervals,
+                replicas=ReplicaSettings(trash_days=0.0),
+            ),
+            self.records,
+            others,
+            lambda: SimulatedTransport(network, self._host),
+            True,
             BackendNodeRegistry(
                 self.records.local_state,
                 name,
@@ -113,76 +140,34 @@ class Node:
                 sleep=clock.wait,
             )
             if self.records.has_change_feed
-            else SingleNodeRegistry(name),
+            else None,
             lambda: address,
-            self._nodes_changed,
+            lambda: 0,
+            SimulatedSigner(site),
+            site_keys.no_keys,
         )
-        self.presence.worker = pool.worker('nodes', self.presence._run)
-        admitted = Admission(self.records, site, others)
-        runtime = clock.runtime(self.process)
-        clients = admission.ClientFactory(
-            runtime.clock,
-            self.records,
-            admitted,
-            lambda: SimulatedTransport(network, self._host),
-            lambda: None,
-        )
-        self._beside = NodeClients(
-            runtime,
-            site,
-            name,
-            functools.partial(own_nodes, site, admitted, self.presence),
-            admitted.nodes_of,
-            clients.connect,
-        )
-        peers = [clients.connect(*each) for each in others.items()]
-        attested = Attestations(site, self._check)
-        signer = SimulatedSigner(site)
-        attested.signer = lambda: signer
-        self.peers = PeerTable(
-            runtime.clock,
-            site,
-            self.records,
-            peers,
-            intervals.silence,
-            intervals.sync,
-        )
-        self.syncs = PeerSyncs(
-            self.records,
-            self.peers,
-            intervals,
-            changed=self._came,
-            worker=pool.worker,
-            is_leader=self.presence.is_leader,
-            attested=attested,
-        )
-        led = leader_only(self.records, self._look)
-        self._work = leader_tasks.LeaderTasks(
-            site,
-            led,
-            self.peers,
-            SiteRecordPublisher(
-                site,
-                name,
-                led,
-                named,
-                lambda: address,
-                self.presence.list_nodes,
-            ),
-            site_keys.SiteKeys(site, self.records, site_keys.no_keys),
-            _TRASH_DAYS,
-            TombstoneStats(),
-            self.presence.is_leader,
-        )
-        self._forgetting = pool.worker('tombstones', self._forget)
-        self._has_begun = False
-        self._feed = pool.worker('feed', self._follow_feed)
-        self._fed = 0
+        contacts = self.service.contacts
+        contacts.publisher.peers = named
+        self.presence = contacts.heartbeat
+        self.syncs = self.service.syncs
         self._handlers = RecordHandlers(
-            site, self.records, None, attested, self
+            site,
+            self.records,
+            self.service.digests,
+            self.service.attested,
+            self.service,
         )
         self._server = PeerServer(
-            runtime.clock, admitted, self._handlers.endpoints()
+            self.runtime.clock,
+            contacts.admission,
+            [
+                *self._handlers.endpoints(),
+                messages.PROBE.bind(
+                    lambda _, request: self.service.liveness.handle_probe(
+                        request
+                    )
+                ),
+            ],
         )
 
     # -- life cycle -------------------------------------------------------
@@ -204,25 +189,27 @@ class Node:
 
     def read_records(self) -> None:
         """Prepare the digests for audits, as agents do after startup."""
-        digests = DigestCache(self.records)
-        digests.prepare()
-        self._handlers._digests = digests
-        for sync in self.syncs.values():
-            sync.maintenance._digests = digests
+        self.service.digests.prepare()
 
     def serve(self) -> None:
         self._network.servers[self._host] = self._server
 
     def start(self) -> None:
+        """Start gossip, leader election and garbage collection.
+
+        Discovery, indirect probes and the scans of all records would dominate
+        the run time with hundreds of sites. ``service.start`` adds them.
+        """
+        service = self.service
         self.serve()
-        self._beside.worker.start()
         self.presence.join()
-        self._work.announce()
-        self.presence.worker.start()
-        self.syncs.start()
-        self._forgetting.start()
+        service.leader_tasks.announce()
+        service.contacts.start()
+        service.syncs.start()
+        service.announce_task.start()
+        service.gc_task.start()
         if self.records.has_change_feed:
-            self._feed.start()
+            service.feed.task.start()
 
     def stall(self) -> None:
         """Pause the node's server and all its tasks."""
@@ -247,54 +234,10 @@ class Node:
     def is_leader(self) -> bool:
         return self.presence.is_leader() and not self.process.has_ended
 
-    # -- agent tasks ------------------------------------------------------
-    def _look(self) -> bool:
-        """Return whether this node is leader. Called before it changes a
-        record.
-        """
-        leads = self.presence.is_leader()
-        if leads:
-            self.has_looked(self)
-            if self.process.stands:
-                self._clock.wait(0.0)
-        return leads
-
-    def _forget(self) -> float:
-        """Run the periodic leader tasks, except on the first call."""
-        if self._has_begun:
-            self._work.run_once()
-        self._has_begun = True
-        return self._intervals.tombstones
-
-    def _follow_feed(self) -> float:
-        """Notice what other nodes of this site write."""
-        last = self.records.wait(self._fed, _FEED_SECONDS)
-        if last > self._fed > 0:
-            self.syncs.written()
-        self._fed = max(self._fed, last)
-        return 0.0
-
-    def _nodes_changed(self) -> None:
-        """Handle a change of the site's leader or nodes."""
-        self.syncs.choose_soon()
-        self._work.announce()
-        self.syncs.written()
-
-    def _came(self) -> None:
-        """Handle records received from another site."""
-        if self.records.has_change_feed:
-            self._beside.notify_soon()
-
-    def on_pull(
-        self, site: str, vector: Context, address: Address | None
-    ) -> None:
-        self.syncs.asked(site, vector)
-
-    def on_notification(self, site: str, news: Context | None) -> None:
-        if site == self.site:
-            self.syncs.written()
-        else:
-            self.syncs.on_notification(site, news)
+    def _before_announcing(self) -> None:
+        self.has_looked(self)
+        if self.process.stands:
+            self._clock.wait(0.0)
 
 
 class Site:
@@ -373,4 +316,4 @@ class Site:
         running = [node for node in self.nodes if node.runs]
         node = running[int(id[:8], 16) % len(running)]
         node.records.update('image', id, change)
-        node.syncs.written()
+        node.service.written()

@@ -559,6 +559,13 @@ class SiteRecords(RecordWriter, Protocol):
         itself.
         """
 
+    def now_us(self) -> int:
+        """Return the wall-clock time in microseconds since 1970.
+
+        Code that commands and the agent share uses this time to write and to
+        check the times in records.
+        """
+
     def watch(self, touched: Callable[[str], None]) -> None:
         """Register a callback for records that this process merges or purges.
 

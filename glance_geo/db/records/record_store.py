@@ -95,6 +95,10 @@ class RecordStore(RecordEntries):
     def _create_collector(self) -> RecordCollector:
         return RecordCollector(self)
 
+    def now_us(self) -> int:
+        """Return the wall-clock time in microseconds since 1970."""
+        return time.time_ns() // 1000
+
     @property
     def free_bytes(self) -> int | None:
         """Free bytes on the database's disk; None if the backend is not a

@@ -97,8 +97,7 @@ class SyncListener(Protocol):
 class RecordHandlers:
     """Serves the records of this site, for gossip and anti-entropy.
 
-    :param digests: checksums of the local records; None disables Merkle range
-        comparison
+    :param digests: checksums of the local records
     :param attested: the sites' signed statements of their latest writes
     """
 
@@ -106,7 +105,7 @@ class RecordHandlers:
         self,
         site: str,
         records: SiteRecords,
-        digests: DigestCache | None,
+        digests: DigestCache,
         attested: Attestations,
         listener: SyncListener,
     ):

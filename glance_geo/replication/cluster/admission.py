@@ -9,7 +9,6 @@ of untrusted sites are ignored.
 """
 
 import threading
-import time
 from collections import deque
 from collections.abc import (
     Callable,
@@ -206,12 +205,15 @@ def take_over(
     return dependants
 
 
-def check_certificate(record: Record | None, certificate: Certificate) -> None:
+def check_certificate(
+    record: Record | None, certificate: Certificate, now_us: int
+) -> None:
     """Check that a peer's certificate has neither expired nor been revoked.
 
     Either can happen after the TLS connection was established.
 
     :param record: record of the site that the certificate names
+    :param now_us: current time in microseconds since 1970
     :raises PeerRefused: the certificate has expired or is revoked
     """
     until = membership.revoked(record)
@@ -224,7 +226,7 @@ def check_certificate(record: Record | None, certificate: Certificate) -> None:
             f'new keys with "glance-geo site init {certificate.site} '
             '--overwrite"'
         )
-    if certificate.expires_at <= time.time_ns() // 1000:
+    if certificate.expires_at <= now_us:
         raise errors.PeerRefused(certificates.expired_message(certificate))
 
 
@@ -243,7 +245,7 @@ def check_peer(records: SiteRecords, peer: Certificate) -> None:
         # backend is unavailable, only chunks can be stored, and chunks are
         # verified against their hashes.
         return
-    check_certificate(record, peer)
+    check_certificate(record, peer, records.now_us())
 
 
 class Admission:
@@ -260,10 +262,10 @@ class Admission:
 
     def __init__(
         self,
+        clock: Clock,
         records: SiteRecords,
         site: str,
         named: Iterable[str],
-        clock: Callable[[], float] = time.monotonic,
     ):
         self.hosts: dict[str, str] = {}
         self.addresses: Mapping[str, Address] = {}
@@ -296,7 +298,7 @@ class Admission:
             raise errors.SiteRetired(
                 membership.refusal(self._records, site, since)
             )
-        check_certificate(record, caller)
+        check_certificate(record, caller, self._records.now_us())
         if not self.is_trusted(site):
             raise errors.PeerRefused(
                 f'site {site} is not a trusted member: run "glance-geo site '
@@ -351,7 +353,7 @@ class Admission:
         :returns: maps each trusted site to a site that vouches for it
         """
         with self._lock:
-            age = self._clock() - self._read_at
+            age = self._clock.monotonic() - self._read_at
             if age >= _KNOWN_SECONDS or (
                 age >= _UNKNOWN_SECONDS
                 and wanted is not None
@@ -422,7 +424,7 @@ class Admission:
                 if address is not None and site in self._trusted
             },
         }
-        self._read_at = self._clock()
+        self._read_at = self._clock.monotonic()
 
 
 class ClientFactory(SiteDirectory):

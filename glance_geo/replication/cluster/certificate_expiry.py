@@ -5,15 +5,14 @@ The warnings cover the certificates of this node and of its peers.
 """
 
 import logging
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from glance_geo.core.health import EXPIRY_DAYS
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
@@ -45,50 +44,41 @@ def describe_expiring(
 
 
 class CertificateMonitor:
-    """A background worker that reloads certificates and warns about their
+    """A task that reloads certificates and warns about their
     expiry.
 
     It polls this node's certificate files every 15 seconds, and checks the
     expiry dates once a day.
 
-    :param peers: returns the peer clients whose certificates are also checked
+    :param peers: the peers whose certificates are also checked
     """
 
     def __init__(
-        self,
-        credentials: Credentials,
-        peers: Callable[[], Iterable[PeerClient]],
+        self, runtime: Runtime, credentials: Credentials, peers: PeerTable
     ):
+        self._clock = runtime.clock
         self._credentials = credentials
         self._peers = peers
         self._last_check = float('-inf')
         self._complete = False
-        self.worker = Worker('certificates', self._run)
-
-    def start(self) -> None:
-        """Start the thread that polls the certificate files."""
-        self.worker.start()
-
-    def stop(self) -> None:
-        """Ask the polling thread to stop, without waiting for it."""
-        self.worker.stop(0)
+        self.task = runtime.task('certificates', self._run)
 
     def renew_now(self) -> None:
-        """Wake the worker to reload the certificate files, which must be
+        """Wake the task to reload the certificate files, which must be
         complete.
         """
         self._complete = True
-        self.worker.wake()
+        self.task.wake()
 
     def _run(self) -> float:
         immediately, self._complete = self._complete, False
-        self.worker.attempt(
+        self.task.attempt(
             'Reloading the certificate files',
             lambda: self._credentials.reload(immediately),
         )
-        if time.monotonic() - self._last_check >= _DAY_SECONDS:
-            self._last_check = time.monotonic()
-            self.worker.attempt(
+        if self._clock.monotonic() - self._last_check >= _DAY_SECONDS:
+            self._last_check = self._clock.monotonic()
+            self.task.attempt(
                 'Checking certificate expiry', self._warn_about_expiry
             )
         return _POLL_SECONDS
@@ -98,12 +88,12 @@ class CertificateMonitor:
             [
                 self._credentials.certificate,
                 *(
-                    peer.certificate
-                    for peer in self._peers()
-                    if peer.certificate
+                    peer.client.certificate
+                    for peer in self._peers.values()
+                    if peer.client.certificate
                 ),
             ],
-            time.time_ns() // 1000,
+            self._clock.time_us(),
         )
         if expiring:
             LOG.warning(

@@ -12,7 +12,6 @@ few new sites are contacted at a time, so that they cannot delay other work.
 
 import itertools
 import logging
-import time
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -20,7 +19,7 @@ from glance_geo.core.topology import Address
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.rpc.node_clients import Connect
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
@@ -67,54 +66,44 @@ def select_peers(
 
 
 class Discovery:
-    """Background worker that adds newly trusted sites as peers, and removes
-    retired or untrusted ones.
+    """Adds newly trusted sites as peers, and removes retired or untrusted
+    ones.
 
     :param admission: provides the trusted sites and their addresses
     :param peers: the peers; the initially configured ones are never changed
     :param connect: creates the client for a site and address
     :param interval: seconds between record exchanges with a peer
+    :ivar task: runs the passes; wake it after records were received
     """
 
     def __init__(
         self,
-        site: str,
+        runtime: Runtime,
         admission: Admission,
         peers: PeerTable,
         connect: Connect,
         interval: float,
     ):
-        self._fixed = {site, *peers}
+        self._clock = runtime.clock
+        self._fixed = {peers.site, *peers}
         self._callers: dict[str, _Called] = {}
         self._admission = admission
         self._peers = peers
         self._connect = connect
         self._discovered: dict[str, Address] = {}
         self._interval = min(_POLL_SECONDS, 3 * interval)
-        self.worker = Worker(
+        self.task = runtime.task(
             'discovery', self._run, debounce=min(_DEBOUNCE_SECONDS, interval)
         )
-
-    def start(self) -> None:
-        self.worker.start()
-
-    def stop(self) -> None:
-        self.worker.stop()
-
-    def refresh_soon(self) -> None:
-        """Schedule a discovery pass, because changed records may describe a
-        new site.
-        """
-        self.worker.wake()
 
     def called(self, site: str, address: Address) -> None:
         """Record the address that a trusted site advertised in a request."""
         if site not in self._fixed:
-            self._callers[site] = _Called(address, time.monotonic())
+            self._callers[site] = _Called(address, self._clock.monotonic())
             if self._discovered.get(site) != address and not self._has_node(
                 site, address
             ):
-                self.worker.wake()
+                self.task.wake()
 
     def _has_node(self, site: str, address: Address) -> bool:
         """Return True if the address belongs to a node of a multi-node
@@ -128,7 +117,7 @@ class Discovery:
         They take precedence over the records, because the current record of a
         new or moved site cannot be pulled until the site is reached.
         """
-        since = time.monotonic() - 2 * self._interval
+        since = self._clock.monotonic() - 2 * self._interval
         calls = self._callers.copy()  # other threads add entries
         for site in [site for site, call in calls.items() if call.at < since]:
             del calls[site], self._callers[site]

@@ -7,8 +7,6 @@ to all sites and triggers a stability round. One round covers all writes within
 a few minutes, so all sites update at about the same time.
 """
 
-import random
-import time
 from collections.abc import Mapping
 
 from glance_geo.core import coordinates, decisions
@@ -17,6 +15,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.runtime.runtime import Runtime
 
 FIELD = 'position'
 # Interval between checks of this site's coordinates. It doubles up to 21
@@ -45,23 +44,25 @@ class Distances:
     The estimates are computed from the network coordinates that each site
     publishes in its record.
 
-    :param site: name of this site
     :param records: record store that applies updates only while this node is
         its site's leader
     :param peers: the peers, whose ``estimated_rtt`` receives the result
     """
 
-    def __init__(self, site: str, records: SiteRecords, peers: PeerTable):
-        self._site = site
+    def __init__(
+        self, runtime: Runtime, records: SiteRecords, peers: PeerTable
+    ):
+        self._clock = runtime.clock
+        self._site = peers.site
         self._records = records
         self._peers = peers
         self._pause = _FIRST_SECONDS
-        self._jitter = random.random() * _JITTER_SECONDS
+        self._jitter = runtime.random.random() * _JITTER_SECONDS
         self._checked_turn = self._turn()
 
     def _turn(self) -> int:
         """Return the sequence number of the current check interval."""
-        return int((time.time() - self._jitter) // self._pause)
+        return int((self._clock.time() - self._jitter) // self._pause)
 
     def estimate(self) -> None:
         """Update each peer's estimated round-trip time, and publish this

@@ -8,7 +8,6 @@ end up with a record that names itself. A site that has started a new
 incarnation therefore also asks a peer for the record.
 """
 
-import time
 from collections.abc import Iterator
 
 from glance_geo.core import errors
@@ -115,7 +114,7 @@ class DuplicateSiteDetector:
             return None
         try:
             with validation.requested_record(
-                answer, f'site/{self._site}', time.time_ns() // 1000
+                answer, f'site/{self._site}', self._records.now_us()
             ) as record:
                 return membership.nodes_of(record, self._site)
         except errors.PeerMisbehaved:

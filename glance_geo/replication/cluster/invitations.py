@@ -7,7 +7,6 @@ them. They are deleted when redeemed, or by the next invitation after they have
 expired.
 """
 
-import time
 from typing import Any
 
 from glance_geo.core import errors
@@ -85,7 +84,7 @@ class Invitations:
         """
         site = document['site']
         check_new(self._records, site)
-        now_us = time.time_ns() // 1000
+        now_us = self._records.now_us()
         self._records.local_state.change(
             STATE_KEY,
             lambda present: {
@@ -122,7 +121,7 @@ class Invitations:
                 'matches this token: a newer token has replaced it. Use the '
                 'newest token, or create one with "glance-geo site invite"'
             )
-        if invitation['ends'] <= time.time_ns() // 1000:
+        if invitation['ends'] <= self._records.now_us():
             raise errors.PeerRefused(
                 f'the invitation token for site {site} has expired: create a '
                 'new one with "glance-geo site invite"'

@@ -10,12 +10,13 @@ from typing import Any, cast
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
-from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.interfaces.records import RecordGC, SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import Signal
 
 # Retry delay after a failed heartbeat.
 _RETRY_SECONDS = 1.0
@@ -33,9 +34,7 @@ class SingleNodeRegistry:
     """
 
     def __init__(
-        self,
-        node: NodeName,
-        check: Callable[[Address | None], None] = lambda address: None,
+        self, node: NodeName, check: Callable[[Address | None], None]
     ):
         self._node = node
         self._check = check
@@ -63,23 +62,22 @@ class SingleNodeRegistry:
 
 
 class NodeHeartbeat:
-    """Background worker that sends this node's heartbeats to its site's node
-    registry.
+    """Sends this node's heartbeats to its site's node registry.
 
     :param address: returns this node's advertised address, or None
-    :param changed: called when the leader changes, or a node joins or leaves
+    :ivar changed: emitted when the leader changes, or a node joins or leaves
     """
 
     def __init__(
         self,
+        runtime: Runtime,
         nodes: SiteNodes,
         address: Callable[[], Address | None],
-        changed: Callable[[], None],
     ):
         self._nodes = nodes
         self._address = address
-        self._changed = changed
-        self.worker = Worker('nodes', self._run)
+        self.changed = Signal()
+        self.task = runtime.task('nodes', self._run)
 
     def is_leader(self) -> bool:
         """Return True if this node is the leader, which runs the once-per-site
@@ -99,14 +97,14 @@ class NodeHeartbeat:
         self._nodes.join(self._address())
 
     def start(self) -> None:
-        self.worker.start()
+        self.task.start()
 
     def stop(self) -> None:
         """Stop the heartbeats and leave the registry, so that another node can
         become the leader.
         """
-        self.worker.stop()
-        self.worker.attempt(
+        self.task.stop()
+        self.task.attempt(
             "Leaving the site's node registry", self._nodes.leave
         )
 
@@ -118,12 +116,10 @@ class NodeHeartbeat:
             nonlocal pause
             pause = self._nodes.send_heartbeat(self._address())
 
-        if not self.worker.attempt('Sending the node heartbeat', heartbeat):
+        if not self.task.attempt('Sending the node heartbeat', heartbeat):
             return _RETRY_SECONDS
         if self._nodes.list_nodes() != before:
-            self.worker.attempt(
-                "Handling a change of the site's nodes", self._changed
-            )
+            self.changed.emit()
         return pause
 
 
@@ -212,19 +208,22 @@ class LeaderOnlyRecords:
             **more,
         )
 
+    @property
+    def gc(self) -> '_LeaderOnlyGC':
+        """Garbage collection that removes tombstones only on the leader."""
+        return _LeaderOnlyGC(self._records.gc, self._is_leader)
+
+
+class _LeaderOnlyGC:
+    def __init__(self, gc: RecordGC, is_leader: Callable[[], bool]):
+        self._gc = gc
+        self._is_leader = is_leader
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._gc, name)
+
     def compact_tombstone(self, record: Record, token: Any) -> bool:
-        """Shrink a tombstone to save space, if this node is its site's leader.
-
-        The tombstone is replaced by a compact marker that only stops the
-        deleted record from reappearing.
-
-        :param token: version token with which the tombstone was read, used to
-            detect a concurrent change
-        :returns: True if the tombstone was replaced
-        """
-        return self._is_leader() and self._records.gc.compact_tombstone(
-            record, token
-        )
+        return self._is_leader() and self._gc.compact_tombstone(record, token)
 
 
 def leader_only(

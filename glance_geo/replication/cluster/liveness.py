@@ -22,7 +22,6 @@ from glance_geo.replication.cluster.peers import (
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.runtime.worker import Worker
 
 CALL = '/v1/reach'
 # A site contacted within the first period is not probed again. A site that
@@ -59,7 +58,7 @@ class LivenessMonitor:
         self._peers = peers
         self._confirm_due = self._proxy_probe_due = -math.inf
         self._pause = _CONFIRM_SECONDS
-        self.worker = Worker('probes', self._run)
+        self.task = runtime.task('probes', self._run)
 
     def _run(self) -> float:
         unreachable = {peer.site for peer in self._peers.unreachable()}

@@ -11,7 +11,6 @@ certificates and bootstrap again.
 """
 
 import logging
-import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
@@ -166,7 +165,7 @@ def learn(records: SiteRecords, encoded: bytes) -> bool:
     """
     own = incarnation_site(records.replication.incarnation)
     with validation.requested_record(
-        encoded, f'site/{own}', time.time_ns() // 1000
+        encoded, f'site/{own}', records.now_us()
     ) as record:
         return records.merge(record)
 
@@ -278,7 +277,7 @@ def admit(records: SiteRecords, site: str, by: str) -> bool:
         return {
             'retired': {
                 **since,
-                'admitted': {'by': by, 'at': int(time.time())},
+                'admitted': {'by': by, 'at': records.now_us() // 1_000_000},
             }
         }
 
@@ -289,7 +288,7 @@ def admit(records: SiteRecords, site: str, by: str) -> bool:
         change,
         extra=None
         if revoked(records.get('site', site))
-        else {REVOKED: time.time_ns() // 1000},
+        else {REVOKED: records.now_us()},
     )
     return not records.replicates
 

@@ -3,12 +3,12 @@
 and the other nodes of its site.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.topology import Address, NodeName
+from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.duplicate_identity import (
     DuplicateSiteDetector,
@@ -21,12 +21,14 @@ from glance_geo.replication.cluster.leader import (
     own_nodes,
 )
 from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.cluster.site_status import SiteRecordPublisher
+from glance_geo.replication.cluster.site_status import (
+    LocalNode,
+    SiteRecordPublisher,
+)
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.node_clients import Connect, NodeClients
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.runtime.worker import Worker
 
 _STATES = {True: 'running', False: 'down', None: 'unknown'}
 
@@ -35,17 +37,11 @@ class PeerDirectory:
     """A node's view of the cluster: trusted sites, the nodes of its own site,
     and clients for them.
 
-    :param site: name of this site
-    :param node: name of this node
-    :ivar peers: the other sites; initially those in the ``peers`` option
-    :param address: returns this node's advertised address, or None
+    :param peers: the other sites; initially those in the ``peers`` option
     :param connect: creates clients for other agents; None disables discovery
     :param shared: the site's node registry; None for a single-node site
-    :param changed: called when the leader changes, or a node joins or leaves
     :ivar admission: decides which sites are trusted
     :ivar connect: creates clients that fail over between a site's nodes
-    :ivar duplicate_detector: detects another agent with this site's name;
-        None if disabled
     :ivar heartbeat: sends this node's heartbeats and knows the leader
     :ivar nodes: clients for individual nodes
     :ivar leader_records: record store that writes only while this node is the
@@ -56,35 +52,35 @@ class PeerDirectory:
     def __init__(
         self,
         runtime: Runtime,
-        site: str,
-        node: str,
+        local: LocalNode,
         records: SiteRecords,
         admission: Admission,
         peers: PeerTable,
-        address: Callable[[], Address | None],
         connect: Connect | None,
         shared: SiteNodes | None,
-        changed: Callable[[], None],
     ):
-        self.site, self.node = site, NodeName(node)
+        self.site = site = local.site
+        self.node = local.node
         self.peers = peers
         named = list(peers)
         self.admission = admission
         self.admission.expect(
             (peer.site, peer.client.host) for peer in peers.values()
         )
-        self.duplicate_detector = (
+        duplicate_detector = (
             DuplicateSiteDetector(records, peers, self.node, connect)
             if shared is None and connect is not None
             else None
         )
         check = (
-            self.duplicate_detector.check
-            if self.duplicate_detector
+            duplicate_detector.check
+            if duplicate_detector
             else lambda address: None
         )
         self.heartbeat = NodeHeartbeat(
-            shared or SingleNodeRegistry(self.node, check), address, changed
+            runtime,
+            shared or SingleNodeRegistry(self.node, check),
+            local.address,
         )
         self.connect = connect
         self.nodes = NodeClients(
@@ -97,13 +93,7 @@ class PeerDirectory:
         )
         self.leader_records = leader_only(records, self.heartbeat.is_leader)
         self.publisher = SiteRecordPublisher(
-            site,
-            node,
-            self.leader_records,
-            named,
-            address,
-            self.heartbeat.list_nodes,
-            check,
+            local, self.leader_records, named, self.heartbeat.list_nodes, check
         )
 
     def _own_nodes(self) -> Mapping[NodeName, Node]:
@@ -121,7 +111,7 @@ class PeerDirectory:
 
     def start(self) -> None:
         self.heartbeat.start()
-        self.nodes.worker.start()
+        self.nodes.task.start()
 
     def stop(self) -> None:
         """Close the node clients and leave the registry, so that another node
@@ -131,8 +121,8 @@ class PeerDirectory:
         self.heartbeat.stop()
 
     @property
-    def workers(self) -> Sequence[Worker | PeriodicTask]:
-        return [self.heartbeat.worker, self.nodes.worker]
+    def workers(self) -> Sequence[PeriodicTask]:
+        return [self.heartbeat.task, self.nodes.task]
 
     def status(self) -> dict[str, Any]:
         """Return the nodes, software release and trusted sites for

@@ -26,11 +26,6 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.tasks import Signal
 
-DEAD_AFTER_SECONDS = 86_400.0
-"""Default downtime after which a site is dead. It gives an operator time to
-notice and repair an outage.
-"""
-
 # Errors caused by the peer or the link to it.
 _PEER_ERRORS = (errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved)
 # A peer's request counts as recent for this many sync intervals.
@@ -282,7 +277,7 @@ class PeerTable(Mapping[str, Peer]):
         clients: Iterable[PeerClient],
         grace: float,
         sync_interval: float,
-        dead_after: float = DEAD_AFTER_SECONDS,
+        dead_after: float,
     ):
         self.site = site
         self.dead_after = dead_after
@@ -333,6 +328,17 @@ class PeerTable(Mapping[str, Peer]):
         self._peers = remaining
         removed.client.close()
         self.changed.emit()
+
+    def update_retired(self, retired: Collection[str]) -> None:
+        """Apply the retirement or readmission of sites that are rarely
+        contacted.
+
+        :param retired: the names of all retired sites
+        """
+        for site, peer in self.items():
+            if peer.retired != (site in retired):
+                # The probe of a retired site fails without sending a request.
+                peer.schedule_probe()
 
     def close(self) -> None:
         """Close the connections to all peers."""
@@ -411,9 +417,12 @@ class PeerTable(Mapping[str, Peer]):
         """Return the dead sites with their downtime in seconds, as last
         persisted by the leader node (rounded down to hours).
         """
-        return self._dead(
-            _seconds(self._records.local_state.get(_DOWNTIME_KEY))
-        )
+        saved = _seconds(self._records.local_state.get(_DOWNTIME_KEY))
+        return {
+            site: seconds
+            for site, seconds in self._dead(saved).items()
+            if not membership.retired(self._records.get('site', site))
+        }
 
     def _dead(self, downtimes: Mapping[str, float]) -> dict[str, float]:
         return {

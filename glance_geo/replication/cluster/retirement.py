@@ -4,7 +4,6 @@ there.
 """
 
 import dataclasses
-import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -182,7 +181,7 @@ def retire(
             'site-local stores to a store that all sites share, or use '
             '--force to accept the loss'
         )
-    now_us = time.time_ns() // 1000
+    now_us = records.now_us()
     records.update(
         'site',
         site,

@@ -3,6 +3,7 @@
 glance-api.
 """
 
+import dataclasses
 from collections.abc import Callable, Collection, Mapping
 from importlib import metadata
 from pathlib import Path
@@ -28,43 +29,54 @@ def release() -> str | None:
         return None
 
 
+@dataclasses.dataclass(frozen=True)
+class LocalNode:
+    """The facts about this node that it publishes.
+
+    :ivar node: the node's full name, ``<site>/<node>``
+    :ivar zone: the site's placement zone, or an empty string
+    :ivar address: returns this node's advertised address, or None
+    :ivar free_bytes: returns the space that is available for new replicas
+    :ivar retired_marker: path of the file that tells glance-api that the site
+        is retired; None if the node runs no glance-api
+    """
+
+    site: str
+    node: NodeName
+    zone: str
+    address: Callable[[], Address | None]
+    free_bytes: Callable[[], int]
+    retired_marker: Path | None
+
+
 class SiteRecordPublisher:
     """Keeps this site's record and the local retirement marker file up to
     date.
 
-    :param address: returns this node's advertised address, or None
+    :param check: called with this node's address; raises ConfigurationInvalid
+        if another agent runs under the same site name
     :param nodes: returns the nodes of this site, which the record lists if
         there are several
     :ivar peers: the sites in the ``peers`` option
     :ivar release: the installed version of glance_geo, or None if unknown
-    :ivar zone: the site's placement zone, or an empty string
-    :ivar free: returns the bytes available for new replicas
-    :ivar marker: path of the file that tells glance-api that the site is
-        retired; None until configured
     """
 
     def __init__(
         self,
-        site: str,
-        node: str,
+        local: LocalNode,
         records: SiteRecords,
         peers: Collection[str],
-        address: Callable[[], Address | None] = lambda: None,
-        nodes: Callable[[], Mapping[NodeName, Node]] = dict,
-        check: Callable[[Address | None], None] = lambda address: None,
+        nodes: Callable[[], Mapping[NodeName, Node]],
+        check: Callable[[Address | None], None],
     ):
+        self.local = local
+        self.peers = peers
+        self.release = release()
+        self._site = local.site
+        self._records = records
         self._nodes = nodes
         self._check = check
-        self._site = site
-        self._node = node
-        self._records = records
-        self._address = address
-        self.release = release()
         self._published_address: Address | None = None
-        self.peers = peers
-        self.zone = ''
-        self.free: Callable[[], int] = lambda: 0
-        self.marker: Path | None = None
 
     def announce(self) -> None:
         """Publish this site's address, peers, release and free space.
@@ -77,7 +89,7 @@ class SiteRecordPublisher:
         """
         if self._records.replication.stale_reason:
             return
-        address = self._address()
+        address = self.local.address()
         stated = self._records.get('site', self._site)
         invited = admission.invited_by(stated)
         nodes = self._reached()
@@ -86,15 +98,16 @@ class SiteRecordPublisher:
         )
         present = SiteInfo(
             name=self._site,
-            node=self._node,
+            node=self.local.node,
             record_version=codec.VERSION,
             reads_index_pages=True,
             peers=tuple(sorted({*named, *invited})),
             release=self.release,
             address=None if address is None else str(address),
-            zone=self.zone,
+            zone=self.local.zone,
             free_bytes=capacity.advertised_free_space(
-                self.free(), SiteInfo.from_record(stated).free_bytes
+                self.local.free_bytes(),
+                SiteInfo.from_record(stated).free_bytes,
             ),
             nodes=nodes if len(nodes) > 1 else {},
         )
@@ -132,5 +145,7 @@ class SiteRecordPublisher:
         A file can be checked without a round trip, and without a running
         agent.
         """
-        if self.marker is not None:
-            membership.mark(self._records, self._site, self.marker)
+        if self.local.retired_marker is not None:
+            membership.mark(
+                self._records, self._site, self.local.retired_marker
+            )

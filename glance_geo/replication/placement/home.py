@@ -4,7 +4,6 @@ accept the image's upload.
 """
 
 import logging
-import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -79,9 +78,7 @@ def claim(
         )
     try:
         with validation.requested_record(
-            peer.claim_home(image_id),
-            f'image/{image_id}',
-            time.time_ns() // 1000,
+            peer.claim_home(image_id), f'image/{image_id}', records.now_us()
         ) as claimed:
             records.merge(claimed)
     except errors.Unreachable as error:

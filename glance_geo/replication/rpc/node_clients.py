@@ -6,7 +6,7 @@ the node that stores it.
 """
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Protocol
 
 from glance_geo.core.interfaces.nodes import Node
@@ -54,7 +54,7 @@ class NodeClients:
         self._connect = connect
         self._lock = threading.Lock()
         self._clients: dict[NodeName, PeerClient] = {}
-        self.worker = runtime.task(
+        self.task = runtime.task(
             'same-site', self._notify, debounce=_DEBOUNCE_SECONDS
         )
 
@@ -62,14 +62,14 @@ class NodeClients:
         """Schedule a notification to this site's other nodes that new records
         have arrived.
         """
-        self.worker.wake()
+        self.task.wake()
 
     def _notify(self) -> float | None:
-        self.worker.errors.clear()
+        self.task.errors.clear()
         for node, peer in self.same_site().items():
-            self.worker.attempt(f'Notifying node {node}', peer.notify)
+            self.task.attempt(f'Notifying node {node}', peer.notify)
         # A node counts as unreachable until a call to it succeeds.
-        return _RETRY_SECONDS if self.worker.errors else None
+        return _RETRY_SECONDS if self.task.errors else None
 
     def same_site(self) -> dict[NodeName, PeerClient]:
         """Return clients for the other nodes of this site, except those known
@@ -122,9 +122,17 @@ class NodeClients:
             cached.close()
         return client
 
+    def forget(self, sites: Collection[str]) -> None:
+        """Close and drop the clients for the nodes of some other sites."""
+        with self._lock:
+            for node, client in list(self._clients.items()):
+                if client.site in sites and client.site != self._site:
+                    del self._clients[node]
+                    client.close()
+
     def close(self) -> None:
         """Stop sending notifications, and close all cached clients."""
-        self.worker.stop(0)
+        self.task.stop(0)
         with self._lock:
             for client in self._clients.values():
                 client.close()

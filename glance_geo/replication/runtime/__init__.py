@@ -9,6 +9,5 @@
 - ``cache``: a shared cache whose unused entries expire
 - ``pool``: the threads and timers that run tasks
 - ``worker``: runs one recurring task in its own thread
-- ``worker_pool``: shares threads between many workers that run rarely
 - ``work_queue``: processes keyed items, and retries failures with backoff
 """

@@ -48,8 +48,6 @@ class Worker:
     :param debounce: seconds between a ``wake`` and the run, so that several
         wake-ups cause one run
     :ivar errors: the error message of each step whose last attempt failed
-    :ivar may_hang: True if the task may block for a long time; a
-        ``WorkerPool`` limits the threads of such workers
     """
 
     def __init__(
@@ -65,7 +63,6 @@ class Worker:
         self._debounce = debounce
         self._state = WorkerState()
         self.errors: dict[str, str] = {}
-        self.may_hang = True
         self._incidents = logs.Incidents(LOG)
         self._woken = threading.Event()
         self._ending = threading.Event()
@@ -180,8 +177,3 @@ class Worker:
                 None,
             ),
         }
-
-
-WorkerFactory = Callable[[str, Callable[[], float | None]], Worker]
-"""A factory that creates a ``Worker`` from a name and a ``run_once``
-function."""

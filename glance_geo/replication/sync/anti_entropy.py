@@ -10,7 +10,8 @@ evidence of a tombstone or deletion marker.
 
 Sites are normally compared by Merkle ranges (``merkle_ranges``) and repaired
 by ``repair``. ``FullScanAudit`` reads all records at both sites. It is used
-for peers that have just started, and for backends that replicate themselves.
+only on demand and for backends that replicate themselves, whose changes the
+digest cache cannot follow.
 """
 
 import dataclasses
@@ -39,6 +40,12 @@ _COUNTED = 50_000
 # Maximum number of consecutive batches in which no record is compared or
 # merged.
 _MAX_EMPTY_BATCHES = 1000
+
+
+class PeerNotReady(errors.GeoError):
+    """The peer has just started or was restored, and is still scanning its
+    records. The audit can be resumed later.
+    """
 
 
 @dataclasses.dataclass

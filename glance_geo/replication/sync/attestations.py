@@ -6,14 +6,14 @@ They are forwarded with the records, so a receiver can verify a third site's
 writes without contacting that site.
 """
 
-import threading
-from collections.abc import Callable, Iterator, Mapping
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple, Protocol
 
 from glance_geo.core import errors
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import fields
 from glance_geo.core.topology import incarnation_order, incarnation_site
-from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.cluster import admission
 from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.rpc import framing
 
@@ -40,6 +40,14 @@ class _CachedAttestation(NamedTuple):
     frame: bytes
 
 
+class SigningKeys(Protocol):
+    """A node's credentials, which can be renewed while the agent runs."""
+
+    @property
+    def signer(self) -> Signer:
+        """Signs with the current key, and verifies with the current CA."""
+
+
 class Attestations:
     """Creates and caches signed statements of each site's latest write.
 
@@ -48,23 +56,24 @@ class Attestations:
     that site. Thread-safe.
 
     :param site: name of this site
-    :param check: called with a signer's certificate; raises PeerRefused if it
-        has expired or is revoked
-    :ivar signer: returns this site's signer; if that is None, attestations are
+    :param records: provides the revocations of the signers' certificates
+    :param keys: provides this node's signer; if None, attestations are
         neither created nor accepted
     """
 
     def __init__(
-        self,
-        site: str,
-        check: Callable[[Certificate], object] = lambda certificate: None,
+        self, site: str, records: SiteRecords, keys: SigningKeys | None
     ):
-        self.signer: Callable[[], Signer | None] = lambda: None
         self._site = site
-        self._check = check
-        self._lock = threading.Lock()
+        self._records = records
+        self._keys = keys
         self._cache: dict[str, _CachedAttestation] = {}
         self._own: tuple[LatestWrite, Signer, bytes] | None = None
+
+    def forget(self, sites: Iterable[str]) -> None:
+        """Drop the cached statements of some sites."""
+        for site in sites:
+            self._cache.pop(site, None)
 
     def of(self, site: str) -> LatestWrite | None:
         """Return a site's latest write according to its signed statement.
@@ -85,9 +94,9 @@ class Attestations:
         :returns: the encoded statement, or None if this node has no usable
             signing key
         """
-        signer, own = self.signer(), self._own
-        if signer is None:
+        if self._keys is None:
             return None
+        signer, own = self._keys.signer, self._own
         if own is None or own[:2] != (latest, signer):
             signed = signer.sign(_text(latest))
             if signed is None:
@@ -138,24 +147,24 @@ class Attestations:
         """
         latest, signed = _parsed(frame)
         site = incarnation_site(latest.incarnation)
-        signer = self.signer()
         if (
-            signer is None
+            self._keys is None
             or site == self._site
             or not _is_newer(latest, self.of(site))
         ):
             return
         try:
-            certificate = signer.verify(_text(latest), signed)
+            certificate = self._keys.signer.verify(_text(latest), signed)
             if certificate.site != site:
                 return
-            self._check(certificate)
+            admission.check_peer(self._records, certificate)
         except errors.PeerRefused:
             # The sender may trust a CA that this site does not trust.
             return
-        with self._lock:
-            if _is_newer(latest, self.of(site)):
-                self._cache[site] = _CachedAttestation(latest, frame)
+        # If two pulls race here, the older statement may win. It is still
+        # true, and the next pull replaces it.
+        if _is_newer(latest, self.of(site)):
+            self._cache[site] = _CachedAttestation(latest, frame)
 
 
 def _text(latest: LatestWrite) -> bytes:

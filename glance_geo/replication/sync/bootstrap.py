@@ -10,7 +10,6 @@ import contextlib
 import itertools
 import logging
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from typing import IO, Any
 
@@ -30,7 +29,9 @@ from glance_geo.core.records.record import (
 from glance_geo.disk import free_space
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.sync import anti_entropy, merkle_ranges
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.paging import Paging
 from glance_geo.replication.sync.pull import pull
 
@@ -39,8 +40,9 @@ LOG = logging.getLogger(__name__)
 _READ_BYTES = 256 * 1024
 # Successive retry delays in seconds after the link to the peer fails.
 _RETRY_DELAYS = (1.0, 2.0, 4.0, 8.0, 15.0)
-
-"""Called with the name of the phase, the amount completed and the total."""
+# Retry interval and limit while the peer is scanning its records.
+_NOT_READY_SECONDS = 2.0
+_NOT_READY_RETRIES = 300
 
 
 class RecordSnapshot:
@@ -92,6 +94,7 @@ class RecordSnapshot:
 
 
 def fetch(
+    clock: Clock,
     peer: PeerClient,
     file: IO[bytes],
     progress: ProgressReporter = ignore_progress,
@@ -115,7 +118,7 @@ def fetch(
 
     def counted() -> Iterator[bytes]:
         nonlocal done, readable, size
-        for frame in _pages(paging):
+        for frame in _pages(clock, paging):
             with contextlib.suppress(
                 errors.RecordCorrupt, errors.RecordTooNew
             ):
@@ -139,7 +142,7 @@ def fetch(
     return RecordSnapshot(peer.site, file, paging.vector or {}, done, size)
 
 
-def _pages(paging: Paging) -> Iterator[bytes]:
+def _pages(clock: Clock, paging: Paging) -> Iterator[bytes]:
     """Yield the frames of all pages. The frames of an interrupted page are
     yielded again.
 
@@ -159,7 +162,28 @@ def _pages(paging: Paging) -> Iterator[bytes]:
                 error,
                 pause,
             )
-            time.sleep(pause)
+            clock.sleep(pause)
+
+
+def _verify(
+    clock: Clock, records: SiteRecords, peer: PeerClient
+) -> anti_entropy.AuditResult:
+    """Compare the local records with the peer's, and repair the local ones.
+
+    :raises Unreachable: the peer did not respond, or did not finish scanning
+        its records within ten minutes
+    """
+    audit = merkle_ranges.RangeAudit(records, peer, DigestCache(records))
+    retries = 0
+    while True:
+        try:
+            if not audit.step():
+                return audit.done
+        except anti_entropy.PeerNotReady as error:
+            retries += 1
+            if retries > _NOT_READY_RETRIES:
+                raise errors.Unreachable(str(error)) from error
+            clock.sleep(_NOT_READY_SECONDS)
 
 
 def unseen(records: SiteRecords, seen: Context) -> list[Record]:
@@ -185,6 +209,7 @@ def unseen(records: SiteRecords, seen: Context) -> list[Record]:
 
 
 def run(
+    clock: Clock,
     records: SiteRecords,
     peer: PeerClient,
     begin: Callable[[Context], Any] = lambda seen: None,
@@ -212,7 +237,7 @@ def run(
         lacking.add(notice.key)
 
     with tempfile.TemporaryFile(dir=directory) as file:
-        fetched = fetch(peer, file, progress)
+        fetched = fetch(clock, peer, file, progress)
         check_space(fetched.count, fetched.size)
         begin(fetched.vector)
         counter = itertools.count(1)
@@ -227,7 +252,7 @@ def run(
         # Fetch the peer's newer writes, including the reinstatement of this
         # site.
         pull(records, peer, bootstrap=True, unsent=unsent)
-        result = merkle_ranges.compare(records, peer)
+        result = _verify(clock, records, peer)
     except errors.Unreachable as error:
         raise errors.Unreachable(
             f'{error}. The records from site {peer.site} were loaded but not '

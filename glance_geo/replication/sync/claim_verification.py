@@ -22,7 +22,7 @@ from glance_geo.core.topology import (
     incarnation_site,
     pruned_key,
 )
-from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 
@@ -33,7 +33,9 @@ queried.
 """
 
 
-def ask(peer: PeerClient, attested: Attestations) -> LatestWrite | None:
+def ask(
+    peers: PeerTable, attested: Attestations, site: str
+) -> LatestWrite | None:
     """Ask a peer for the sequence number of its latest metadata write.
 
     The number is used to verify what other sites claim about that peer's
@@ -41,10 +43,14 @@ def ask(peer: PeerClient, attested: Attestations) -> LatestWrite | None:
 
     :param attested: caches the peer's signed statement of the number, for
         forwarding to other sites
-    :returns: None if the request fails or the response has no write number
+    :returns: None if the site is unknown, retired or unresponsive, or if its
+        response has no write number
     """
+    peer = peers.get(site)
+    if peer is None or peer.retired or peer.is_unresponsive:
+        return None
     try:
-        answer = peer.digest({'latest': True})
+        answer = peer.client.digest({'latest': True})
         name = answer.get('incarnation')
         number = validation.parse_vector(answer.get('vector')).get(str(name))
         if isinstance(signed := answer.get('attested'), bytes):

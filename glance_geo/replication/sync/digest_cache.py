@@ -8,15 +8,16 @@ This work is local and does not grow with the number of peers.
 
 import dataclasses
 import itertools
+import math
 import threading
-import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import digests, vectors
 from glance_geo.core.records.digest_tree import DigestTree
 from glance_geo.core.records.record import Context, Record, Unreadable
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import Signal
 
 _BATCH_SIZE = 500
 # Delay that combines a burst of writes into one update.
@@ -32,14 +33,12 @@ _LATER_PAUSE = 9.0
 class _FullScan:
     """State of a full scan of the records.
 
-    :ivar began: start time on the monotonic clock, in seconds
     :ivar incarnation: the site's incarnation at the start; a change may mean
         that a backup was restored
     :ivar indexes: the indexes that remain to be scanned
     :ivar after: the position reached in the first of these indexes
     """
 
-    began: float
     incarnation: str
     indexes: list[str]
     after: bytes = b''
@@ -50,20 +49,15 @@ class DigestCache:
     """Merkle tree of the digests of all local records, kept up to date for
     anti-entropy. Thread-safe.
 
-    :param interval: seconds between full scans; 0 scans only once
-    :param on_mismatch: called when a full scan finds records that were damaged
-        or lost without a write
+    :ivar damage_found: emitted when a full scan finds records that were
+        damaged or lost without a write
+    :ivar completed_scans: number of full scans so far
     """
 
-    def __init__(
-        self,
-        records: SiteRecords,
-        interval: float = 0.0,
-        on_mismatch: Callable[[], None] = lambda: None,
-    ):
+    def __init__(self, records: SiteRecords):
         self._records = records
-        self._interval = interval
-        self._on_mismatch = on_mismatch
+        self.damage_found = Signal()
+        self.completed_scans = 0
         # Held from reading records until their digests are stored, so that an
         # older digest never replaces a newer one.
         self._reads = threading.RLock()
@@ -72,20 +66,10 @@ class DigestCache:
         self._touched: set[str] = set()
         self._cursor: Context = {}
         self._scan: _FullScan | None = None
-        # Start time and incarnation of the last complete scan.
-        self._began = 0.0
+        self._scanned_records = 0
+        # The incarnation at the last complete scan.
         self._incarnation: str | None = None
-        self._next = 0.0
-        self.worker = Worker('digests', self._run, debounce=_DEBOUNCE_SECONDS)
         records.watch(self.read_again)
-
-    def start(self) -> None:
-        # A backend that replicates itself needs no periodic audits.
-        if not self._records.replicates:
-            self.worker.start()
-
-    def stop(self) -> None:
-        self.worker.stop(0)
 
     # -- queries ------------------------------------------------------------
     @property
@@ -153,28 +137,40 @@ class DigestCache:
         with self._lock:
             self._touched.add(key)
 
-    def changed(self) -> None:
-        """Wake the background worker to update the digests of changed
-        records.
-        """
-        self.worker.wake()
-
-    def prepare(self, since: float = 0.0) -> None:
+    def prepare(self, rescan: bool = False) -> None:
         """Bring the digests up to date before a comparison, scanning all
         records if necessary.
 
-        :param since: monotonic time in seconds; scan again if the last full
-            scan started earlier
+        :param rescan: read all records again, to find damage on the disk
         :raises BackendUnavailable: the records cannot be read; retry later
         """
         with self._reads:
             self.follow()
-            if self.is_ready and self._began >= since:
-                return
-            if self._scan is not None and self._scan.began < since:
+            if rescan:
                 self._scan = None
-            while self._scan_batch():
+            elif self.is_ready:
+                return
+            while self.scan_batch():
                 pass
+
+    def try_prepare(self, max_records: int) -> bool:
+        """Continue the first scan with a bounded amount of work, and without
+        waiting for another thread. Return True if the digests are ready.
+
+        :param max_records: approximate number of records to read at most
+        :raises BackendUnavailable: the records cannot be read; retry later
+        """
+        if self._records.replicates:
+            return False  # its change feed allows only one consumer
+        if self.is_ready or not self._reads.acquire(blocking=False):
+            return self.is_ready
+        try:
+            limit = self._scanned_records + max_records
+            while not self.is_ready and self._scanned_records < limit:
+                self.scan_batch()
+        finally:
+            self._reads.release()
+        return self.is_ready
 
     def follow(self, waits: bool = True) -> None:
         """Update the digests of the records that changed since the last
@@ -237,7 +233,7 @@ class DigestCache:
                     tree.remove(key)
 
     # -- full scan ----------------------------------------------------------
-    def _scan_batch(self) -> bool:
+    def scan_batch(self) -> bool:
         """Scan one batch of records. Return True if more remain."""
         with self._reads:
             if (
@@ -255,6 +251,7 @@ class DigestCache:
                 with self._lock:
                     for entry in entries:
                         scan.tree.set(entry.key, entry.digest, self._tree)
+                self._scanned_records += len(entries)
                 scan.after = last or b''
                 if last is None:
                     scan.indexes.pop(0)
@@ -263,13 +260,12 @@ class DigestCache:
             return self._scan is not None
 
     def _begin(self) -> None:
-        began = time.monotonic()
         vector = vectors.without_seals(self._records.replication.vector())
         incarnation = self._records.replication.incarnation
         if self._incarnation != incarnation:
             self._cursor = vector
         self._scan = _FullScan(
-            began, incarnation, [*self._records.audit.kind_indexes()]
+            incarnation, [*self._records.audit.kind_indexes()]
         )
 
     def _end(self, scan: _FullScan) -> None:
@@ -277,27 +273,49 @@ class DigestCache:
         with self._lock:
             differs = self.is_ready and self._tree.total != scan.tree.total
             self._tree, self._scan = scan.tree, None
-        self._began, self._incarnation = scan.began, scan.incarnation
-        self._next = time.monotonic() + self._interval
+        self._incarnation = scan.incarnation
+        self.completed_scans += 1
         if differs:
-            self._on_mismatch()
+            self.damage_found.emit()
+
+
+class DigestScanner:
+    """Keeps a ``DigestCache`` up to date in the background.
+
+    :param interval: seconds between full scans; 0 scans only once
+    :ivar task: wake it after records have changed
+    """
+
+    def __init__(self, runtime: Runtime, cache: DigestCache, interval: float):
+        self._clock = runtime.clock
+        self._cache = cache
+        self._interval = interval or math.inf
+        self._seen_scans = 0
+        self._next_scan_at = self._next_batch_at = -math.inf
+        self.task = runtime.task(
+            'digests', self._run, debounce=_DEBOUNCE_SECONDS
+        )
 
     def _run(self) -> float:
-        self.worker.attempt(
-            'Updating the digests of changed records', self.follow
+        self.task.attempt(
+            'Updating the digests of changed records', self._cache.follow
         )
-        if self.is_ready and self._scan is None and not self._interval:
-            return _FOLLOW_SECONDS
-        if time.monotonic() < self._next:
-            return min(_FOLLOW_SECONDS, self._next - time.monotonic())
-        began = time.monotonic()
-        first = not self.is_ready
-        if self.worker.attempt(
-            'Scanning all records for anti-entropy', self._scan_batch
-        ) and (self._scan is not None):
-            took = time.monotonic() - began
-            pause = took * (_FIRST_PAUSE if first else _LATER_PAUSE)
-            self._next = time.monotonic() + pause
-            return pause
-        self._next = max(self._next, time.monotonic() + _FOLLOW_SECONDS)
-        return _FOLLOW_SECONDS
+        began = self._clock.monotonic()
+        if self._seen_scans != self._cache.completed_scans:
+            self._seen_scans = self._cache.completed_scans
+            self._next_scan_at = began + self._interval
+        # Peers cannot audit this site until the digests are ready.
+        is_first = not self._cache.is_ready
+        due = max(
+            self._next_batch_at, -math.inf if is_first else self._next_scan_at
+        )
+        if began < due:
+            return min(_FOLLOW_SECONDS, due - began)
+        pause = _FOLLOW_SECONDS
+        if self.task.attempt(
+            'Scanning all records for anti-entropy', self._cache.scan_batch
+        ):
+            took = self._clock.monotonic() - began
+            pause = took * (_FIRST_PAUSE if is_first else _LATER_PAUSE)
+        self._next_batch_at = self._clock.monotonic() + pause
+        return pause

@@ -4,11 +4,7 @@ change notifications.
 """
 
 import dataclasses
-import math
-import threading
-import time
 from collections.abc import (
-    Callable,
     Collection,
     ItemsView,
     Iterator,
@@ -19,41 +15,15 @@ from collections.abc import (
 from typing import Any
 
 from glance_geo.core import errors, overlay, progress_context
-from glance_geo.core.failure_detector import GRACE_SECONDS
-from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
-from glance_geo.replication.cluster.peers import Peer, PeerTable
-from glance_geo.replication.runtime.worker import Worker, WorkerFactory
-from glance_geo.replication.runtime.worker_pool import WorkerPool
-from glance_geo.replication.sync import claim_verification, notifications
-from glance_geo.replication.sync.attestations import Attestations, LatestWrite
-from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
-from glance_geo.replication.sync.peer_sync import PeerSync
+from glance_geo.replication.cluster.peers import Peer
+from glance_geo.replication.runtime.tasks import PeriodicTask
+from glance_geo.replication.sync.attestations import LatestWrite
+from glance_geo.replication.sync.peer_sync import PeerSync, SyncContext
 
 # Interval at which the random gossip peers are selected again.
 _DRAW_SECONDS = 600.0
-# Delay before received changes are announced to other peers. It batches
-# notifications, and favours paths with few hops over paths with short links.
-# Changes found without a notification wait twice as long.
-_BATCH_SECONDS = 0.2
-
-
-@dataclasses.dataclass(frozen=True)
-class Intervals:
-    """Intervals of the agent's periodic replication tasks, in seconds.
-
-    :ivar sync: between pulls from a gossip peer
-    :ivar audit: between anti-entropy comparisons
-    :ivar tombstones: between checks of which writes all sites have applied,
-        which allow tombstones to be collected
-    :ivar silence: time without a response before a peer counts as unreachable
-    """
-
-    sync: float = 10.0
-    audit: float = 3600.0
-    tombstones: float = 60.0
-    silence: float = GRACE_SECONDS
+_STOP_SECONDS = 5.0
 
 
 class PeerSyncs(Mapping[str, PeerSync]):
@@ -62,75 +32,28 @@ class PeerSyncs(Mapping[str, PeerSync]):
 
     Iteration uses a snapshot, so peers can be added and removed concurrently.
 
-    :param changed: called when a peer delivered new records
-    :param worker: creates all workers; by default, exchanges use a thread pool
-        and peer selection has its own thread, so that hanging peers cannot
-        block it
-    :param is_leader: returns True on the site's leader node, which syncs
-        regularly; other nodes pull only when notified
-    :param digests: cache of local record digests; if None, each audit reads
-        all records
-    :param attested: cache of the sites' signed write numbers; empty by default
+    :ivar selection_task: selects the gossip peers; wake it after the site's
+        leader has changed
     """
 
-    def __init__(
-        self,
-        records: SiteRecords,
-        peers: PeerTable,
-        intervals: Intervals,
-        changed: Callable[[], None],
-        worker: WorkerFactory | None = None,
-        is_leader: Callable[[], bool] = lambda: True,
-        digests: DigestCache | None = None,
-        attested: Attestations | None = None,
-    ):
-        self._attested = attested or Attestations(peers.site)
-        self._is_leader = is_leader
-        self._digests = digests
-        self._site = peers.site
+    def __init__(self, context: SyncContext):
+        runtime, peers = context.runtime, context.peers
+        self._context = context
+        self._clock = runtime.clock
         self._peers = peers
-        self._records = records
-        self._changed = changed
-        self._intervals = intervals
-        self._interval = intervals.sync
+        self._interval = context.intervals.sync
         self._drawn = 0
         self._distances: dict[str, float | None] = {}
         # The inputs and the result of the last gossip peer selection.
         self._chosen: tuple[Any, Collection[str]] = (None, ())
-        self._pool = WorkerPool('sync')
-        self._exchanging = worker or self._pool.worker
-        self._pending_pulls = notifications.PendingPulls()
-        self._sources: set[PeerSync] = set()
-        self._passes_on_at = math.inf
-        self._passing = self._exchanging('news', self._pass_on)
-        self._choosing = (worker or Worker)('partners', self._choose)
-        self._lock = threading.Lock()
         # Copy-on-write: replaced, never modified.
         self._syncs = {
-            site: self._sync_with(peer) for site, peer in peers.items()
+            site: PeerSync(context, peer) for site, peer in peers.items()
         }
-        peers.changed.subscribe(self._choosing.wake)
-
-    def _sync_with(self, peer: Peer) -> PeerSync:
-        return PeerSync(
-            self._records,
-            peer,
-            self._intervals.sync,
-            PeerMaintenance(
-                self._records,
-                peer.client,
-                self._intervals.tombstones,
-                self._intervals.audit,
-                self.ask,
-                self._digests,
-            ),
-            self._news,
-            self._peers.recovered.emit,
-            self._exchanging,
-            self._pending_pulls,
-            self._is_leader,
-            self._attested,
-        )
+        self.selection_task = runtime.task('partners', self._choose)
+        self.forwarding_task = runtime.task('news', self._forward_news)
+        peers.changed.subscribe(self.selection_task.wake)
+        context.received.subscribe(self.forwarding_task.wake)
 
     def __getitem__(self, site: str) -> PeerSync:
         return self._syncs[site]
@@ -153,14 +76,18 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._choose()
         for sync in self.values():
             sync.start()
-        self._choosing.start()
+        self.selection_task.start()
+        self.forwarding_task.start()
 
     def stop(self) -> None:
-        self._choosing.stop()
-        self._passing.stop(0)
+        """Stop all exchanges, and wait up to 5 seconds for running ones."""
+        self.selection_task.stop()
+        self.forwarding_task.stop(0)
         for sync in self.values():
-            sync.stop()
-        self._pool.stop()
+            sync.task.stop(0)
+        deadline = self._clock.monotonic() + _STOP_SECONDS
+        for sync in self.values():
+            sync.task.stop(max(0.0, deadline - self._clock.monotonic()))
 
     def _follow_peer_table(self) -> None:
         """Start to sync with added peers, and stop with removed ones."""
@@ -169,7 +96,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         for site, peer in self._peers.items():
             sync = self._syncs.get(site)
             if sync is None or sync.peer is not peer:
-                sync = self._sync_with(peer)
+                sync = PeerSync(self._context, peer)
                 added.append(sync)
             syncs[site] = sync
         if not added and len(syncs) == len(self._syncs):
@@ -177,7 +104,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
         previous, self._syncs = self._syncs, syncs
         for site, sync in previous.items():
             if syncs.get(site) is not sync:
-                sync.worker.stop(0)
+                sync.task.stop(0)
         for sync in added:
             sync.start()
             # Pull once even if it is not a gossip peer. Discovery waits for
@@ -185,14 +112,10 @@ class PeerSyncs(Mapping[str, PeerSync]):
             sync.pull_soon()
 
     @property
-    def workers(self) -> Sequence[Worker]:
+    def workers(self) -> Sequence[PeriodicTask]:
         return [
-            self._choosing,
-            *(
-                sync.worker
-                for sync in self.values()
-                if sync.peer.is_gossip_peer
-            ),
+            self.selection_task,
+            *(sync.task for sync in self.values() if sync.peer.is_gossip_peer),
         ]
 
     # -- gossip peer selection --------------------------------------------
@@ -201,8 +124,8 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._follow_peer_table()
         unreachable = self._peers.unreachable()
         chosen: Collection[str] = ()
-        if self._is_leader():
-            draw = int(time.time() // _DRAW_SECONDS)
+        if self._context.is_leader():
+            draw = int(self._clock.time() // _DRAW_SECONDS)
             if draw != self._drawn:
                 # Keep the distances fixed between draws, so that jitter does
                 # not change the selection.
@@ -220,17 +143,20 @@ class PeerSyncs(Mapping[str, PeerSync]):
         for site, sync in self.items():
             if sync.peer.is_gossip_peer != (site in chosen):
                 sync.peer.is_gossip_peer = site in chosen
-                sync.worker.wake()
+                sync.task.wake()
         return self._interval
 
     def _gossip_peers(
         self, down: Collection[str], draw: int
     ) -> Collection[str]:
-        inputs = (draw, down, self._syncs)
+        candidates = [
+            site for site, sync in self.items() if not sync.peer.retired
+        ]
+        inputs = (draw, down, candidates)
         if self._chosen[0] != inputs:
             selected = overlay.select_gossip_peers(
-                self._site,
-                {site: self._distances.get(site) for site in self},
+                self._peers.site,
+                {site: self._distances.get(site) for site in candidates},
                 down,
                 draw,
             )
@@ -242,16 +168,9 @@ class PeerSyncs(Mapping[str, PeerSync]):
         rotation, to notice when it recovers.
         """
         if unreachable:
-            turn = int(time.monotonic() / self._interval) % len(unreachable)
-            sorted(unreachable, key=lambda peer: peer.site)[
-                turn
-            ].schedule_probe()
-
-    def choose_soon(self) -> None:
-        """Schedule a new selection of gossip peers, for example after the
-        site's leader changed.
-        """
-        self._choosing.wake()
+            ordered = sorted(unreachable, key=lambda peer: peer.site)
+            turn = int(self._clock.monotonic() / self._interval)
+            ordered[turn % len(ordered)].schedule_probe()
 
     def asked(self, site: str, vector: Context) -> None:
         """Note that a site has just pulled metadata records from this site.
@@ -294,32 +213,21 @@ class PeerSyncs(Mapping[str, PeerSync]):
         for sync in self.values():
             sync.pull_soon()
 
-    def _news(self, source: PeerSync) -> None:
-        """Handle new records from a peer, and schedule notifications to the
-        other peers.
+    def _forward_news(self) -> float | None:
+        """Notify the other peers of received changes, once the batching delay
+        has passed.
         """
-        self._changed()
-        pause = _BATCH_SECONDS * (1 if source.was_notified else 2)
-        with self._lock:
-            self._sources.add(source)
-            self._passes_on_at = min(
-                self._passes_on_at, time.monotonic() + pause
-            )
-        self._passing.start()
-        self._passing.wake()
-
-    def _pass_on(self) -> float | None:
-        """Notify other peers of received changes once the batching delay has
-        passed.
-        """
-        with self._lock:
-            left = self._passes_on_at - time.monotonic()
-            if left > 0:
-                return None if left == math.inf else left
-            self._passes_on_at = math.inf
-            sources, self._sources = self._sources, set()
+        forward_at = self._context.forward_at
+        sources = forward_at.copy()  # other tasks add entries
+        if not sources:
+            return None
+        remaining = min(sources.values()) - self._clock.monotonic()
+        if remaining > 0:
+            return remaining
+        for site in sources:
+            del forward_at[site]
         for sync in self._audience():
-            if sources != {sync}:
+            if sources.keys() != {sync.peer.site}:
                 sync.notify_soon()
         return None
 
@@ -336,26 +244,19 @@ class PeerSyncs(Mapping[str, PeerSync]):
             message}``
         """
         results: dict[str, Any] = {}
-        began = time.monotonic()
+        digests = self._context.digests
+        scans = digests.completed_scans
         for site, sync in progress_context.track('sites', self.items()):
             try:
-                if sync.maintenance.audit(began):
-                    self._news(sync)
-                assert sync.maintenance.last is not None
-                results[site] = dataclasses.asdict(sync.maintenance.last)
+                # One new scan serves the audits with all peers.
+                result = sync.audit(rescan=digests.completed_scans == scans)
+                results[site] = dataclasses.asdict(result)
             except errors.GeoError as error:
                 results[site] = {'error': str(error)}
         return results
 
     def ask(self, site: str) -> LatestWrite | None:
-        """Ask a site for the sequence number of its latest metadata write.
-
-        The number is used to verify what other sites claim about that site's
-        writes.
-
-        :returns: None if the site is unknown, retired or unresponsive
+        """Ask a site for the number of its latest metadata write; see
+        ``claim_verification.ask``.
         """
-        peer = self._peers.get(site)
-        if peer is None or peer.retired or peer.is_unresponsive:
-            return None
-        return claim_verification.ask(peer.client, self._attested)
+        return self._context.ask(site)

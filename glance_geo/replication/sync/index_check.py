@@ -3,14 +3,13 @@
 the anti-entropy interval.
 """
 
-import time
 from collections.abc import Callable
 from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.runtime import Runtime
 
 # Maximum number of keys per list in the status.
 _MAX_LISTED = 100
@@ -19,11 +18,7 @@ _WAIT_SECONDS = 30.0
 
 
 class PeriodicIndexCheck:
-    """Background worker that periodically checks and repairs the index used
-    for image listings.
-
-    The worker does not run on a backend that replicates itself, because every
-    site would read all records over the wide-area links.
+    """Periodically checks and repairs the index used for image listings.
 
     :param interval: seconds between checks; 0 checks only at startup
     :param is_leader: returns True on the site's leader node, which runs the
@@ -32,26 +27,21 @@ class PeriodicIndexCheck:
 
     def __init__(
         self,
+        runtime: Runtime,
         records: SiteRecords,
         interval: float,
-        is_leader: Callable[[], bool] = lambda: True,
+        is_leader: Callable[[], bool],
     ):
         self._records = records
         self._is_leader = is_leader
         self._interval = interval
-        self.worker = Worker('index', self._run)
+        self._clock = runtime.clock
+        self.task = runtime.task('index', self._run)
         self._last: IndexCheckResult | None = None
         self._at = 0.0
         self._repaired = 0
         self._lost: set[str] = set()
         self._error: str | None = None
-
-    def start(self) -> None:
-        if not self._records.replicates:
-            self.worker.start()
-
-    def stop(self) -> None:
-        self.worker.stop(0)
 
     def check(self) -> IndexCheckResult:
         """Check the search index against the records now, repair it, and
@@ -65,7 +55,11 @@ class PeriodicIndexCheck:
         except errors.GeoError as error:
             self._error = str(error)
             raise
-        self._last, self._at, self._error = result, time.time(), None
+        self._last, self._at, self._error = (
+            result,
+            self._clock.monotonic(),
+            None,
+        )
         self._repaired += len({*result.missing_entries, *result.orphans})
         self._lost = {
             key
@@ -77,7 +71,7 @@ class PeriodicIndexCheck:
     def _run(self) -> float | None:
         if not self._is_leader():
             return _WAIT_SECONDS
-        self.worker.attempt('Checking the search index', self.check)
+        self.task.attempt('Checking the search index', self.check)
         return self._interval or None
 
     def status(self) -> dict[str, Any]:
@@ -87,7 +81,7 @@ class PeriodicIndexCheck:
             'checked_seconds_ago': (
                 None
                 if self._last is None
-                else round(time.time() - self._at, 1)
+                else round(self._clock.monotonic() - self._at, 1)
             ),
             'entries': last.entries,
             'repaired': self._repaired,

@@ -4,7 +4,6 @@
 A write counts as seen only after it has been received and stored.
 """
 
-import time
 from collections.abc import Callable
 
 from glance_geo.core import errors
@@ -89,7 +88,7 @@ class RecordIngester:
                 self._lacks(decoded)
                 return
             record = decoded
-            validation.check_received(record, time.time_ns() // 1000)
+            validation.check_received(record, self._records.now_us())
             self._check(record.seen)
             if self._should_defer(record):
                 self._wait(frame, record)

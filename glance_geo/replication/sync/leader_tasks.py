@@ -8,6 +8,7 @@ The remaining work is safe on two nodes at once, because pulls and stability
 rounds only merge.
 """
 
+import random
 from collections.abc import Callable
 
 from glance_geo.core.interfaces.records import SiteRecords
@@ -30,7 +31,7 @@ class LeaderTasks:
 
     def __init__(
         self,
-        site: str,
+        rng: random.Random,
         records: SiteRecords,
         peers: PeerTable,
         publisher: SiteRecordPublisher,
@@ -39,7 +40,8 @@ class LeaderTasks:
         tombstone_stats: tombstone_gc.TombstoneStats,
         is_leader: Callable[[], bool],
     ):
-        self._site = site
+        self._rng = rng
+        self._site = peers.site
         self._records = records
         self._peers = peers
         self._publisher = publisher
@@ -78,7 +80,7 @@ class LeaderTasks:
         if self._records.replication.stale_reason:
             return
         record_compaction.prune_siblings(
-            self._records, self._site, self._peers.members()
+            self._records, self._site, self._peers.members(), self._rng
         )
         if self._records.replicates:
             return  # reads in progress at other sites are unknown

@@ -26,7 +26,7 @@ from glance_geo.core.records.digest_tree import (
 )
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync import anti_entropy
-from glance_geo.replication.sync.anti_entropy import AuditResult, FullScanAudit
+from glance_geo.replication.sync.anti_entropy import AuditResult
 from glance_geo.replication.sync.claim_verification import LatestWriteQuery
 from glance_geo.replication.sync.digest_cache import DigestCache
 
@@ -44,24 +44,22 @@ _BASE_REQUEST_LIMIT = 1000
 _RECORDS_ASKED = 32
 
 
-def answer(
-    own: DigestCache | None, document: Mapping[str, Any]
-) -> dict[str, Any]:
+def answer(own: DigestCache, document: Mapping[str, Any]) -> dict[str, Any]:
     """Tell a peer which groups of records differ, for anti-entropy.
 
     A group (range) is a Merkle tree node: the records whose key hash starts
     with a given prefix. For as many requested ranges as fit in one batch, the
     response lists the child ranges that differ, each with its checksums or its
-    record digests by key. Its ``ranges`` field is None until the first scan of
-    the local records is complete.
+    record digests by key. Its ``ranges`` field is None, which means "retry",
+    until the first scan of the local records is complete.
 
-    :param own: the local Merkle tree, if any
+    :param own: the local Merkle tree
     :param document: the request, with the peer's checksums by prefix under
         ``ranges``
     :raises PeerMisbehaved: the request is malformed
     """
     requested = _parse_request(document.get('ranges'))
-    if own is None or not own.is_ready:
+    if not own.try_prepare(anti_entropy.BATCH_SIZE):
         return {'ranges': None}
     if '' in requested:
         # A new audit starts. Include the latest writes, so that they do not
@@ -191,15 +189,11 @@ def _parse_subrange(part: str, value: object) -> bytes | dict[str, bytes]:
 class RangeAudit:
     """Repairs the local records by comparing Merkle trees with a peer.
 
-    An interrupted audit resumes where it stopped. If the peer has just started
-    and has no tree yet, the audit falls back to reading all records at both
-    sites.
+    An interrupted audit resumes where it stopped.
 
     :param own: the local Merkle tree of record digests
     :param ask: queries a third site for the number of its latest write, to
         verify that the writes in the peer's records exist
-    :param since: monotonic time in seconds; the local tree is rebuilt if its
-        last full scan started earlier
     """
 
     def __init__(
@@ -208,15 +202,12 @@ class RangeAudit:
         peer: PeerClient,
         own: DigestCache,
         ask: LatestWriteQuery = lambda site: None,
-        since: float = 0.0,
     ):
         self._records = records
         self._peer = peer
         self._own = own
         self._ask = ask
-        self._since = since
         self.done = AuditResult()
-        self._by_record: FullScanAudit | None = None
         self._is_prepared = False
         # Ranges that differ: those still to query, and those whose record
         # digests the peer has listed.
@@ -229,37 +220,33 @@ class RangeAudit:
         Return True if work remains.
 
         :raises Unreachable: the peer did not respond; call again to resume
+        :raises PeerNotReady: the peer has no digests yet; call again later
         :raises PeerMisbehaved: the peer reports differences endlessly
         """
-        if self._by_record is not None:
-            return self._by_record.step()
         if not self._is_prepared:
-            self._own.prepare(self._since)
+            self._own.prepare()
             self._is_prepared = True
         if self._listed and (
             not self._differing or len(self._listed) >= MAXIMUM
         ):
             self._repair()
-        elif not self._compare():
-            self._by_record = FullScanAudit(
-                self._records, self._peer, self._ask
-            )
-            self.done = self._by_record.done
-            return True
+        else:
+            self._compare()
         if self._differing or self._listed:
             return True
         self.done.compared = len(self._own)
         anti_entropy.conclude(self._records, self._peer, self.done)
         return False
 
-    def _compare(self) -> bool:
-        """Query some differing ranges. Return False if the peer has no digests
-        yet.
-        """
+    def _compare(self) -> None:
+        """Query some differing ranges."""
         names = self._differing[-MAXIMUM:]
         response = self._peer.ranges({n: self._own.sums(n) for n in names})
         if response is None:
-            return False
+            raise anti_entropy.PeerNotReady(
+                f'site {self._peer.site} is still scanning its records after '
+                'a start or a restore: try again in a few minutes'
+            )
         differing = _parse_response(response, names)
         self._check_end()
         self._differing[-len(names) :] = [
@@ -271,7 +258,6 @@ class RangeAudit:
                     self._listed.append((part, content))
                 else:
                     self._differing += _differing(self._own, part, content)
-        return True
 
     def _check_end(self) -> None:
         """Abort if the peer reports more differing ranges than is
@@ -322,20 +308,6 @@ class RangeAudit:
             remote |= range_digests
             size += count
         return names, remote
-
-
-def compare(records: SiteRecords, peer: PeerClient) -> AuditResult:
-    """Repair the local records by comparing Merkle trees with a peer.
-
-    All local records are scanned first to build the tree. Use this function
-    when no agent is running, because an agent keeps its own tree up to date.
-
-    :raises Unreachable: the peer did not respond; repairs made so far are kept
-    """
-    comparison = RangeAudit(records, peer, DigestCache(records))
-    while comparison.step():
-        pass
-    return comparison.done
 
 
 def _in_parts(

@@ -7,12 +7,11 @@ site pulls from one of them, and skips the other pulls if the writes have
 arrived.
 """
 
-import threading
-import time
 from collections.abc import Mapping
 
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import incarnation_site
+from glance_geo.replication.runtime.clock import Clock
 
 # Size limit of a notification. Above it, the notification does not list the
 # writes, because receivers reject long ones.
@@ -57,9 +56,10 @@ class PendingPulls:
     not the periodic pulls.
     """
 
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._until: dict[str, tuple[int, float]] = {}
+    def __init__(self, clock: Clock):
+        self._clock = clock
+        # Copy-on-write. A lost update costs only a duplicate pull.
+        self._until: Mapping[str, tuple[int, float]] = {}
 
     def pause(self, wanted: Mapping[str, int]) -> float:
         """Return the seconds to wait before pulling some writes from a peer.
@@ -71,20 +71,20 @@ class PendingPulls:
 
         :param wanted: version vector of the writes to pull
         """
-        now = time.monotonic()
-        with self._lock:
-            self._until = {
-                name: entry
-                for name, entry in self._until.items()
-                if entry[1] > now
-            }
-            deadlines = [
-                self._until[name][1]
-                for name, number in wanted.items()
-                if self._until.get(name, (-1, 0.0))[0] >= number
-            ]
-            if deadlines and len(deadlines) == len(wanted):
-                return max(deadlines) - now
-            for name, number in wanted.items():
-                self._until[name] = number, now + _PULL_TIMEOUT_SECONDS
+        now = self._clock.monotonic()
+        until = {
+            name: entry
+            for name, entry in self._until.items()
+            if entry[1] > now
+        }
+        deadlines = [
+            until[name][1]
+            for name, number in wanted.items()
+            if until.get(name, (-1, 0.0))[0] >= number
+        ]
+        if deadlines and len(deadlines) == len(wanted):
+            return max(deadlines) - now
+        for name, number in wanted.items():
+            until[name] = number, now + _PULL_TIMEOUT_SECONDS
+        self._until = until
         return 0.0

@@ -1,22 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
 """Schedules the pulls, change notifications and probes for one peer."""
 
+import dataclasses
+import functools
 import logging
 import math
-import time
 from collections.abc import Callable
 from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.core.failure_detector import GRACE_SECONDS
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.cluster.peers import Peer
-from glance_geo.replication.runtime.worker import Worker, WorkerFactory
-from glance_geo.replication.sync import notifications
+from glance_geo.replication.cluster.peers import Peer, PeerTable
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import Signal
+from glance_geo.replication.sync import claim_verification, notifications
+from glance_geo.replication.sync.anti_entropy import AuditResult
 from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.pull import pull
 
@@ -24,65 +29,115 @@ LOG = logging.getLogger(__name__)
 
 # Retry interval for a peer that is down.
 _DOWN_SECONDS = 2.0
+# Delay before received changes are announced to other peers. It batches
+# notifications, and favours paths with few hops over paths with short links.
+# Changes found without a notification wait twice as long.
+_FORWARD_SECONDS = 0.2
+
+MAX_EXCHANGES = 16
+"""Maximum number of simultaneous exchanges with responsive peers. The same
+number applies separately to all other peers, which may block a thread until a
+timeout.
+"""
+
+
+@dataclasses.dataclass(frozen=True)
+class Intervals:
+    """Intervals of the agent's periodic replication tasks, in seconds.
+
+    :ivar sync: between pulls from a gossip peer
+    :ivar audit: between anti-entropy comparisons
+    :ivar tombstones: between checks of which writes all sites have applied,
+        which allow tombstones to be collected
+    :ivar silence: time without a response before a peer counts as unreachable
+    """
+
+    sync: float = 10.0
+    audit: float = 3600.0
+    tombstones: float = 60.0
+    silence: float = GRACE_SECONDS
+
+
+class SyncContext:
+    """The collaborators that the exchanges with all peers share.
+
+    :param is_leader: returns True on the site's leader node, which syncs
+        regularly; other nodes pull only when notified
+    :ivar ask: queries a site for the number of its latest write
+    :ivar received: emitted when a peer has delivered new records
+    :ivar forward_at: for each site that has delivered new records, the
+        monotonic time at which the other peers must be notified
+    """
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        records: SiteRecords,
+        peers: PeerTable,
+        intervals: Intervals,
+        digests: DigestCache,
+        attested: Attestations,
+        is_leader: Callable[[], bool],
+    ):
+        self.runtime = runtime
+        self.records = records
+        self.peers = peers
+        self.intervals = intervals
+        self.digests = digests
+        self.attested = attested
+        self.is_leader = is_leader
+        self.ask = functools.partial(claim_verification.ask, peers, attested)
+        self.received = Signal()
+        self.forward_at: dict[str, float] = {}
+        self.pending_pulls = notifications.PendingPulls(runtime.clock)
+        self.responsive_limit = runtime.limit(MAX_EXCHANGES)
+        self.doubtful_limit = runtime.limit(MAX_EXCHANGES)
 
 
 class PeerSync:
     """Replicates records with one peer site: pulls its changes, and notifies
     it of local ones.
 
-    :param interval: seconds between periodic pulls
-    :param changed: called when new records were received
-    :param reached: called when the peer becomes reachable
-    :param worker: creates the background worker
-    :param pending_pulls: the writes being pulled from any of this node's peers
-    :param is_leader: returns True if this node is its site's leader
-    :param attested: cache of the sites' signed write numbers, or None
     :ivar shown: the version vector that the peer sent with its last pull
-    :ivar was_notified: True if a notification triggered the last pull
+    :ivar task: runs the exchanges that are due
     """
 
-    def __init__(
-        self,
-        records: SiteRecords,
-        peer: Peer,
-        interval: float,
-        maintenance: PeerMaintenance,
-        changed: Callable[['PeerSync'], None],
-        reached: Callable[[], None] = lambda: None,
-        worker: WorkerFactory = Worker,
-        pending_pulls: notifications.PendingPulls | None = None,
-        is_leader: Callable[[], bool] = lambda: True,
-        attested: Attestations | None = None,
-    ):
-        self._attested = attested
-        self._is_leader = is_leader
+    def __init__(self, context: SyncContext, peer: Peer):
+        runtime, intervals = context.runtime, context.intervals
         self.peer = peer
-        self.maintenance = maintenance
-        self._pulled = -math.inf
+        self.maintenance = PeerMaintenance(
+            runtime.clock,
+            context.records,
+            peer.client,
+            context.digests,
+            context.ask,
+            intervals.tombstones,
+            intervals.audit,
+        )
         self.records_received = 0
         self.shown: Context | None = None
-        self.was_notified = False
-        self._records = records
-        self._interval = interval
-        self._changed = changed
-        self._reached = reached
-        self._incidents = logs.Incidents(LOG)
+        self._context = context
+        self._clock = runtime.clock
+        self._records = context.records
+        self._interval = intervals.sync
+        self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._pull_due = self._notify_due = True
-        self._pending_pulls = pending_pulls or notifications.PendingPulls()
+        self._was_notified = False
         # The writes that the peer last announced, or None if unspecified.
         self._news: Context | None = None
-        self._due = 0.0
-        self.worker = worker(f'sync-{peer.site}', self._run)
-        peer.probe_scheduled.subscribe(self.worker.wake)
+        # Monotonic times of the last pull, and of the next periodic one.
+        self._pulled = self._due = -math.inf
+        self.task = runtime.task(f'sync-{peer.site}', self._run)
+        self.task.run_under(context.doubtful_limit)
+        peer.probe_scheduled.subscribe(self.task.wake)
 
     def start(self) -> None:
+        if self.task.is_active:
+            return
         # Only gossip peers need an initial exchange. Other peers notify and
         # pull on their own schedule.
         self._pull_due = self._notify_due = self.peer.is_gossip_peer
-        self.worker.start()
-
-    def stop(self) -> None:
-        self.worker.stop(5)
+        self.task.start()
 
     def pull_soon(self, news: Context | None = None) -> None:
         """Schedule a pull from the peer.
@@ -92,8 +147,8 @@ class PeerSync:
         """
         if self._news or not self._pull_due:
             self._news = news
-        self._pull_due = self.was_notified = True
-        self.worker.wake()
+        self._pull_due = self._was_notified = True
+        self.task.wake()
 
     def on_notification(self, news: Context | None) -> None:
         """Schedule a pull because the peer has announced new writes.
@@ -106,13 +161,13 @@ class PeerSync:
         :param news: version vector of the announced writes, or None if unknown
         """
         if self.peer.reachable and not self.peer.is_doubtful:
-            self.worker.may_hang = False
+            self.task.run_under(self._context.responsive_limit)
         self.pull_soon(news)
 
     def notify_soon(self) -> None:
         """Schedule a notification to the peer about new local writes."""
         self._notify_due = True
-        self.worker.wake()
+        self.task.wake()
 
     def run_once(self) -> None:
         """Run the probe, notification, pull and maintenance that are due for
@@ -124,6 +179,8 @@ class PeerSync:
         """
         self.peer.retired = self._is_retired()
         if self.peer.retired:
+            self.shown = None
+            self.maintenance.forget()
             raise errors.SiteRetired(
                 f'site {self.peer.site} is retired; it must be admitted and '
                 'bootstrapped before it can rejoin'
@@ -135,8 +192,31 @@ class PeerSync:
             if membership.learn(
                 self._records, self.peer.client.get_site_status()
             ):
-                self._changed(self)
+                self._announce_received()
             raise
+
+    def audit(self, rescan: bool) -> AuditResult:
+        """Compare all local records with the peer's now, and repair the local
+        ones.
+
+        :param rescan: read all local records again first
+        :raises Unreachable, PeerNotReady: call again to resume
+        """
+        if self.maintenance.audit(rescan):
+            self._announce_received()
+        assert self.maintenance.last is not None
+        return self.maintenance.last
+
+    def _announce_received(self) -> None:
+        """Wake the local consumers of new records, and schedule notifications
+        to the other peers.
+        """
+        delay = _FORWARD_SECONDS * (1 if self._was_notified else 2)
+        forward_at, site = self._context.forward_at, self.peer.site
+        forward_at[site] = min(
+            forward_at.get(site, math.inf), self._clock.monotonic() + delay
+        )
+        self._context.received.emit()
 
     def _is_retired(self) -> bool:
         try:
@@ -165,31 +245,31 @@ class PeerSync:
                 if self._records.replication.stale_reason:
                     # Only an audit finds deletions whose tombstones the other
                     # sites have collected.
-                    self.maintenance.audit(since=0.0)
+                    self.maintenance.audit(rescan=False)
                 changed = pull(
                     self._records,
                     self.peer.client,
-                    ask=self.maintenance.ask,
-                    attested=self._attested,
+                    ask=self._context.ask,
+                    attested=self._context.attested,
                 )
             except errors.GeoError:
                 self._pull_due, self._news = True, None
                 raise
             if self._records.replication.stale_reason:
                 self.pull_soon()
-            self._pulled = time.monotonic()
+            self._pulled = self._clock.monotonic()
             if changed:
                 self.records_received += changed
-                self._changed(self)
-            self.was_notified = False
+                self._announce_received()
+            self._was_notified = False
         # Stability rounds and audits run only between the leader and its
         # gossip peers.
-        if not (self.peer.is_gossip_peer and self._is_leader()):
+        if not (self.peer.is_gossip_peer and self._context.is_leader()):
             return
         if self.maintenance.run_once():
-            self._changed(self)
+            self._announce_received()
         if self.maintenance.unfinished:
-            self.worker.wake()  # continue after other pending work
+            self.task.wake()  # continue after other pending work
 
     def attempt(self) -> bool:
         """Synchronize with the peer once, and return True on success.
@@ -198,7 +278,7 @@ class PeerSync:
         last error.
         """
         peer = self.peer
-        address, began = peer.client.address, time.monotonic()
+        address, began = peer.client.address, self._clock.monotonic()
         work = f'Sync with site {peer.site} ({address})'
         try:
             self.run_once()
@@ -209,7 +289,7 @@ class PeerSync:
             return False
         self._incidents.succeeded(work)
         if peer.record_success():
-            self._reached()
+            self._context.peers.recovered.emit()
         return True
 
     def _lacks(self, local_vector: Context) -> Context | None:
@@ -234,10 +314,14 @@ class PeerSync:
         if includes(local_vector, news):
             self._pull_due = self._news is not news
             return 0.0
-        return 0.0 if self._notify_due else self._pending_pulls.pause(news)
+        return (
+            0.0
+            if self._notify_due
+            else self._context.pending_pulls.pause(news)
+        )
 
     def _run(self) -> float | None:
-        if self.peer.is_gossip_peer and time.monotonic() >= self._due:
+        if self.peer.is_gossip_peer and self._clock.monotonic() >= self._due:
             self._pull_due, self._news = True, None
         if not (
             self.peer.is_gossip_peer
@@ -245,6 +329,7 @@ class PeerSync:
             or self._notify_due
             or self.peer.probe_due
         ):
+            self.task.errors.pop('pull', None)
             return None
         if self._pull_due or self._notify_due:
             try:
@@ -258,15 +343,18 @@ class PeerSync:
                 return self._rest()
         succeeded = self.attempt()
         # A peer that is rarely contacted may have failed unnoticed.
-        self.worker.may_hang = not (succeeded and self.peer.is_gossip_peer)
-        is_doubtful = self.peer.is_doubtful
-        self.worker.errors = (
-            {'pull': self.peer.error}
-            if self.peer.error and not is_doubtful
-            else {}
+        self.task.run_under(
+            self._context.responsive_limit
+            if succeeded and self.peer.is_gossip_peer
+            else self._context.doubtful_limit
         )
-        if not succeeded or time.monotonic() >= self._due:
-            self._due = time.monotonic() + self._interval
+        error, is_doubtful = self.peer.error, self.peer.is_doubtful
+        if error and self.peer.is_gossip_peer and not is_doubtful:
+            self.task.errors['pull'] = error
+        else:
+            self.task.errors.pop('pull', None)
+        if not succeeded or self._clock.monotonic() >= self._due:
+            self._due = self._clock.monotonic() + self._interval
         if not (self.peer.is_gossip_peer or is_doubtful):
             # The peer pulls on its own schedule, and sends notifications of
             # its changes.
@@ -275,7 +363,7 @@ class PeerSync:
         if succeeded:
             return self._rest()
         # Avoid a tight retry loop, but notice a recovered peer quickly.
-        self.worker.clear_wakeups()
+        self.task.clear_wakeups()
         return min(self._interval, _DOWN_SECONDS)
 
     def _rest(self) -> float | None:
@@ -284,7 +372,7 @@ class PeerSync:
         """
         if not self.peer.is_gossip_peer:
             return None
-        return max(0.0, self._due - time.monotonic())
+        return max(0.0, self._due - self._clock.monotonic())
 
     def backlog(self, local_vector: Context) -> dict[str, int]:
         """Count the writes not yet replicated to and from the peer.
@@ -320,7 +408,7 @@ class PeerSync:
             'last_sync_seconds_ago': (
                 None
                 if self._pulled == -math.inf
-                else round(time.monotonic() - self._pulled, 1)
+                else round(self._clock.monotonic() - self._pulled, 1)
             ),
             'records_received': self.records_received,
             'audits': self.maintenance.audits,

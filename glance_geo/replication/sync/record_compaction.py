@@ -73,10 +73,7 @@ def collect_field_tombstones(
 
 
 def prune_siblings(
-    records: SiteRecords,
-    site: str,
-    sites: Collection[str],
-    chance: random.Random | None = None,
+    records: SiteRecords, site: str, sites: Collection[str], rng: random.Random
 ) -> int:
     """Shrink oversized records by quarantining their concurrent values.
 
@@ -85,10 +82,9 @@ def prune_siblings(
 
     :param site: name of this site
     :param sites: the names of all member sites
-    :param chance: random number generator for that decision
+    :param rng: random number generator for that decision
     :returns: the number of records changed
     """
-    chance = chance or random.Random()
     changed_count = 0
     for key in sorted(records.large):
         kind, _, id = key.partition('/')
@@ -101,8 +97,7 @@ def prune_siblings(
             records.large.discard(key)
             continue
         if home(record, sites) == site or (
-            size > framing.RECORD_MAXIMUM
-            and chance.random() < _PRUNE_PROBABILITY
+            size > framing.RECORD_MAXIMUM and rng.random() < _PRUNE_PROBABILITY
         ):
             changed_count += _prune_record(records, record)
     return changed_count

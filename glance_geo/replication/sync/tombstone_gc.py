@@ -9,7 +9,6 @@ fixed delay would resurrect the records.
 import collections
 import dataclasses
 import logging
-import time
 from collections.abc import Iterable
 
 from glance_geo.core.images.site_local_stores import pending_deletions
@@ -53,7 +52,7 @@ def collect(
         records.rounds.stable_vector(sites),
         records.rounds.awaited_sites(sites),
     )
-    before_us = time.time_ns() // 1000 - int(days * 86_400_000_000)
+    before_us = records.now_us() - int(days * 86_400_000_000)
     waiting, blocked, collected = 0, collections.Counter[str](), 0
     for record, token in records.gc.tombstones(before_us):
         # A site that must still delete image data from its site-local store
