@@ -7,7 +7,9 @@ from typing import Any
 
 from glance_geo.core import errors, health
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.status import AgentStatus, from_document, to_document
+from glance_geo.core.status import AgentStatus, to_document
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 
 
 def get_status(agent: AgentCalls) -> AgentStatus:
@@ -15,7 +17,7 @@ def get_status(agent: AgentCalls) -> AgentStatus:
 
     :raises AgentUnavailable: the agent does not respond
     """
-    return from_document(agent.call('/status', {}), AgentStatus)
+    return local_messages.STATUS.call(agent, Empty())
 
 
 def status_fields(status: AgentStatus) -> dict[str, Any]:
@@ -59,7 +61,7 @@ def sync(agent: AgentCalls) -> list[str]:
 
     :returns: the names of the peer sites
     """
-    agent.call('/sync', {})
+    local_messages.SYNC.call(agent, Empty())
     return [peer.site for peer in get_status(agent).peers]
 
 
@@ -90,15 +92,15 @@ def audit(agent: AgentCalls) -> list[SiteAuditResult]:
 
     :returns: one result per site, sorted by site name
     """
-    results: Mapping[str, Mapping[str, Any]] = agent.call('/audit', {})
+    results = local_messages.AUDIT.call(agent, Empty())
     return [
         SiteAuditResult(
             site,
-            result.get('compared'),
-            result.get('merged'),
-            result.get('dropped'),
-            result.get('unreadable'),
-            result.get('error'),
+            result.compared,
+            result.merged,
+            result.dropped,
+            result.unreadable,
+            result.error,
         )
         for site, result in sorted(results.items())
     ]

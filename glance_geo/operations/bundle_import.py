@@ -34,8 +34,7 @@ from glance_geo.operations.bundle_chunks import ChunkImporter, ImportCandidate
 from glance_geo.operations.bundle_files import Bundle, BundleImage
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
-from glance_geo.replication.replicas.chunk_backend import ARRIVED
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, local_messages
 from glance_geo.replication.sync import claim_verification
 from glance_geo.replication.sync.attestations import LatestWrite
 from glance_geo.replication.sync.pull import pull
@@ -457,13 +456,11 @@ def _notify_agent(
         batch = images[start : start + _BATCH_SIZE]
         # An agent that is not running scans the store when it starts.
         with contextlib.suppress(errors.GeoError):
-            agent.call(
-                ARRIVED,
-                {
-                    'images': [
-                        [image.id, image.entry.manifest] for image in batch
-                    ]
-                },
+            local_messages.IMPORTED.call(
+                agent,
+                local_messages.ImportNotice(
+                    [(image.id, image.entry.manifest) for image in batch]
+                ),
             )
 
 

@@ -12,6 +12,8 @@ from collections.abc import Callable, Mapping
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.progress import ProgressReporter
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 
 _POLL_SECONDS = 0.5
 # Other sites may not have learned of the latest handoffs yet.
@@ -66,37 +68,37 @@ def drain(
     :raises SiteRetired: the site was already retired
     :raises GeoError: the drain failed, or another command cancelled it
     """
-    agent.call('/drain', {})
+    local_messages.DRAIN.call(agent, Empty())
     reported = None
     while True:
-        state = agent.call('/drained', {})
-        if not state['draining']:
+        state = local_messages.DRAIN_STATE.call(agent, Empty())
+        if not state.draining:
             raise errors.GeoError(
                 'the drain was cancelled with "glance-geo site drain '
                 '--cancel": do not switch the site off'
             )
-        status = state['drain']
+        status = state.drain
         if status is not None:
-            if status['error']:
-                raise errors.GeoError(status['error'])
-            progress('Handing off', status['bytes_done'], status['bytes'])
-            is_finished = status['scanned'] and not status['waiting']
-            if not wait or status['safe'] or (is_finished and status['stuck']):
+            if status.error:
+                raise errors.GeoError(status.error)
+            progress('Handing off', status.bytes_done, status.bytes)
+            is_finished = status.scanned and not status.waiting
+            if not wait or status.safe or (is_finished and status.stuck):
                 return DrainStatus(
-                    status['images'],
-                    status['done'],
-                    status['bytes'],
-                    status['bytes_done'],
-                    status['bytes_per_second'],
-                    status['seconds_left'],
-                    status['blocked_reason'],
-                    status['pending'],
-                    status['stuck'],
-                    status['safe'],
+                    status.images,
+                    status.done,
+                    status.bytes,
+                    status.bytes_done,
+                    status.bytes_per_second,
+                    status.seconds_left,
+                    status.blocked_reason,
+                    status.pending,
+                    status.stuck,
+                    status.safe,
                 )
-            if status['scanned'] and status['blocked_reason'] != reported:
-                reported = status['blocked_reason']
-                report(reported)
+            if status.scanned and status.blocked_reason != reported:
+                reported = status.blocked_reason
+                report(reported or '')
         time.sleep(_POLL_SECONDS)
 
 
@@ -104,7 +106,7 @@ def cancel(agent: AgentCalls) -> None:
     """Cancel the drain of this site, so that it stays in service.
     Idempotent.
     """
-    agent.call('/stay', {})
+    local_messages.CANCEL_DRAIN.call(agent, Empty())
 
 
 def leave(
@@ -126,7 +128,9 @@ def leave(
         return status, None
     for attempts_left in reversed(range(_MAX_ATTEMPTS)):
         try:
-            return status, agent.call('/leave', {})['released_by']
+            return status, local_messages.LEAVE.call(
+                agent, Empty()
+            ).released_by
         except errors.PeerRefused:
             if not attempts_left:
                 raise

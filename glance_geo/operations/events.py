@@ -3,6 +3,7 @@
 
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.replication.monitoring.events import Event
+from glance_geo.replication.rpc import local_messages
 
 
 def latest(
@@ -19,9 +20,10 @@ def latest(
         ``after``
     :raises AgentAbsent: the agent is not running
     """
-    response = agent.call(
-        '/events', {'after': after, 'limit': limit, 'of': image}
+    page = local_messages.EVENTS.call(
+        agent, local_messages.EventsRequest(after, limit, image)
     )
-    return [Event(**event) for event in response['events']], response[
-        'complete'
+    events = [
+        Event(row.at, row.type, row.image, row.site) for row in page.events
     ]
+    return events, page.complete

@@ -26,6 +26,7 @@ from glance_geo.core.replicas.progress import Progress
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
+from glance_geo.replication.rpc import local_messages
 
 
 @dataclasses.dataclass(frozen=True)
@@ -155,12 +156,14 @@ def get_status(
     """
     live, unreachable_sites, agent_error, missing = [], set(), None, None
     try:
-        response = agent.call('/replica-progress', {'image': record.id})
-        live, unreachable_sites = (
-            decode_reports(response['reports']),
-            {*response.get('away', ())},
+        response = local_messages.REPLICA_PROGRESS.call(
+            agent, local_messages.ImageQuery(record.id)
         )
-        missing = response.get('missing')
+        live, unreachable_sites = (
+            decode_reports(response.reports),
+            set(response.away),
+        )
+        missing = response.missing
     except errors.Unreachable as error:
         agent_error = str(error)
     return ImageReplicationStatus(

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 from glance_geo.core import errors
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.agent import AgentCalls
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 
 if TYPE_CHECKING:
     from glance_geo.store.ipfs.node import IPFSNode
@@ -79,7 +81,7 @@ def unpin(agent: AgentCalls) -> str | None:
     :returns: the error message if the agent is unreachable; otherwise None
     """
     try:
-        agent.call('/pins', {})
+        local_messages.COLLECT_PINS.call(agent, Empty())
     except errors.Unreachable as error:
         return str(error)
     return None

@@ -22,6 +22,7 @@ from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.pki.tokens import Token
+from glance_geo.replication.rpc import local_messages
 from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.replication.runtime.clock import SystemClock
 
@@ -99,14 +100,14 @@ def invite(
         )
     token_keys, site_keys = ca.invite(ca_dir, site, addresses, hours, days)
     token = Token(local_site, address, token_keys)
-    agent.call(
-        '/invite',
-        {
-            'site': site,
-            'issued': token.certificate.issued,
-            'ends': token.certificate.expires_at,
-            'sealed': tokens.seal(token_keys, site_keys),
-        },
+    local_messages.INVITE.call(
+        agent,
+        local_messages.InviteRequest(
+            site,
+            token.certificate.issued,
+            token.certificate.expires_at,
+            tokens.seal(token_keys, site_keys),
+        ),
     )
     return Invitation(
         site,

@@ -12,9 +12,9 @@ from glance_geo.core import coordinates, decisions
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
-from glance_geo.core.status import PeerStatus, from_document
 from glance_geo.operations.images import ImageSummary
 from glance_geo.replication.cluster import distances, membership
+from glance_geo.replication.rpc import local_messages
 
 
 @dataclasses.dataclass(frozen=True)
@@ -48,7 +48,9 @@ def list_links(agent: AgentCalls, backlog: bool = True) -> list[SiteLink]:
     :param backlog: also count the metadata writes that remain to be replicated
     :raises AgentAbsent: the agent is not running
     """
-    response = agent.call('/links', {'backlog': backlog})
+    response = local_messages.LINKS.call(
+        agent, local_messages.LinksRequest(backlog)
+    )
     return [
         SiteLink(
             peer.site,
@@ -61,7 +63,7 @@ def list_links(agent: AgentCalls, backlog: bool = True) -> list[SiteLink]:
             peer.writes_to_receive,
             peer.error,
         )
-        for peer in from_document(response['peers'], list[PeerStatus])
+        for peer in response.peers
         if not peer.retired
     ]
 

@@ -33,6 +33,7 @@ from glance_geo.core.replicas.model import (
 )
 from glance_geo.operations.prefetch import list_requests
 from glance_geo.replication.replicas import replica_status
+from glance_geo.replication.rpc import local_messages
 
 # Maximum number of images for which live progress is requested from the agent.
 _MAX_LIVE_QUERIES = 8
@@ -126,11 +127,13 @@ def get_status(
     agent_error, unreachable = None, set[str]()
     for image in order[:_MAX_LIVE_QUERIES]:
         try:
-            response = agent.call('/replica-progress', {'image': image})
+            response = local_messages.REPLICA_PROGRESS.call(
+                agent, local_messages.ImageQuery(image)
+            )
         except errors.Unreachable as error:
             agent_error = str(error)
             break
-        unreachable.update(response.get('away', ()))
+        unreachable.update(response.away)
         entries, image_info = requests_by_image[image]
         statuses[image] = list(
             _get_image_status(
@@ -138,7 +141,7 @@ def get_status(
                 image_info,
                 entries,
                 nodes,
-                decode_reports(response['reports']),
+                decode_reports(response.reports),
             )
         )
     rows = _add_estimates(

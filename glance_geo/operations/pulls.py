@@ -7,8 +7,10 @@ not running.
 
 import dataclasses
 from collections.abc import Iterator
+from typing import Any
 
 from glance_geo.core.interfaces.agent import AgentCalls
+from glance_geo.replication.rpc import local_messages
 
 _PAGE = 200
 
@@ -43,10 +45,12 @@ def list_pulls(
     """
     names = [field.name for field in dataclasses.fields(Pull)]
     while True:
-        page = agent.call(
-            '/pulls', {'failed': failed, 'after': after, 'limit': _PAGE}
-        )['pulls']
-        yield from (Pull(*map(pull.get, names)) for pull in page)
+        page = local_messages.PULLS.call(
+            agent, local_messages.PullsRequest(_PAGE, after, failed)
+        ).pulls
+        for pull in page:
+            values: list[Any] = [pull.get(name) for name in names]
+            yield Pull(*values)
         if len(page) < _PAGE:
             return
         after = page[-1]['image']
@@ -57,7 +61,9 @@ def retry(agent: AgentCalls, image: str | None = None) -> int:
 
     :param image: only retry the image with this ID
     """
-    return int(agent.call('/retry', {'of': image})['retried'])
+    return local_messages.RETRY.call(
+        agent, local_messages.RetryRequest(image)
+    ).retried
 
 
 def evict(agent: AgentCalls, image: str) -> int:
@@ -70,4 +76,6 @@ def evict(agent: AgentCalls, image: str) -> int:
     :raises ReplicaRequired: the replica must stay; the message gives the
         reason
     """
-    return int(agent.call('/evict', {'of': image})['stored'])
+    return local_messages.EVICT.call(
+        agent, local_messages.EvictRequest(image)
+    ).stored

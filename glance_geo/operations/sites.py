@@ -3,7 +3,7 @@
 
 import dataclasses
 import difflib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,8 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import agents, quarantine, record_files
 from glance_geo.replication.cluster import admission, membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
@@ -58,7 +60,7 @@ def list_sites(agent: AgentCalls) -> list[SiteStatus]:
     The agent probes the sites that it has not contacted recently, which takes
     several seconds if any of them is down.
     """
-    probes = agent.call('/reach', {})
+    probes = local_messages.PROBE.call(agent, Empty())
     status = agents.get_status(agent)
     peers = {peer.site: peer for peer in status.peers}
     return [
@@ -74,7 +76,7 @@ def _make_status(
     status: AgentStatus,
     site: str,
     peer: PeerStatus | None,
-    probe: Mapping[str, Any] | None,
+    probe: local_messages.SiteProbe | None,
 ) -> SiteStatus:
     certificate = status.certificate if site == status.site else None
     days_left = certificate.days_left if certificate else None
@@ -87,7 +89,7 @@ def _make_status(
         return SiteStatus(
             site, f'trusted by {other_site}' if other_site else 'not trusted'
         )
-    state, other_site = probe['state'], probe['reached_by']
+    state, other_site = probe.state, probe.reached_by
     return SiteStatus(
         site,
         'leaving' if state == 'alive' and site in status.leaving else state,

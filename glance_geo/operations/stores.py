@@ -16,6 +16,8 @@ from glance_geo.core.interfaces.progress import (
 from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.operations.referenced_data import ReferencedData
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 from glance_geo.store.chunks import check, rebuild
 from glance_geo.store.chunks.check import ExpectedReplica, StoreProblem
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -268,7 +270,7 @@ def collect_garbage(agent: AgentCalls) -> StoreGCResult:
 
     :raises StoreUnusable: another garbage collection or compaction is running
     """
-    result = agent.call('/collect', {})
+    result = local_messages.COLLECT.call(agent, Empty())
     if not result.pop('ran'):
         raise errors.StoreUnusable(
             'another garbage collection or compaction did not finish within '
@@ -285,5 +287,4 @@ def compact(agent: AgentCalls) -> Mapping[str, Any]:
 
     :returns: counts and byte totals by name, as the agent reported them
     """
-    result: Mapping[str, Any] = agent.call('/compact', {})
-    return result
+    return local_messages.COMPACT.call(agent, Empty())

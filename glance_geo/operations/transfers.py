@@ -8,8 +8,10 @@ from glance_geo.core import errors, units
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.records.record import Record
-from glance_geo.core.status import TransfersStatus, from_document
+from glance_geo.core.status import TransfersStatus
 from glance_geo.operations import agents
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 
 _ALL = ''
 
@@ -53,7 +55,7 @@ def list_transfers(
     """Return this node's transfer totals and pauses, and its bandwidth
     queues.
     """
-    return _parse_state(agent.call('/transfers', {}))
+    return _tabulate(local_messages.TRANSFERS.call(agent, Empty()))
 
 
 def pause(
@@ -68,7 +70,7 @@ def pause(
     """
     if image is not None:
         names = sorted(read_image_info(image).names)
-        request = {'kind': 'image', 'name': image.id, 'names': names}
+        request = local_messages.PauseRequest('image', image.id, names)
     else:
         if site is not None:
             known_sites = agents.get_status(agent).sites
@@ -77,8 +79,8 @@ def pause(
                     f'no site {site} is known; the known sites are: '
                     f'{", ".join(known_sites)}'
                 )
-        request = {'kind': 'site', 'name': site or _ALL, 'names': []}
-    return _parse_state(agent.call('/pause', request))[0]
+        request = local_messages.PauseRequest('site', site or _ALL)
+    return _tabulate(local_messages.PAUSE.call(agent, request))[0]
 
 
 def resume(
@@ -91,32 +93,29 @@ def resume(
     :returns: the transfer states afterwards
     :raises ConfigurationInvalid: the site or image was not paused individually
     """
-    request: dict[str, str] = {}
+    request = local_messages.ResumeRequest()
     if site is not None or image is not None:
         request = (
-            {'kind': 'image', 'name': image}
+            local_messages.ResumeRequest('image', image)
             if image is not None
-            else {'kind': 'site', 'name': site or _ALL}
+            else local_messages.ResumeRequest('site', site or _ALL)
         )
-        paused = from_document(
-            agent.call('/transfers', {}), TransfersStatus
-        ).paused
+        paused = local_messages.TRANSFERS.call(agent, Empty()).paused
         if not any(
-            (entry.kind, entry.name) == (request['kind'], request['name'])
+            (entry.kind, entry.name) == (request.kind, request.name)
             for entry in paused
         ):
             raise errors.ConfigurationInvalid(
-                f'{request["kind"]} {request["name"]} is not paused '
+                f'{request.kind} {request.name} is not paused '
                 'individually: "glance-geo transfer list" shows what is '
                 'paused'
             )
-    return _parse_state(agent.call('/resume', request))[0]
+    return _tabulate(local_messages.RESUME.call(agent, request))[0]
 
 
-def _parse_state(
-    response: object,
+def _tabulate(
+    transfers: TransfersStatus,
 ) -> tuple[list[TransferSummary], TransferQueues]:
-    transfers = from_document(response, TransfersStatus)
     return (
         list(_summarize(transfers)),
         TransferQueues(transfers.received.waiting, transfers.sent.waiting),

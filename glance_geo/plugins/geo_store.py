@@ -21,6 +21,8 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.plugins.signed_store import SignedLocation, SignedStore
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from glance_geo.store.upload import upload
@@ -93,7 +95,10 @@ class Store(SignedStore):
 
         agent = local.chunk_source(self.conf)
         try:
-            return agent is not None and agent.call('/room', {})['made']
+            return (
+                agent is not None
+                and local_messages.FREE_SPACE.call(agent, Empty()).made
+            )
         except errors.GeoError as error:
             LOG.debug('The agent could not free disk space: %s', error)
             return False

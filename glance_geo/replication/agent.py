@@ -27,7 +27,11 @@ from glance_geo.replication.api.listeners import (
     serve_page,
     serve_peers,
 )
-from glance_geo.replication.api.local_server import LocalActions, LocalServer
+from glance_geo.replication.api.local_server import (
+    LocalActions,
+    LocalServer,
+    fetch,
+)
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
 from glance_geo.replication.cluster import site_keys
@@ -40,13 +44,12 @@ from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.placement import home
 from glance_geo.replication.replica_service import ReplicaService
 from glance_geo.replication.replicas import leases
-from glance_geo.replication.replicas.chunk_backend import ARRIVED
 from glance_geo.replication.replicas.glance_backend import (
     NO_STORES,
     SiteLocalStores,
 )
 from glance_geo.replication.replicas.ipfs_backend import IPFSStores
-from glance_geo.replication.rpc import messages
+from glance_geo.replication.rpc import local_messages, messages
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local_client import notification_path
 from glance_geo.replication.rpc.peer_client import PeerClient
@@ -171,7 +174,6 @@ class Agent:
             self.transfers.traffic.outgoing,
         )
         self.peer_server = self._peer_server()
-        self.actions = self._actions()
         self.local_server = self._local_server()
         self._servers: dict[str, RunningServer] = {}
         self._credentials: Credentials | None = None
@@ -245,27 +247,37 @@ class Agent:
         glance-geo.
         """
         storage, traffic = self.storage, self.transfers.traffic
+        routes = local_messages
+
+        def claim_home(request: local_messages.ImageQuery) -> messages.Empty:
+            self.claim_home(request.image)
+            return messages.Empty()
+
         return LocalServer(
-            storage,
-            self.claim_home,
-            self.status,
-            self.actions.act,
-            {
-                '/invite': self.sync_service.invitations.offer,
-                '/replica-progress': storage.cluster_progress.collect_progress,
-                ARRIVED: self.chunks.handle_imported,
-                claim_verification.CALL: functools.partial(
-                    claim_verification.answer, self.syncs.ask
+            [
+                *self._actions().endpoints(),
+                routes.FETCH.bind(functools.partial(fetch, storage)),
+                routes.CLAIM_HOME.bind(claim_home),
+                routes.STATUS.bind(lambda request: self.status()),
+                routes.INVITE.bind(self.sync_service.invitations.offer),
+                routes.LATEST_WRITE.bind(
+                    functools.partial(
+                        claim_verification.answer, self.syncs.ask
+                    )
                 ),
-                '/transfers': traffic.state,
-                '/links': self.sync_service.links,
-                '/events': storage.events.answer,
-                '/pulls': storage.local_progress.pulls,
-                '/retry': storage.local_progress.retry,
-                '/evict': self.chunks.evict,
-                '/pause': traffic.pause,
-                '/resume': traffic.resume,
-            },
+                routes.LINKS.bind(self.sync_service.links),
+                routes.EVENTS.bind(storage.events.answer),
+                routes.REPLICA_PROGRESS.bind(
+                    storage.cluster_progress.collect_progress
+                ),
+                routes.PULLS.bind(storage.local_progress.pulls),
+                routes.RETRY.bind(storage.local_progress.retry),
+                routes.EVICT.bind(self.chunks.evict),
+                routes.IMPORTED.bind(self.chunks.handle_imported),
+                routes.TRANSFERS.bind(lambda request: traffic.state()),
+                routes.PAUSE.bind(traffic.pause),
+                routes.RESUME.bind(traffic.resume),
+            ]
         )
 
     @property

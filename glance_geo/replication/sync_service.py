@@ -8,6 +8,7 @@ from typing import Any
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
+from glance_geo.core.status import PeerStatus, from_document
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import (
     admission,
@@ -23,6 +24,7 @@ from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_status import LocalNode
 from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.rpc.local_messages import Links, LinksRequest
 from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
@@ -292,32 +294,22 @@ class MetadataSyncService:
     def workers(self) -> Sequence[PeriodicTask]:
         return [*self.syncs.workers, *self._tasks()]
 
-    def links(self, request: dict[str, Any]) -> dict[str, Any]:
+    def links(self, request: LinksRequest) -> Links:
         """Return the reachability and replication state of each peer site.
 
         This is cheaper than building the agent's full status report.
-
-        :param request: if its ``backlog`` is true, also count the metadata
-            writes that each side lacks
-        :returns: ``{'peers': [...]}``, with one dictionary per peer, sorted by
-            site name
         """
         local_vector = (
-            self._records.replication.vector() if request['backlog'] else None
+            self._records.replication.vector() if request.backlog else None
         )
-        return {
-            'peers': [
-                {
-                    **sync.status(),
-                    **(
-                        {}
-                        if local_vector is None
-                        else sync.backlog(local_vector)
-                    ),
-                }
-                for _, sync in sorted(self.syncs.items())
-            ]
-        }
+        peers = [
+            {
+                **sync.status(),
+                **({} if local_vector is None else sync.backlog(local_vector)),
+            }
+            for _, sync in sorted(self.syncs.items())
+        ]
+        return Links(from_document(peers, list[PeerStatus]))
 
     def status(self) -> dict[str, Any]:
         """Return the metadata replication part of ``glance-geo status``.

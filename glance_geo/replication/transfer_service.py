@@ -159,5 +159,5 @@ class TransferService:
         """
         return {
             'chunks_received': self.fetcher.chunks_received,
-            'transfers': self.traffic.state({}),
+            'transfers': self.traffic.state(),
         }

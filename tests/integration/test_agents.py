@@ -348,7 +348,7 @@ def test_p9_an_audit_repairs_the_index_and_status_reports_it(
     del backend._entries['image/c']
     backend._entries['image/d'] = Entry((b'x',), 1, 1)
     assert [r.id for r in paris.records.list('image')] == ['a']
-    result = paris.agent.actions.act('/audit')['paris']
+    result = paris.agent.local_server._dispatch('/audit', {})['paris']
     assert (result['merged'], result['unreadable']) == (1, 1)
     assert [r.id for r in paris.records.list('image')] == ['a', 'b']
     status = paris.agent.status()
@@ -356,10 +356,10 @@ def test_p9_an_audit_repairs_the_index_and_status_reports_it(
     assert status.index.repaired == 1
     assert list(status.unreadable) == ['image/d']
     # The lost record stays in the status until it is recreated.
-    paris.agent.actions.act('/audit')
+    paris.agent.local_server._dispatch('/audit', {})
     assert paris.agent.status().index.lost_records == ['image/c']
     paris.records.create('image', 'c', lambda present: {'name': 'x'})
-    paris.agent.actions.act('/audit')
+    paris.agent.local_server._dispatch('/audit', {})
     assert paris.agent.status().index.lost_records == []
     assert paris.agent.status().index.missing_entries == []
     paris.store.close()

@@ -19,6 +19,10 @@ from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.operations import transfers
 from glance_geo.replication.api.listeners import serve_local
 from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
 from glance_geo.replication.transfer.throttle import ALL, Pauses
 from tests.support import agents
 from tests.support.agents import (
@@ -188,11 +192,15 @@ def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
     reader = threading.Thread(target=begin)
     reader.start()
     wait(lambda: rennes.agent.transfers.fetcher.chunks_received > 5)
-    own.agent.transfers.traffic.pause(request)
+    own.agent.transfers.traffic.pause(PauseRequest(**request))
     reader.join(120)
     assert 'paused' in failed[0]
     assert not has_complete_replica(rennes, manifest)
-    own.agent.transfers.traffic.resume(request if kind == 'site' else {})
+    own.agent.transfers.traffic.resume(
+        ResumeRequest(kind, request['name'])
+        if kind == 'site'
+        else ResumeRequest()
+    )
     rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
     assert read(rennes, manifest) == data
 
@@ -200,14 +208,14 @@ def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
 def test_a_pause_survives_an_agent_restart(sites, seen):
     _, rennes, _ = sites
     rennes.agent.transfers.traffic.pause(
-        {'kind': 'site', 'name': 'paris', 'names': []}
+        PauseRequest(kind='site', name='paris', names=[])
     )
     reloaded = Pauses(rennes.agent.runtime.clock, rennes.records.local_state)
     reloaded.reload()
     with pytest.raises(errors.TransferPaused, match='site paris'):
         reloaded.check('paris', IMAGE)
     reloaded.check('nantes', IMAGE)
-    rennes.agent.transfers.traffic.resume({})
+    rennes.agent.transfers.traffic.resume(ResumeRequest())
     assert reloaded.reload()
     reloaded.check('paris', IMAGE)
 

@@ -29,7 +29,7 @@ def test_a_command_shows_a_progress_bar_while_the_agent_works(
 
     def tell_and_wait(*step):
         report(*step)
-        if sites[0].agent.actions.act('/command-progress'):
+        if sites[0].agent.local_server._dispatch('/command-progress', {}):
             seen.wait()
 
     monkeypatch.setattr(progress_context, 'report', tell_and_wait)

@@ -15,6 +15,10 @@ from glance_geo.replication.replicas import (
     replica_status,
     watcher,
 )
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
 from glance_geo.store.download import ImageReader
 from tests.support import agents
 from tests.support.agents import (
@@ -180,11 +184,11 @@ def test_p6_a_fill_stops_when_it_is_no_longer_required(sites, how):
     traffic = rennes.agent.transfers.traffic
     fetches = agents.fetches_of(rennes)
     if how == 'pause':
-        traffic.pause({'kind': 'image', 'name': IMAGE, 'names': [IMAGE]})
+        traffic.pause(PauseRequest(kind='image', name=IMAGE, names=[IMAGE]))
         wait(lambda: replica_at(rennes).progress.state is ReplicaState.PAUSED)
         assert 'paused' in fetches.status(IMAGE).error
         slow(rennes, 50_000_000)
-        traffic.resume({})
+        traffic.resume(ResumeRequest())
         wait(lambda: has_complete_replica(rennes, manifest))
         return
     change = {

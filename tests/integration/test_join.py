@@ -56,7 +56,7 @@ class Member(Site):
                 'site': self.name,
                 'certificate': self.credentials.status(),
             }
-        return self.agent.sync_service.invitations.offer(message)
+        return self.agent.local_server._dispatch(path, message)
 
     def invite(self, name, hours=1, ca_dir=None):
         return join.invite(

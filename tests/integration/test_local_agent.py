@@ -1,17 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calls from the processes of a node to its agent."""
 
+import functools
 import socket
 import threading
 from types import SimpleNamespace
 
 import pytest
+import webob
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.api.local_server import LocalServer
-from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.api.local_server import LocalServer, fetch
+from glance_geo.replication.rpc import framing, local_messages
+from glance_geo.replication.rpc.local_client import ERROR_HEADER, LocalAgent
 
 
 def error_classes(kind=errors.GeoError):
@@ -32,11 +35,13 @@ def node(tmp_path):
     def fail(*_):
         raise raised[-1]
 
-    class Source:
-        ensure = fail
-
     path = str(tmp_path / 'agent.sock')
-    serving = serve_local(LocalServer(Source(), fail, fail, fail, fail), path)
+    serving = serve_local(
+        LocalServer(
+            [local_messages.FETCH.bind(fail), local_messages.STATUS.bind(fail)]
+        ),
+        path,
+    )
     yield LocalAgent(path), raised
     serving.stop()
 
@@ -71,6 +76,22 @@ def test_a_read_raises_only_chunk_source_errors(node, kind):
     )
 
 
+@pytest.mark.parametrize(
+    'body, reason',
+    [
+        (b'\xc1', 'cannot parse'),
+        (framing.pack([]), 'Expected `object`'),
+        (framing.pack({'image': 'i'}), 'missing required field `manifest`'),
+    ],
+)
+def test_a_malformed_request_is_explained(body, reason):
+    server = LocalServer([local_messages.FETCH.bind(None)])
+    request = webob.Request.blank('/fetch', method='POST', body=body)
+    response = request.get_response(server)
+    assert response.headers[ERROR_HEADER] == 'PeerMisbehaved'
+    assert reason in framing.unpack(response.body)[0]
+
+
 def test_a_busy_agent_counts_as_running(tmp_path):
     path = str(tmp_path / 'agent.sock')
     assert not LocalAgent(path).runs()
@@ -90,7 +111,9 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
         ensure = staticmethod(lambda *_: {b'c': b'bytes'})
 
     path = str(tmp_path / 'agent.sock')
-    local = LocalServer(Source(), *[lambda *_: None] * 4)
+    local = LocalServer(
+        [local_messages.FETCH.bind(functools.partial(fetch, Source()))]
+    )
     agent, serving = LocalAgent(path), []
     # The first call makes the client, which takes long on a busy machine.
     agent.changed()

@@ -18,6 +18,10 @@ from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import prefetch, prefetch_status
 from glance_geo.replication.replicas import chunk_backend
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.commands import answer, at_site
@@ -234,7 +238,7 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
     )
     fetches = agents.fetches_of(rennes)
     traffic.incoming.set_limits({'paris': RateSchedule(500_000)})
-    traffic.pause({'kind': 'site', 'name': '', 'names': []})
+    traffic.pause(PauseRequest(kind='site', name='', names=[]))
     for by, image in images.items():
         result = [paris.records.get('image', image)]
         prefetch.request_images(
@@ -263,7 +267,7 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
         check(image_info, *others)
 
     monkeypatch.setattr(capacity, 'check', check_late)
-    traffic.resume({})
+    traffic.resume(ResumeRequest())
     # An update to the last image does not move it ahead of the paused ones.
     paris.records.update('image', images[9], lambda _: {'name': 'renamed'})
     paris.agent.sync_service.written()

@@ -40,6 +40,10 @@ from glance_geo.replication.replicas import (
 from glance_geo.replication.replicas import progress as local_progress
 from glance_geo.replication.replicas.inventory import ChunkCountCache
 from glance_geo.replication.replicas.reporter import EventRateLimiter
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
 from glance_geo.replication.runtime.backoff import Backoff
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
@@ -586,7 +590,7 @@ def test_p9_a_paused_pull_is_shown_as_paused_and_raises_no_alert(
     monkeypatch.setattr(local_progress, '_LONG_SECONDS', 0)
     paris, rennes, _ = sites
     traffic = rennes.agent.transfers.traffic
-    traffic.pause({'kind': kind, 'name': name, 'names': [IMAGE]})
+    traffic.pause(PauseRequest(kind=kind, name=name, names=[IMAGE]))
     paris.create(data_of(100_000), geo_policy='sites', geo_sites='rennes')
 
     def state_at(site):
@@ -600,7 +604,7 @@ def test_p9_a_paused_pull_is_shown_as_paused_and_raises_no_alert(
     assert (status['pulls']['paused'], status['pulls']['failed']) == (1, 0)
     assert not status['pulls_failing']
     assert 'glance-geo transfer resume' in status['pulling'][IMAGE]['error']
-    traffic.resume({})
+    traffic.resume(ResumeRequest())
     wait(lambda: state_at(paris) is ReplicaState.COMPLETE)
 
 

@@ -25,6 +25,10 @@ from glance_geo.replication.replicas import (
     watcher,
 )
 from glance_geo.replication.rpc import peer_client
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -350,13 +354,13 @@ def test_a_pause_applies_to_all_nodes_of_the_site(make):
         return False
 
     a.agent.transfers.traffic.pause(
-        {'kind': 'site', 'name': 'rennes', 'names': []}
+        PauseRequest(kind='site', name='rennes', names=[])
     )
     wait(is_paused)
     # The pause does not apply between nodes of one site.
     manifest = a.create(DATA)
     assert read(b, manifest) == DATA
-    a.agent.transfers.traffic.resume({})
+    a.agent.transfers.traffic.resume(ResumeRequest())
     wait(lambda: not is_paused())
 
 

@@ -65,7 +65,7 @@ class Commands:
         self._site = site
 
     def call(self, path, document):
-        return self._site.agent.actions.act(path)
+        return self._site.agent.local_server._dispatch(path, document)
 
 
 class Site:

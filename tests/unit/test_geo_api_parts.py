@@ -14,6 +14,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
 from glance_geo.replication.monitoring import events
+from glance_geo.replication.rpc.local_messages import EventsRequest
 from glance_geo.replication.transfer.sources import unavailable_error
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
@@ -97,13 +98,13 @@ def test_missed_events_are_reported_as_incomplete(monkeypatch, runtime):
     def after(at, images):
         for image in images:
             event_log.report_changed(Replica(image, 's', 's/n', '', 1, 1))
-        return event_log.answer({'after': at, 'of': None, 'limit': 9})
+        return event_log.answer(EventsRequest(at, 9))
 
-    (first,) = after(0, 'aa')['events']
-    assert after(first['at'], 'bc')['complete']
-    late = after(first['at'], 'd')
-    assert not late['complete']
-    assert [entry['image'] for entry in late['events']] == ['c', 'd']
+    (first,) = after(0, 'aa').events
+    assert after(first.at, 'bc').complete
+    late = after(first.at, 'd')
+    assert not late.complete
+    assert [entry.image for entry in late.events] == ['c', 'd']
 
 
 def test_pause_error_does_not_list_all_500_sites():

@@ -42,7 +42,8 @@ class AgentCalls(Protocol):
         """Send a request to the agent and return its decoded response.
 
         Every request is safe to retry. Errors that occur in the agent are
-        raised again in the caller.
+        raised again in the caller. The routes in ``rpc.local_messages`` call
+        this method with typed messages.
 
         :param path: name of the operation, such as ``/status``
         :param document: arguments of the operation

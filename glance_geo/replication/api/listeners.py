@@ -21,6 +21,7 @@ from glance_geo.replication.pki.tls import TLS
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.fair_pool import FairThreadPool
 from glance_geo.replication.rpc.limits import Limits
+from glance_geo.replication.rpc.local_messages import LOCAL_ROUTES, LocalPool
 from glance_geo.replication.rpc.messages import PEER_ROUTES, PeerPool
 from glance_geo.replication.rpc.server import HTTPServer, RequestRoute, Service
 
@@ -223,16 +224,25 @@ def serve_local(
     :raises ConfigurationInvalid: another agent is running, or the socket
         cannot be created at ``path``
     """
-    pools = {
-        '/fetch': FairThreadPool('fetch', limits.local_fetches),
-        '/claim': FairThreadPool('claim', _CLAIM_THREADS),
-        '/room': FairThreadPool('space', _MAINTENANCE_THREADS),
-        '/audit': FairThreadPool('maintenance', _MAINTENANCE_THREADS),
+    sizes = {
+        LocalPool.FETCH: limits.local_fetches,
+        LocalPool.CLAIM: _CLAIM_THREADS,
+        LocalPool.SPACE: _MAINTENANCE_THREADS,
+        LocalPool.MAINTENANCE: _MAINTENANCE_THREADS,
+        LocalPool.SITES: _CLAIM_THREADS,
+        LocalPool.STATUS: _STATUS_THREADS,
     }
-    pools['/collect'] = pools['/compact'] = pools['/pins'] = pools['/audit']
-    pools['/reach'] = pools['/leave'] = FairThreadPool('sites', _CLAIM_THREADS)
-    pools['/replica-progress'] = pools['/latest'] = pools['/reach']
-    status_pool = FairThreadPool('status', _STATUS_THREADS)
+    pools = {
+        pool: FairThreadPool(pool.value, threads)
+        for pool, threads in sizes.items()
+    }
+
+    def route(request_path: str) -> RequestRoute:
+        # The application rejects an unknown path, with a better message.
+        declared = LOCAL_ROUTES.get(request_path)
+        pool = LocalPool.STATUS if declared is None else declared.pool
+        return RequestRoute(pools[pool], framing.REQUEST_MAXIMUM)
+
     try:
         ownership.make_directory(os.path.dirname(path))
         _remove_stale(path)
@@ -250,15 +260,13 @@ def serve_local(
         Service(
             'local',
             application,
-            lambda request_path: RequestRoute(
-                pools.get(request_path, status_pool), framing.REQUEST_MAXIMUM
-            ),
+            route,
             dataclasses.replace(
                 limits, connections_per_site=limits.connections
             ),
         ),
         listener,
-        {*pools.values(), status_pool},
+        pools.values(),
     )
 
 

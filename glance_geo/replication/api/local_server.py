@@ -1,22 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Maintenance actions that commands request from the agent over its local
-socket.
+"""The server for glance-api and commands on this node, and its handlers for
+maintenance calls.
 """
 
+import contextlib
 import dataclasses
 import logging
-from collections.abc import Callable, Mapping
-from types import MappingProxyType
+from collections.abc import Iterable, Iterator
 from typing import Any
 
+import msgspec
 import webob
 import webob.dec
 
 from glance_geo import logs
 from glance_geo.core import errors, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
-from glance_geo.core.status import AgentStatus, to_document
+from glance_geo.core.interfaces.sources import ChunkSource
+from glance_geo.core.status import DrainStatus, from_document
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.site_keys import SiteKeys
@@ -24,8 +25,20 @@ from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, local_messages, messages
 from glance_geo.replication.rpc.local_client import ERROR_HEADER
+from glance_geo.replication.rpc.local_messages import (
+    AuditOutcome,
+    DrainState,
+    FetchRequest,
+    FetchResponse,
+    FreedSpace,
+    LeaveResponse,
+    LocalEndpoint,
+    NamedValues,
+    SiteProbe,
+)
+from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.index_check import PeriodicIndexCheck
 
@@ -41,47 +54,30 @@ class LocalServer:
     """The agent's WSGI application for requests from the local glance-api and
     commands.
 
-    :param source: downloads the chunks that a read is missing
-    :param claim: makes this site the home site of an image, given its ID
-    :param status: returns the agent's status report
-    :param act: handles every path that has no other handler
-    :param handlers: additional request handlers, by path
+    :param endpoints: the route table. The server adds the route that reports
+        the progress of maintenance calls.
     """
 
-    def __init__(
-        self,
-        source: ChunkSource,
-        claim: Callable[[str], None],
-        status: Callable[[], AgentStatus],
-        act: Callable[[str], dict[str, Any]],
-        handlers: Mapping[
-            str, Callable[[dict[str, Any]], dict[str, Any]]
-        ] = MappingProxyType({}),
-    ):
-        self._source = source
-        self._claim = claim
-        self._status = status
-        self._act = act
-        self._handlers = handlers
+    def __init__(self, endpoints: Iterable[LocalEndpoint]):
+        self._steps: dict[str, progress_context.Step] = {}
+        progress = local_messages.COMMAND_PROGRESS.bind(
+            lambda request: dict(self._steps)
+        )
+        self._endpoints = {
+            endpoint.route.path: endpoint
+            for endpoint in (*endpoints, progress)
+        }
 
     @webob.dec.wsgify
     def __call__(self, request: webob.Request) -> webob.Response:
         try:
-            message = framing.unpack(request.body)
-            result = self._dispatch(request.path_info, message)
-            if image := message.get('image'):
-                INCIDENTS.succeeded(_activity_name(request.path_info, image))
+            document = framing.unpack(request.body)
             return webob.Response(
-                framing.pack(result),
+                framing.pack(self._dispatch(request.path_info, document)),
                 charset=None,
                 content_type='application/octet-stream',
             )
         except errors.GeoError as error:
-            # Log only image requests: commands show errors themselves.
-            if image := message.get('image'):
-                INCIDENTS.failed(
-                    _activity_name(request.path_info, image), error
-                )
             response = webob.Response(
                 framing.pack([str(error), error.plain]),
                 status=409,
@@ -91,36 +87,60 @@ class LocalServer:
             response.headers[ERROR_HEADER] = type(error).__name__
             return response
 
-    def _dispatch(self, path: str, message: dict[str, Any]) -> Any:
-        if path == '/fetch':
-            reading = message.get('reading')
-            return {
-                'chunks': dict(
-                    self._source.ensure(
-                        message['image'],
-                        message['manifest'],
-                        message['names'],
-                        message.get('kept', True),
-                        Priority.from_wire(message.get('purpose')),
-                        reading and ReadPosition(*reading),
-                    )
-                )
-            }
-        if path == '/claim':
-            self._claim(message['image'])
-            return {}
-        if path == '/status':
-            return to_document(self._status())
-        if path in self._handlers:
-            return self._handlers[path](message)
-        return self._act(path)
+    def _dispatch(self, path: str, document: object) -> Any:
+        """Check a request, run its handler, and return the encodable result.
+
+        :raises PeerMisbehaved: the path is unknown, or the request malformed
+        """
+        if path not in self._endpoints:
+            raise errors.PeerMisbehaved(f'unknown request path {path}')
+        route, handler = self._endpoints[path]
+        request = messages.convert(document, route.request, 'the request')
+        # Log only image requests: commands show errors themselves.
+        if image := getattr(request, 'image', None):
+            context = _logged(_activity_name(path, image))
+        else:
+            context = self._reporting_progress(path)
+        with context:
+            return local_messages.to_wire(handler(request))
+
+    @contextlib.contextmanager
+    def _reporting_progress(self, path: str) -> Iterator[None]:
+        try:
+            with progress_context.watch(
+                lambda step: self._steps.update({path: step})
+            ):
+                yield
+        finally:
+            self._steps.pop(path, None)
+
+
+@contextlib.contextmanager
+def _logged(activity: str) -> Iterator[None]:
+    try:
+        yield
+    except errors.GeoError as error:
+        INCIDENTS.failed(activity, error)
+        raise
+    INCIDENTS.succeeded(activity)
+
+
+def fetch(source: ChunkSource, request: FetchRequest) -> FetchResponse:
+    """Handle glance-api's request for the chunks that a read lacks."""
+    chunks = source.ensure(
+        request.image,
+        request.manifest,
+        request.names,
+        request.kept,
+        Priority.from_wire(request.purpose),
+        request.reading,
+    )
+    return FetchResponse(dict(chunks))
 
 
 class LocalActions:
     """Runs agent maintenance on demand, such as sync, garbage collection or
     drain.
-
-    Each action is idempotent, and is selected by its request path.
     """
 
     def __init__(
@@ -146,96 +166,81 @@ class LocalActions:
         self._ipfs = ipfs
         self._drain_controller = drain
         self._prober = prober
-        self._steps: dict[str, progress_context.Step] = {}
-        self._actions = {
-            '/command-progress': self._progress,
-            '/sync': self._sync,
-            '/audit': self._audit,
-            '/collect': self._collect_garbage,
-            '/pins': self._collect_pins,
-            '/room': self._free_space,
-            '/compact': self._compact,
-            '/reach': self._probe_sites,
-            '/drain': self._drain,
-            '/drained': self._drain_status,
-            '/stay': self._cancel_drain,
-            '/leave': self._leave,
-        }
 
-    def act(self, path: str) -> dict[str, Any]:
-        """Run the action for a request path, such as ``/audit``, and return
-        its result.
+    def endpoints(self) -> list[LocalEndpoint]:
+        """Return the rows for the server's route table."""
+        return [
+            local_messages.SYNC.bind(self._sync),
+            local_messages.AUDIT.bind(self._audit),
+            local_messages.COLLECT.bind(self._collect_garbage),
+            local_messages.COLLECT_PINS.bind(self._collect_pins),
+            local_messages.FREE_SPACE.bind(self._free_space),
+            local_messages.COMPACT.bind(self._compact),
+            local_messages.PROBE.bind(self._probe_sites),
+            local_messages.DRAIN.bind(self._drain),
+            local_messages.DRAIN_STATE.bind(self._drain_status),
+            local_messages.CANCEL_DRAIN.bind(self._cancel_drain),
+            local_messages.LEAVE.bind(self._leave),
+        ]
 
-        :raises PeerMisbehaved: no action has this path
-        """
-        if path not in self._actions:
-            raise errors.PeerMisbehaved(f'unknown request path {path}')
-        try:
-            with progress_context.watch(
-                lambda step: self._steps.update({path: step})
-            ):
-                return self._actions[path]()
-        finally:
-            self._steps.pop(path, None)
-
-    def _progress(self) -> dict[str, Any]:
-        return dict(self._steps)
-
-    def _sync(self) -> dict[str, Any]:
+    def _sync(self, request: Empty) -> Empty:
         self._location_keys.announce()
         self._syncs.pull_soon()
-        return {}
+        return Empty()
 
-    def _audit(self) -> dict[str, Any]:
-        return {self._site: self._audit_index(), **self._syncs.audit()}
+    def _audit(self, request: Empty) -> dict[str, AuditOutcome]:
+        local = self._audit_index()
+        peers = msgspec.convert(self._syncs.audit(), dict[str, AuditOutcome])
+        return {self._site: local, **peers}
 
-    def _audit_index(self) -> dict[str, Any]:
+    def _audit_index(self) -> AuditOutcome:
         try:
             result = self._index.check()
         except errors.GeoError as error:
-            return {'error': str(error)}
-        return {
-            'compared': result.entries,
-            'merged': len(result.missing_entries),
-            'dropped': len(result.orphans),
-            'unreadable': len(self._records.unreadable),
-        }
+            return AuditOutcome(error=str(error))
+        return AuditOutcome(
+            compared=result.entries,
+            merged=len(result.missing_entries),
+            dropped=len(result.orphans),
+            unreadable=len(self._records.unreadable),
+        )
 
-    def _collect_garbage(self) -> dict[str, Any]:
+    def _collect_garbage(self, request: Empty) -> NamedValues:
         return {
             **dataclasses.asdict(self._chunks.maintenance.collect()),
             'kept': dict(self._evictor.retained),
         }
 
-    def _collect_pins(self) -> dict[str, Any]:
+    def _collect_pins(self, request: Empty) -> Empty:
         self._ipfs.reconcile()
-        return {}
+        return Empty()
 
-    def _free_space(self) -> dict[str, Any]:
-        return {'made': self._chunks.maintenance.free_space()}
+    def _free_space(self, request: Empty) -> FreedSpace:
+        return FreedSpace(self._chunks.maintenance.free_space())
 
-    def _probe_sites(self) -> dict[str, Any]:
+    def _probe_sites(self, request: Empty) -> dict[str, SiteProbe]:
         return {
-            site: result._asdict()
+            site: SiteProbe(result.state.value, result.reached_by)
             for site, result in self._prober.refresh().items()
         }
 
-    def _drain(self) -> dict[str, Any]:
+    def _drain(self, request: Empty) -> Empty:
         self._drain_controller.begin()
-        return {}
+        return Empty()
 
-    def _drain_status(self) -> dict[str, Any]:
-        return {
-            'drain': self._drain_controller.status(),
-            'draining': self._drain_controller.is_draining,
-        }
+    def _drain_status(self, request: Empty) -> DrainState:
+        progress = self._drain_controller.status()
+        return DrainState(
+            self._drain_controller.is_draining,
+            None if progress is None else from_document(progress, DrainStatus),
+        )
 
-    def _cancel_drain(self) -> dict[str, Any]:
+    def _cancel_drain(self, request: Empty) -> Empty:
         self._drain_controller.cancel()
-        return {}
+        return Empty()
 
-    def _leave(self) -> dict[str, Any]:
-        return {'released_by': self._drain_controller.leave()}
+    def _leave(self, request: Empty) -> LeaveResponse:
+        return LeaveResponse(self._drain_controller.leave())
 
-    def _compact(self) -> dict[str, Any]:
+    def _compact(self, request: Empty) -> NamedValues:
         return dataclasses.asdict(self._chunks.maintenance.compact(0.0))

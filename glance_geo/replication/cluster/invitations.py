@@ -16,6 +16,8 @@ from glance_geo.core.site_info import SiteInfo
 from glance_geo.replication.cluster import admission, membership
 from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.rpc.local_messages import InviteRequest
+from glance_geo.replication.rpc.messages import Empty
 
 CALL = '/v1/join'
 """Request path at which an invited site fetches its keys."""
@@ -70,19 +72,14 @@ class Invitations:
         self._records = records
         self._admission = admission
 
-    def offer(self, document: dict[str, Any]) -> dict[str, Any]:
+    def offer(self, request: InviteRequest) -> Empty:
         """Store an invitation that allows a new site to join the cluster.
 
         It replaces any earlier invitation for the same site name.
 
-        :param document: has the keys ``site`` (the invited site's name),
-            ``issued`` (issue time of the token's certificate) and ``ends``
-            (expiry), both in microseconds since 1970, and ``sealed`` (the new
-            site's encrypted credentials)
-        :returns: an empty response
         :raises PeerRefused: a site with this name already exists
         """
-        site = document['site']
+        site = request.site
         check_new(self._records, site)
         now_us = self._records.now_us()
         self._records.local_state.change(
@@ -94,12 +91,13 @@ class Invitations:
                     if invitation['ends'] > now_us
                 },
                 site: {
-                    name: document[name]
-                    for name in ('issued', 'ends', 'sealed')
+                    'issued': request.issued,
+                    'ends': request.ends,
+                    'sealed': request.sealed,
                 },
             },
         )
-        return {}
+        return Empty()
 
     def take(self, caller: Certificate) -> dict[str, Any]:
         """Redeem an invitation token and trust the new site. Succeeds only

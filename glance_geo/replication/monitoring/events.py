@@ -14,6 +14,11 @@ from glance_geo.core.records.resolution import conflicts
 from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.rpc.local_messages import (
+    EventRow,
+    EventsPage,
+    EventsRequest,
+)
 from glance_geo.replication.runtime.clock import Clock
 
 MAX_EVENTS = 5000
@@ -112,20 +117,14 @@ class Events(ImageController):
             self._since = self._events[0].at
             self._events.popleft()
 
-    def answer(self, query: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the recorded events that match a query, oldest first.
-
-        :param query: ``after`` (microseconds since the epoch), ``limit``, and
-            ``of`` (an image ID, or None for all events)
-        :returns: ``events``, and ``complete``, which is False if events after
-            that time may have been discarded
-        """
+    def answer(self, request: EventsRequest) -> EventsPage:
+        """Return the recorded events that match a query, oldest first."""
         matches = (
-            event._asdict()
+            EventRow(*event)
             for event in self._events.copy()
-            if event.at > query['after'] and query['of'] in (None, event.image)
+            if event.at > request.after and request.of in (None, event.image)
         )
-        return {
-            'events': list(itertools.islice(matches, query['limit'])),
-            'complete': query['after'] >= self._since,
-        }
+        return EventsPage(
+            list(itertools.islice(matches, request.limit)),
+            complete=request.after >= self._since,
+        )

@@ -52,6 +52,12 @@ from glance_geo.replication.replicas.maintenance import (
 from glance_geo.replication.replicas.release import Releaser
 from glance_geo.replication.replicas.source_finder import SourceFinder
 from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.rpc.local_messages import (
+    EvictRequest,
+    EvictResponse,
+    ImportNotice,
+)
+from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
@@ -66,9 +72,6 @@ LOG = logging.getLogger(__name__)
 _BACKOFF = Backoff(5.0, 3600.0)
 # A read is considered finished or aborted after this long without a request.
 _QUIET_SECONDS = 10.0
-
-ARRIVED = '/arrived'
-"""Local RPC path that announces images stored without the agent's help."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -512,31 +515,26 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._fetches.record_progress(manifest)
         self.inventory.mark_changed(image, manifest)
 
-    def handle_imported(self, request: dict[str, Any]) -> dict[str, Any]:
+    def handle_imported(self, request: ImportNotice) -> Empty:
         """Handle a notice that images were imported from an offline bundle.
 
         The import writes to the chunk store without the agent. The agent
         therefore reports the new replicas soon, and re-evaluates their pending
         downloads. Idempotent.
-
-        :param request: its ``images`` key lists (image ID, manifest) pairs
-        :returns: an empty dictionary
         """
-        for image, manifest in request['images']:
+        for image, manifest in request.images:
             self.inventory.mark_changed(image, manifest)
             self.controller.enqueue(image)
-        return {}
+        return Empty()
 
-    def evict(self, request: dict[str, Any]) -> dict[str, Any]:
+    def evict(self, request: EvictRequest) -> EvictResponse:
         """Evict the local replica of an image and schedule garbage collection.
 
-        :param request: its ``of`` key is the image ID
-        :returns: ``{'stored': bytes that the replica used}``
         :raises ReplicaRequired: the replica must be kept; the message says why
         """
-        stored = self._evictor.evict_image(request['of'])
+        stored = self._evictor.evict_image(request.of)
         self.maintenance.task.wake()
-        return {'stored': stored}
+        return EvictResponse(stored)
 
     def report_changed(self, report: Replica | None) -> None:
         """Retry a fetch when another node may now supply the data."""

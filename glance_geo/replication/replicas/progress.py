@@ -25,6 +25,12 @@ from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.fetch_queue import FetchStatus
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.rpc.local_messages import (
+    PullsPage,
+    PullsRequest,
+    RetryRequest,
+    RetryResponse,
+)
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.transfer.stats import TransferTracker
 
@@ -113,22 +119,18 @@ class LocalProgress:
             if not failed or attempt.state in STUCK_STATES
         }
 
-    def pulls(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def pulls(self, request: PullsRequest) -> PullsPage:
         """Return one page of this node's unfinished downloads, sorted by image
         ID.
-
-        :param request: ``after`` is the last image ID of the previous page,
-            ``limit`` is the page size, and ``failed`` selects only downloads
-            that failed or do not fit
         """
-        attempts = self._attempts(request['failed'])
+        attempts = self._attempts(request.failed)
         images = heapq.nsmallest(
-            request['limit'],
-            (image_id for image_id in attempts if image_id > request['after']),
+            request.limit,
+            (image_id for image_id in attempts if image_id > request.after),
         )
         details = self._describe(images, attempts)
-        return {
-            'pulls': [
+        return PullsPage(
+            [
                 {
                     **details.get(image, {}),
                     'image': image,
@@ -137,20 +139,16 @@ class LocalProgress:
                 }
                 for image in images
             ]
-        }
+        )
 
-    def retry(self, request: Mapping[str, Any]) -> dict[str, Any]:
-        """Retry failed downloads immediately. Idempotent.
-
-        :param request: its ``of`` key is an image ID, or None for all images
-        :returns: ``{'retried': number of failed downloads that matched}``
-        """
-        image, failed = request['of'], self._attempts(failed=True)
+    def retry(self, request: RetryRequest) -> RetryResponse:
+        """Retry failed downloads immediately. Idempotent."""
+        image, failed = request.of, self._attempts(failed=True)
         self._fetches.retry(image, immediately=True)
         self._ipfs.retry_now()
-        return {
-            'retried': sum(image in (None, image_id) for image_id in failed)
-        }
+        return RetryResponse(
+            sum(image in (None, image_id) for image_id in failed)
+        )
 
     def _count_late(self) -> int:
         """Estimate how many of the next 100 prefetches will miss their

@@ -27,6 +27,10 @@ from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.rpc import messages
+from glance_geo.replication.rpc.local_messages import (
+    ImageQuery,
+    ReplicaProgress,
+)
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.cache import ExpiringCache
@@ -104,17 +108,12 @@ class ClusterProgress:
         )
 
     # -- request handlers -------------------------------------------------
-    def collect_progress(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def collect_progress(self, request: ImageQuery) -> ReplicaProgress:
         """Return the live progress of an image across the cluster.
 
         Waits for at most one second for other agents.
-
-        :param request: its ``image`` key is the image ID
-        :returns: the replica reports under ``reports``, the unreachable sites
-            under ``away``, and a description of missing replicas under
-            ``missing``
         """
-        image = request['image']
+        image = request.image
         unreachable = {
             site
             for site, peer in list(self._peers.items())
@@ -125,8 +124,8 @@ class ClusterProgress:
             for site in self._fetching(image)
             if site in self._peers and site not in unreachable
         }
-        return {
-            'reports': _encode_reports(
+        return ReplicaProgress(
+            reports=_encode_reports(
                 *self._local_progress.current_reports(image),
                 *self._poll(
                     image,
@@ -137,9 +136,9 @@ class ClusterProgress:
                     _WAIT_SECONDS,
                 ),
             ),
-            'away': sorted(unreachable),
-            'missing': self._health.describe_missing(image),
-        }
+            away=sorted(unreachable),
+            missing=self._health.describe_missing(image),
+        )
 
     def handle_request(
         self, caller: str, request: messages.ProgressRequest

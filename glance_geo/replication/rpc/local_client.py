@@ -19,8 +19,9 @@ from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.stats import encode_read_report
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, local_messages
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
+from glance_geo.replication.rpc.local_messages import FetchRequest, ImageQuery
 
 # A download over a slow link takes long, and the agent has its own timeouts.
 _RESPONSE_SECONDS = 3600.0
@@ -161,8 +162,8 @@ class LocalAgent:
     def call(self, path: str, message: dict[str, Any]) -> Any:
         """Send a request to the local agent, and return the decoded response.
 
-        All requests are idempotent. An error that occurs in the agent is
-        raised here with the same class.
+        Callers use ``LocalRoute.call``, which adds the message types. An error
+        that occurs in the agent is raised here with the same class.
 
         :param path: request path, such as ``/status``
         :raises AgentUnavailable: the agent does not respond
@@ -186,16 +187,16 @@ class LocalAgent:
         )
         raise error_class(*framing.unpack(response.content))
 
-    def _call_with_retry(
-        self, path: str, message: dict[str, Any], retry_seconds: float
-    ) -> Any:
-        """Call the agent, retrying for ``retry_seconds`` while it is
+    def _fetch(
+        self, request: FetchRequest, retry_seconds: float
+    ) -> Mapping[bytes, bytes]:
+        """Request chunks, retrying for ``retry_seconds`` while the agent is
         unavailable.
         """
         deadline = float('inf')
         while True:
             try:
-                return self.call(path, message)
+                return local_messages.FETCH.call(self, request).chunks
             except errors.AgentUnavailable:
                 # Count from the first failure: the agent may have worked on
                 # the request for a long time before it stopped.
@@ -217,16 +218,15 @@ class LocalAgent:
             bool(names) and reading is not None and reading.has_begun
         )
         try:
-            response = self._call_with_retry(
-                '/fetch',
-                {
-                    'image': image_id,
-                    'manifest': manifest,
-                    'names': list(names),
-                    'kept': use_store,
-                    'purpose': int(priority),
-                    'reading': reading,
-                },
+            return self._fetch(
+                FetchRequest(
+                    image_id,
+                    manifest,
+                    list(names),
+                    use_store,
+                    priority.value,
+                    reading,
+                ),
                 self._stall_timeout if should_retry else 0.0,
             )
         except errors.AgentUnavailable as error:
@@ -242,11 +242,9 @@ class LocalAgent:
                 f'image {image_id}: {len(names)} chunks are not stored on '
                 f'this node, and its agent could not download them: {error}'
             ) from error
-        chunks: Mapping[bytes, bytes] = response.get('chunks', {})
-        return chunks
 
     def claim_home(self, image_id: str) -> None:
         try:
-            self.call('/claim', {'image': image_id})
+            local_messages.CLAIM_HOME.call(self, ImageQuery(image_id))
         except errors.Unreachable as error:
             raise errors.HomeUnreachable(str(error)) from error

@@ -14,7 +14,15 @@ To add an RPC, declare its two messages and a ``PeerRoute``, list the route in
 import dataclasses
 import enum
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    TypeVar,
+)
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -26,8 +34,10 @@ from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.core.user_messages import shorten
-from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc import framing
+
+if TYPE_CHECKING:  # glance-api and commands need no X.509 library
+    from glance_geo.replication.pki.certificates import Certificate
 
 Request = TypeVar('Request')
 Response = TypeVar('Response')
@@ -298,7 +308,7 @@ class PeerRoute(Generic[Request, Response]):
     access: Access = Access.MEMBER
 
     def bind(
-        self, handler: Callable[[Certificate, Request], Response]
+        self, handler: Callable[['Certificate', Request], Response]
     ) -> 'PeerEndpoint':
         """Pair the route with its handler, which receives the caller's
         certificate and the checked request.
@@ -310,7 +320,7 @@ class PeerEndpoint(NamedTuple):
     """One row of a ``PeerServer``'s route table."""
 
     route: PeerRoute[Any, Any]
-    handler: Callable[[Certificate, Any], Any]
+    handler: Callable[['Certificate', Any], Any]
 
 
 _LARGE = framing.REQUEST_MAXIMUM

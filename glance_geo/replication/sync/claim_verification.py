@@ -10,7 +10,6 @@ other sites.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
@@ -23,10 +22,14 @@ from glance_geo.core.topology import (
     pruned_key,
 )
 from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.local_messages import (
+    LatestWriteResponse,
+    SiteQuery,
+)
 from glance_geo.replication.sync import attestations
 from glance_geo.replication.sync.attestations import Attestations, LatestWrite
 
-CALL = '/latest'
 LatestWriteQuery = Callable[[str], LatestWrite | None]
 """Queries a site for its latest write. Returns None if the site cannot be
 queried.
@@ -60,18 +63,15 @@ def ask(
     return None if number is None else LatestWrite(str(name), number)
 
 
-def answer(ask: LatestWriteQuery, request: dict[str, Any]) -> dict[str, Any]:
+def answer(ask: LatestWriteQuery, request: SiteQuery) -> LatestWriteResponse:
     """Handle a local command's request for a site's latest write number.
 
     The command uses the number to verify that metadata writes attributed to
     that site exist.
 
     :param ask: queries a site for the sequence number of its latest write
-    :param request: names the site under ``site``
-    :returns: ``{'latest': write}``; the value is None if the site cannot be
-        queried
     """
-    return {'latest': ask(request['site'])}
+    return LatestWriteResponse(ask(request.site))
 
 
 def ask_by(agent: AgentCalls, site: str) -> LatestWrite | None:
@@ -86,7 +86,9 @@ def ask_by(agent: AgentCalls, site: str) -> LatestWrite | None:
         running
     """
     try:
-        latest = agent.call(CALL, {'site': site})['latest']
+        latest = local_messages.LATEST_WRITE.call(
+            agent, SiteQuery(site)
+        ).latest
     except errors.GeoError:
         return None
     return None if latest is None else LatestWrite(*latest)

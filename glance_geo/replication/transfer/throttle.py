@@ -27,10 +27,15 @@ from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
 from glance_geo.core.interfaces.records import LocalState
 from glance_geo.core.interfaces.sources import ChunkProvider
+from glance_geo.core.status import TransfersStatus, from_document
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
 from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.transfer.sources import as_first_request_provider
 from glance_geo.replication.transfer.stats import TransferTracker
@@ -726,7 +731,7 @@ class Traffic:
         self.pauses.reload()
 
     # -- handlers for operator commands -----------------------------------
-    def pause(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def pause(self, request: PauseRequest) -> TransfersStatus:
         """Pause the transfers of an image or peer site on all local nodes.
 
         :param request: ``kind`` is ``site`` or ``image``, and ``name``
@@ -734,32 +739,31 @@ class Traffic:
             ``names`` lists the IDs by which chunk requests refer to it.
         :returns: the paused transfers, bandwidth limits and traffic counters
         """
-        self.pauses.pause(request['kind'], request['name'], request['names'])
+        self.pauses.pause(request.kind, request.name, request.names)
         self._notify_nodes()
-        return self.state({})
+        return self.state()
 
-    def resume(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def resume(self, request: ResumeRequest) -> TransfersStatus:
         """Resume transfers on all nodes of the site, and return the new
         traffic state.
 
         :param request: the ``kind`` and ``name`` of one pause; empty to resume
             all
         """
-        if request:
-            self.pauses.resume(request['kind'], request['name'])
+        if request.kind is not None:
+            self.pauses.resume(request.kind, request.name)
         else:
             self.pauses.resume_all()
         self._notify_nodes()
-        return self.state({})
+        return self.state()
 
-    def state(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def state(self) -> TransfersStatus:
         """Return the paused transfers, and the limits and counters of each
         direction.
-
-        :param request: ignored; present because this is an RPC handler
         """
-        return {
+        sections = {
             'paused': self.pauses.state(),
             'received': self.incoming.state(),
             'sent': self.outgoing.state(),
         }
+        return from_document(sections, TransfersStatus)
