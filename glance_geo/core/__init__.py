@@ -20,6 +20,7 @@ option.
 - ``overlay``: selection of gossip peers
 - ``coordinates``: estimates of round-trip times between sites
 - ``failure_detector``: when an unresponsive site is considered down
+- ``rates``: estimates of transfer rates
 - ``errors``: the package's exceptions
 - ``user_messages``: error messages that are safe to show to API users
 - ``status``: the status of an agent

@@ -10,10 +10,11 @@ import pytest
 
 from glance_geo.cmd import images, main
 from glance_geo.cmd import screen as cmd_screen
+from glance_geo.core.rates import RateMeter
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.replicas.progress import Progress
 from glance_geo.core.transfer import rates
-from glance_geo.core.transfer.stats import RateMeter, TransferStats
+from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.operations import images as operations
 from glance_geo.operations.images import ImageReplicationStatus
 from glance_geo.replication.replicas import remote_progress as asking

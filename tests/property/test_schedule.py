@@ -174,7 +174,7 @@ def test_p5_the_hedge_quota_does_not_tie_a_reader_to_a_very_slow_source():
 
 def test_p6_a_source_that_was_fast_once_is_not_waited_for():
     schedule, first = _slow_and_fast(12)
-    schedule.providers['slow'].speed = 1000.0
+    schedule.providers['slow'].record_request(100_000, -100.0, 0.0)
     schedule.record_received(first, 1, 1, 6.0)
     assert schedule.next_request('fast', 50, 6.0)
 

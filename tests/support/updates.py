@@ -69,7 +69,7 @@ class Update:
                 )
             )
             for peer in site.agent.peers.values():
-                peer.rate = 1.0
+                peer._rate.value = 1.0
 
     def read(self, site, start=0, length=None):
         pieces, _ = ImageReader(

@@ -2,8 +2,8 @@
 """The progress of a drain shows the remaining time and the obstacles."""
 
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.rates import RateMeter
 from glance_geo.core.records.record import Record
-from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.placement.drain_progress import DrainProgress
 
 

@@ -10,6 +10,8 @@ connections is therefore doubled for as long as that raises the throughput.
 
 from collections import Counter
 
+from glance_geo.core.rates import SmoothedRate
+
 # Target duration of a request. A longer response compresses better. With
 # several providers, shorter requests keep a slow provider from delaying the
 # rest. The first response reports whether other nodes fetch the image too.
@@ -56,7 +58,7 @@ class ConcurrencyControl:
     def __init__(self) -> None:
         self.connections = self._target_connections = _CONNECTIONS
         self._next_drop_at = 0.0
-        self._speed: float | None = None
+        self._speed = SmoothedRate()
         self._last_request_chunks = 0
         self._max_connections = _MAX_CONNECTIONS
         self._trial_started_at = self._next_trial_at = 0.0
@@ -78,7 +80,7 @@ class ConcurrencyControl:
         :param is_sole: True if no other provider is available for the image,
             which allows longer requests
         """
-        if self._speed is None:
+        if not self._speed.value:
             return _MIN_CHUNKS_SHARED
         minimum, seconds = (
             (_MIN_CHUNKS, _SECONDS)
@@ -87,7 +89,7 @@ class ConcurrencyControl:
         )
         # Grow gradually: other nodes may be starting to fetch the same image.
         return min(
-            max(minimum, min(_MAX_CHUNKS, round(self._speed * seconds))),
+            max(minimum, min(_MAX_CHUNKS, round(self._speed.value * seconds))),
             max(_MIN_CHUNKS_SHARED, _STEP * self._last_request_chunks),
         )
 
@@ -99,10 +101,7 @@ class ConcurrencyControl:
         """
         if chunks:
             self._last_request_chunks = chunks
-            speed = chunks / max(seconds, 1e-3)
-            self._speed = (
-                speed if self._speed is None else (self._speed + speed) / 2
-            )
+            self._speed.add(chunks, seconds)
 
     def record_rejection(self, connections: int) -> None:
         """Lower the connection limit after the provider rejected a request as
@@ -159,9 +158,8 @@ class ConcurrencyControl:
             self._previous_trial = self.connections, rate
             self.connections = min(limit, 2 * self.connections)
             self._target_connections = self.connections
-            if self._speed is not None:
-                # On a saturated link, each connection now gets half the rate.
-                self._speed /= 2
+            # On a saturated link, each connection now gets half the rate.
+            self._speed.value /= 2
             return
         self._previous_trial = None
         self._next_trial_at = now + _HOLD_SECONDS

@@ -13,6 +13,7 @@ import heapq
 import math
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from glance_geo.core.rates import SmoothedRate
 from glance_geo.core.transfer.bitmaps import (
     ALL,
     ChunkBitmaps,
@@ -63,7 +64,6 @@ class Provider:
     :ivar announced: chunks that the source is reported to have, if its replica
         is partial
     :ivar undelivered: announced chunks that the source failed to send
-    :ivar speed: chunks per second on one connection
     :ivar throughput: rate over all connections
     :ivar first_announced_at: when chunks were first announced for the source
     :ivar last_part: number of the group of 64 chunk positions that was
@@ -83,7 +83,7 @@ class Provider:
         self.announced: ChunkBitmaps = {}
         self.undelivered: ChunkBitmaps = {}
         self._self_announced: ChunkBitmaps = {}
-        self.speed = 0.0
+        self._speed = SmoothedRate()
         self.throughput = Throughput()
         self.last_part = -1
         self.failed = self.on_probation = self.unresponsive = False
@@ -98,6 +98,13 @@ class Provider:
         self._expiries: list[tuple[float, int, int]] = []
         # Entry n holds the chunks that it failed to send more than n times.
         self._tried: list[ChunkBitmaps] = [{} for _ in range(_TRIES)]
+
+    @property
+    def speed(self) -> float:
+        """The chunks per second on one connection, according to the finished
+        requests; 0 if none has delivered a chunk.
+        """
+        return self._speed.value
 
     @property
     def is_responsive(self) -> bool:
@@ -254,8 +261,7 @@ class Provider:
         """
         self.throughput.record_request(started_at, now)
         if chunks:
-            speed = chunks / max(now - started_at, 1e-3)
-            self.speed = (self.speed + speed) / 2 if self.speed else speed
+            self._speed.add(chunks, now - started_at)
             self._empty = 0
             self.failed = self.on_probation = False
             self._backoff_seconds = _BACKOFF_SECONDS

@@ -1,21 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Statistics of an image download: bytes transferred, rate and sources.
+"""Statistics of an image download: bytes transferred, rate and sources."""
 
-The module performs no I/O, and callers pass in the current time.
-"""
-
-import collections
 import struct
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
 from glance_geo.core.records import fields
 
-_SECONDS = 10.0
-# Data that arrives within this many seconds is merged into one sample.
-_STEP = 0.5
-# The first data is the manifest, which says little about the later rate.
-_STEADY_SECONDS = 2.0
 _SOURCES_MAXIMUM = 1000
 _READ_REPORT = struct.Struct('<4sII')
 _READ_MARK = b'read'
@@ -83,64 +74,3 @@ def decode_read_report(datagram: bytes) -> tuple[int, int] | None:
         return None
     mark, local, missing = _READ_REPORT.unpack(datagram)
     return (local, missing) if mark == _READ_MARK else None
-
-
-class RateMeter:
-    """Measures a rate in bytes per second over a sliding time window.
-
-    Times are in seconds, from any monotonic clock.
-
-    :param seconds: length of the window
-    """
-
-    def __init__(self, seconds: float = _SECONDS) -> None:
-        self._seconds = seconds
-        self._total: int | None = None
-        self._started_at = 0.0
-        self._samples = collections.deque[tuple[float, int]]()
-
-    def add(self, size: int, now: float) -> None:
-        """Record that ``size`` bytes arrived at time ``now``."""
-        self._expire(now)
-        if not self._samples:
-            # Exclude the preceding idle time from the rate.
-            self._started_at = now
-        elif now - self._samples[-1][0] < _STEP:
-            sampled_at, previous = self._samples.pop()
-            self._samples.append((sampled_at, previous + size))
-            return
-        self._samples.append((now, size))
-
-    def update_total(self, total: int, now: float) -> None:
-        """Record a cumulative byte count, adding its growth since the previous
-        call.
-
-        The first call only sets the baseline.
-        """
-        previous = total if self._total is None else self._total
-        self._total = total
-        self.add(max(0, total - previous), now)
-
-    def rate(self, now: float) -> int:
-        """Return the average bytes per second in the window; 0 if nothing
-        arrived.
-        """
-        self._expire(now)
-        # Average over at least a second, so that a first burst is not
-        # inflated.
-        seconds = max(1.0, min(self._seconds, now - self._started_at))
-        return int(sum(size for _, size in self._samples) / seconds)
-
-    def steady_rate(self, now: float) -> int:
-        """Return the rate in bytes per second, or 0 in the first 2 s of
-        activity.
-
-        The rate at the start of a transfer is too unreliable for an estimate.
-        """
-        if now - self._started_at < _STEADY_SECONDS:
-            return 0
-        return self.rate(now)
-
-    def _expire(self, now: float) -> None:
-        while self._samples and self._samples[0][0] < now - self._seconds:
-            self._samples.popleft()

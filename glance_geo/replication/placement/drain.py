@@ -27,13 +27,13 @@ from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.rates import RateMeter
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas import progress
 from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
-from glance_geo.core.transfer.stats import RateMeter
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.placement.drain_progress import DrainProgress

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import msgspec
 
 from glance_geo.core import errors
+from glance_geo.core.rates import SmoothedRate
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.stability_rounds import Round
@@ -172,8 +173,6 @@ class PeerClient:
         before the first request
     :ivar clock_ahead: seconds by which the peer's clock is ahead; None if
         unknown
-    :ivar rate: smoothed download rate in bytes per second; None before the
-        first measurement
     """
 
     def __init__(
@@ -193,7 +192,6 @@ class PeerClient:
         self.certificate: Certificate | None = None
         self.certificate_expired = False
         self.rtt: float | None = None
-        self.rate: float | None = None
         self.clock_ahead: int | None = None
         self.last_error: str | None = None
         self.bytes_received = 0
@@ -201,9 +199,16 @@ class PeerClient:
         self._clock = clock
         self._directory = directory
         self._rtt_samples: tuple[float, ...] = ()
-        self._measured_seconds = 0.0
+        self._rate = SmoothedRate(_RATE_DECAY)
         self._failed_at = 0.0
         self._peer_vector = PeerVectorCache()
+
+    @property
+    def rate(self) -> float | None:
+        """The smoothed download rate in bytes per second; None before the
+        first measurement.
+        """
+        return self._rate.value or None
 
     @property
     def certificate_days_left(self) -> int | None:
@@ -537,19 +542,12 @@ class PeerClient:
     ) -> None:
         """Update the estimate of the link's rate from a finished transfer.
 
-        Samples are weighted by duration, because a short transfer reads bytes
-        that the kernel had buffered and so overestimates the rate.
-
         :param is_lower_bound: the transfer used deltas and may not have filled
             the link, so it cannot lower the estimate
         """
         if received >= _MEASURABLE and seconds > 0:
-            rate, previous = received / seconds, self.rate or 0.0
-            if is_lower_bound:
-                rate = max(rate, previous)
-            total = _RATE_DECAY * self._measured_seconds + seconds
-            self.rate = previous + (rate - previous) * seconds / total
-            self._measured_seconds = total
+            least = self._rate.value * seconds if is_lower_bound else 0
+            self._rate.add(max(received, least), seconds)
 
     def get_site_status(self) -> bytes:
         """Return the peer's copy of this site's membership record, encoded.

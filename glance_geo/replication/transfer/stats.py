@@ -14,12 +14,9 @@ from typing import Any
 
 import cachetools
 
+from glance_geo.core.rates import RateMeter
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.stats import (
-    RateMeter,
-    TransferStats,
-    decode_read_report,
-)
+from glance_geo.core.transfer.stats import TransferStats, decode_read_report
 from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
