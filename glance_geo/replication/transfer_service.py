@@ -115,7 +115,11 @@ class TransferService:
         self.seeder = Seeder(runtime, contacts.node)
         self.fetcher = Fetcher(
             runtime,
-            FetchSettings(contacts.node, agent_settings.read_stall_timeout),
+            FetchSettings(
+                contacts.node,
+                agent_settings.read_stall_timeout,
+                agent_settings.hedge_budget,
+            ),
             store,
             self.metered_sources,
             self.seeder,

@@ -22,9 +22,11 @@ pytestmark = [
     ),
 ]
 _WITHOUT_HEDGING = """
-import pytest
-from tests.support import agents
-agents.disable_hedging(pytest.MonkeyPatch())
+import functools
+from glance_geo.replication import settings
+settings.AgentSettings = functools.partial(
+    settings.AgentSettings, hedge_budget=0
+)
 """
 
 

@@ -32,8 +32,8 @@ authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 
 
-def test_a_remote_image_is_read_and_cached(sites, monkeypatch):
-    agents.disable_hedging(monkeypatch)
+@agents.without_hedging
+def test_a_remote_image_is_read_and_cached(sites):
     paris, rennes, _ = sites
     data = data_of(9_000_000)
     manifest = paris.create(data)
@@ -52,8 +52,8 @@ def test_a_remote_image_is_read_and_cached(sites, monkeypatch):
     )
 
 
-def test_p5_a_range_read_fetches_only_its_chunks(sites, monkeypatch):
-    agents.disable_hedging(monkeypatch)
+@agents.without_hedging
+def test_p5_a_range_read_fetches_only_its_chunks(sites):
     paris, rennes, _ = sites
     data = data_of(30_000_000)
     manifest = paris.create(data)
@@ -65,8 +65,8 @@ def test_p5_a_range_read_fetches_only_its_chunks(sites, monkeypatch):
     assert paris.agent.chunk_handlers.sent < 12
 
 
-def test_p5_many_readers_cause_one_transfer(sites, monkeypatch):
-    agents.disable_hedging(monkeypatch)
+@agents.without_hedging
+def test_p5_many_readers_cause_one_transfer(sites):
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)

@@ -47,7 +47,7 @@ DATA = data_of(5_000_000)
 
 
 @pytest.fixture
-def make(tmp_path, authority):
+def make(request, tmp_path, authority):
     """Return a function that starts nodes, each of which knows the first node
     of every other site.
     """
@@ -63,7 +63,14 @@ def make(tmp_path, authority):
             if not shares:
                 backend = None
             started.append(
-                Site(site, tmp_path, authority, node or None, backend)
+                Site(
+                    site,
+                    tmp_path,
+                    authority,
+                    node or None,
+                    backend,
+                    **agents.marked_settings(request),
+                )
             )
             started[-1].serve()
         all_nodes.extend(started)
@@ -114,8 +121,8 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     assert not b.agent.chunks.inventory.damaged
 
 
-def test_p5_an_image_is_transferred_to_a_site_once(make, monkeypatch):
-    agents.disable_hedging(monkeypatch)
+@agents.without_hedging
+def test_p5_an_image_is_transferred_to_a_site_once(make):
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     (
         wait_for_neighbours(a),
@@ -134,8 +141,8 @@ def test_p5_an_image_is_transferred_to_a_site_once(make, monkeypatch):
     assert rennes.agent.chunk_handlers.sent <= total + 1
 
 
-def test_p5_nodes_of_the_same_site_are_preferred_as_sources(make, monkeypatch):
-    agents.disable_hedging(monkeypatch)
+@agents.without_hedging
+def test_p5_nodes_of_the_same_site_are_preferred_as_sources(make):
     data = data_of(30_000_000)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     wait_for_neighbours(b)

@@ -147,10 +147,8 @@ def test_a_new_source_is_used_after_a_failed_read(sites, monkeypatch):
     assert read(rennes, manifest) == data
 
 
-def test_p5_two_readers_at_different_places_share_one_transfer(
-    sites, monkeypatch
-):
-    agents.disable_hedging(monkeypatch)
+@agents.without_hedging
+def test_p5_two_readers_at_different_places_share_one_transfer(sites):
     paris, rennes, _ = sites
     data = data_of(12_000_000)
     manifest = paris.create(data)
@@ -174,11 +172,11 @@ def test_p5_two_readers_at_different_places_share_one_transfer(
     wait(lambda: rennes.agent.transfers.fetcher.chunks_received == total)
 
 
+@agents.without_hedging
 def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     sites, monkeypatch
 ):
     """The reader needs the first segment before it is on the disk."""
-    agents.disable_hedging(monkeypatch)
     paris, rennes, _ = sites
     data = data_of(1_000_000)
     manifest = paris.create(data)

@@ -8,14 +8,14 @@ import itertools
 import random
 
 import pytest
-from glance_geo.replication.api.messages import NAMES_MAXIMUM
 from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.transfer import bitmaps, hedges
+from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.core.transfer.seeding_log import SeedingLog
 
@@ -68,7 +68,7 @@ def test_p5_no_request_exceeds_the_chunk_limit():
     schedule.providers.record_announced('nantes', 0, 1)
     schedule.demand.plan(dict.fromkeys(range(1, 300), bitmaps.ALL))
     request = schedule.next_request('paris', 1500, 0.0)
-    assert bitmaps.validate_positions(request.positions, NAMES_MAXIMUM)
+    assert bitmaps.validate_positions(request.positions, MAX_REQUEST_CHUNKS)
 
 
 def test_p6_read_ahead_does_not_delay_another_reader():
@@ -128,17 +128,15 @@ def test_p5_hedges_stay_within_their_quota(data):
         for position in bitmaps.iter_positions(request.positions):
             schedule.record_received(request, *position, now)
         schedule.finish_request(request, now, failed=False)
-    assert (
-        requested
-        <= hedges.HEDGE_QUOTA + (1 + hedges.HEDGE_QUOTA_FRACTION) * 3 * 64
-    )
+    # The budget is 8 chunks, and a twentieth of those that arrived.
+    assert requested <= 8 + 1.05 * 3 * 64
 
 
-def _slow_and_fast(chunks):
+def _slow_and_fast(chunks, **settings):
     """Return a schedule with two sources, and a request to the slower one for
     all chunks.
     """
-    schedule = Schedule(random.Random(1))
+    schedule = Schedule(random.Random(1), **settings)
     for name, speed in (('slow', chunks), ('fast', 1000)):
         schedule.providers.register(name, SourceRank.COMPLETE)
         schedule.providers[name].record_request(speed, -1.0, 0.0)
@@ -153,6 +151,17 @@ def test_p5_a_hedge_takes_the_tail_and_the_first_request_stops_there():
     assert not schedule.record_received(hedge, 1, 0xFF0, 2.1)
     assert not schedule.record_received(first, 1, 0x7, 2.2)
     assert schedule.record_received(first, 1, 0x8, 2.3)
+
+
+@pytest.mark.parametrize('now', [2.0, 6.0, 60.0])
+def test_p5_no_chunk_is_requested_twice_without_a_hedge_budget(now):
+    """The first request is late, a straggler, or without any response."""
+    for hedge_budget in (0.05, 0):
+        schedule, first = _slow_and_fast(12, hedge_budget=hedge_budget)
+        schedule.record_received(first, 1, 1, min(now, 5.0))
+        assert bool(schedule.next_request('fast', 50, now)) is bool(
+            hedge_budget
+        )
 
 
 def test_p5_a_completed_request_is_read_to_its_end():
@@ -186,7 +195,6 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     schedule = Schedule(random.Random(1))
     for name in ('slow', 'fast'):
         schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].throughput.record_received(100, 0.0)
         schedule.providers[name].record_request(100, -1.0, 0.0)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     first = schedule.next_request('slow', 20, 0.0)

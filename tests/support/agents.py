@@ -9,7 +9,6 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core.topology import Address, node_name
-from glance_geo.core.transfer import hedges, provider, stragglers
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore
@@ -36,20 +35,14 @@ IMAGE = '11111111-2222-3333-4444-555555555555'
 # replication prompt at this longer interval.
 _INTERVALS = Intervals(sync=1.0, tombstones=1.0, silence=0.2)
 
+without_hedging = pytest.mark.agent_settings(hedge_budget=0)
+"""Marks a test that counts transferred chunks. An agent decides by the wall
+clock that a request is late, so hedging makes that count depend on the load of
+the machine."""
+
 
 def wait(condition, seconds=60):
     assert poll(condition, seconds, 0.01), 'not in time'
-
-
-def disable_hedging(monkeypatch):
-    """Stop agents from requesting a slow chunk over a second connection.
-
-    An agent decides by the wall clock that a request is slow, so hedging makes
-    the number of transferred chunks depend on the load of the machine.
-    """
-    monkeypatch.setattr(hedges, '_GAIN_SECONDS', math.inf)
-    monkeypatch.setattr(stragglers, 'WINDOW_SECONDS', math.inf)
-    monkeypatch.setattr(provider, '_STALL_SECONDS', math.inf)
 
 
 def post(peer, path, body):

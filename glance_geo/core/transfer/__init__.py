@@ -7,9 +7,7 @@ a node, or IPFS, from which chunks can be downloaded.
 - ``schedule``: which chunks to request from which provider next
 - ``demand``: the chunks that readers and background transfers still need
 - ``provider``: what is known about each provider of an image
-- ``hedges``: duplicate requests for chunks that are late
-- ``stragglers``: handing the chunks of a slow provider to a much faster one
-- ``throughput``: the current download rate from one provider
+- ``arrivals``: which requests are late, and the budget for repeating them
 - ``concurrency``: request size and number of connections per provider
 - ``seeding_log``: the sender's record of which node received which chunks
 - ``requests``: chunk requests, and the information in their responses

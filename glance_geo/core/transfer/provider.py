@@ -10,19 +10,10 @@ caller.
 
 import enum
 import heapq
-import math
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator
 
 from glance_geo.core.rates import SmoothedRate
-from glance_geo.core.transfer.bitmaps import (
-    ALL,
-    ChunkBitmaps,
-    add,
-    count,
-    first_positions,
-    remove,
-)
-from glance_geo.core.transfer.throughput import Throughput
+from glance_geo.core.transfer.bitmaps import ALL, ChunkBitmaps, add, remove
 
 # If a supposedly complete replica lacks a chunk, it will not get it soon.
 _MISSING_SECONDS = 30.0
@@ -64,11 +55,11 @@ class Provider:
     :ivar announced: chunks that the source is reported to have, if its replica
         is partial
     :ivar undelivered: announced chunks that the source failed to send
-    :ivar throughput: rate over all connections
     :ivar first_announced_at: when chunks were first announced for the source
     :ivar last_part: number of the group of 64 chunk positions that was
         requested last
     :ivar requested_at: time of the last request
+    :ivar delivered_at: when the last request that delivered chunks ended
     :ivar last_response_at: when any connection last received a response from
         the source
     :ivar failed: the last request failed; the source is retried from
@@ -84,12 +75,10 @@ class Provider:
         self.undelivered: ChunkBitmaps = {}
         self._self_announced: ChunkBitmaps = {}
         self._speed = SmoothedRate()
-        self.throughput = Throughput()
         self.last_part = -1
         self.failed = self.on_probation = self.unresponsive = False
-        self.retry_at = self.first_announced_at = self.requested_at = (
-            self.last_response_at
-        ) = 0.0
+        self.retry_at = self.first_announced_at = self.requested_at = 0.0
+        self.delivered_at = self.last_response_at = 0.0
         self._empty = 0
         self._backoff_seconds = _BACKOFF_SECONDS
         # Chunks that are temporarily unavailable there, and a heap of expiry
@@ -259,9 +248,9 @@ class Provider:
         :param chunks: number of chunks that the request delivered; may be 0
         :param started_at: start time of the request in seconds
         """
-        self.throughput.record_request(started_at, now)
         if chunks:
             self._speed.add(chunks, now - started_at)
+            self.delivered_at = now
             self._empty = 0
             self.failed = self.on_probation = False
             self._backoff_seconds = _BACKOFF_SECONDS
@@ -278,56 +267,6 @@ class Provider:
         :param now: current time in seconds
         """
         self.retry_at = now + _EMPTY_SECONDS
-
-
-def find_overdue_chunks(
-    needed: ChunkBitmaps,
-    members: Iterable[Provider],
-    seconds: float,
-    now: float,
-) -> tuple[ChunkBitmaps, Sequence[str]]:
-    """Find chunks that peers with partial replicas would deliver too late.
-
-    The caller can request these chunks from a complete replica instead. Each
-    chunk is assumed to come from the fastest peer that has it.
-
-    :param needed: positions of the chunks that have to be downloaded
-    :param members: the peers, which are still downloading the image themselves
-    :param seconds: time within which all chunks should arrive
-    :returns: (the chunks that the peer which finishes last would deliver after
-        that time, the names of that peer and all slower ones, which a new
-        request should bypass)
-    """
-    ranked = sorted(
-        members, key=lambda provider: provider.estimate_seconds(1, now)
-    )
-    slowest, late = len(ranked), {}
-    for index, assigned in enumerate(_assign_chunks(needed, ranked)):
-        chunks = count(assigned)
-        duration = (
-            ranked[index].estimate_seconds(chunks, now) if chunks else 0.0
-        )
-        if duration > seconds:
-            excess = math.ceil(chunks * (1 - seconds / duration))
-            slowest, late = index, first_positions(assigned.items(), excess)
-            seconds = duration
-    return late, [provider.name for provider in ranked[slowest:]]
-
-
-def _assign_chunks(
-    needed: ChunkBitmaps, members: Iterable[Provider]
-) -> Iterator[ChunkBitmaps]:
-    """Yield, for each provider, its needed chunks that no earlier provider
-    has.
-    """
-    remaining = dict(needed)
-    for provider in members:
-        assigned: ChunkBitmaps = {}
-        for part, mask in list(remaining.items()):
-            present = mask & provider.announced.get(part, 0)
-            add(assigned, part, present)
-            remove(remaining, part, present)
-        yield assigned
 
 
 class Providers:

@@ -7,14 +7,14 @@ import dataclasses
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, overload
 
+from glance_geo.core.rates import RateMeter
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.priority import Priority
 
 MAX_REQUEST_CHUNKS = 4096
 """The maximum number of chunks in one request."""
-# Weight of the provider's usual speed in a request's speed estimate, expressed
-# as seconds of measurement.
-_PRIOR_WEIGHT_SECONDS = 1.0
+MEASUREMENT_SECONDS = 5.0
+"""Length of the window over which the speed of a request is measured."""
 
 
 class DeltaBase(Protocol):
@@ -148,10 +148,10 @@ class ChunkRequest:
         made
     :ivar skipped: chunks that the provider did not send
     :ivar received: number of chunks received so far
+    :ivar meter: the recent rate of those chunks
     :ivar hedged: chunks that were requested again on another connection
-    :ivar was_stalled: the provider stopped responding for a while, so the
-        chunks were requested from other providers
-    :ivar is_overtaken: some chunks were requested from a much faster provider
+    :ivar is_replaced: the request is a straggler, and a faster connection is
+        delivering its chunks in the same order
     :ivar is_throttled: this node's own bandwidth limit slows the request,
         which ends by itself after the granted number of bytes
     """
@@ -166,21 +166,13 @@ class ChunkRequest:
     priority: Priority
     skipped: ChunkBitmaps = dataclasses.field(default_factory=dict)
     received: int = 0
+    meter: RateMeter = dataclasses.field(
+        default_factory=lambda: RateMeter(MEASUREMENT_SECONDS)
+    )
     hedged: ChunkBitmaps = dataclasses.field(default_factory=dict)
-    was_stalled: bool = False
-    is_overtaken: bool = False
+    is_replaced: bool = False
     is_throttled: bool = False
 
     def mark_throttled(self) -> None:
         """Record that this node's own bandwidth limit slows the request."""
         self.is_throttled = True
-
-    def speed(self, usual_speed: float, now: float) -> float:
-        """Estimate the speed of this request in chunks per second.
-
-        :param usual_speed: the provider's usual chunks per second, which
-            dominates the estimate while the request is young
-        """
-        return (self.received + usual_speed * _PRIOR_WEIGHT_SECONDS) / (
-            now - self.started_at + _PRIOR_WEIGHT_SECONDS
-        )

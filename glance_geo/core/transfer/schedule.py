@@ -17,24 +17,24 @@ import operator
 import random
 from collections.abc import Callable, Collection, Iterable
 
+from glance_geo.core.transfer.arrivals import (
+    DEFAULT_HEDGE_BUDGET,
+    Arrivals,
+    HedgeBudget,
+    find_overdue_chunks,
+)
 from glance_geo.core.transfer.bitmaps import (
     PART_SIZE,
     ChunkBitmaps,
     add,
     count,
     first_positions,
+    last_positions,
     remove,
 )
 from glance_geo.core.transfer.demand import ChunkDemand
-from glance_geo.core.transfer.hedges import Hedges
-from glance_geo.core.transfer.provider import (
-    Provider,
-    Providers,
-    SourceRank,
-    find_overdue_chunks,
-)
+from glance_geo.core.transfer.provider import Provider, Providers, SourceRank
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS, ChunkRequest
-from glance_geo.core.transfer.stragglers import Stragglers, is_overdue
 
 # Chunks are also requested from another provider if they would take longer
 # than _LATE_SECONDS plus _LATE times the estimate for all other chunks.
@@ -65,15 +65,19 @@ class Schedule:
 
     :param rng: random generator, seeded differently on each node so that nodes
         start at different positions in the image
+    :param hedge_budget: the fraction of the chunks that may be requested
+        twice because they are late; 0 disables hedged requests
     :ivar demand: the chunks that still have to be downloaded
     :ivar providers: the sources from which they can be requested
     """
 
-    def __init__(self, rng: random.Random):
+    def __init__(
+        self, rng: random.Random, hedge_budget: float = DEFAULT_HEDGE_BUDGET
+    ):
         self._rng = rng
         self.demand = ChunkDemand()
         self.providers = Providers()
-        self._hedges = Hedges(self.providers)
+        self._budget = HedgeBudget(hedge_budget)
         self._requests: dict[ChunkRequest, None] = {}
         self._in_flight: ChunkBitmaps = {}
         self._speed = 0.0
@@ -135,7 +139,9 @@ class Schedule:
         :param limit: target number of chunks, which is varied at random by 30%
         :returns: None if there is nothing to request from the provider now
         """
-        self._detect_stalls(now)
+        # Without hedging, no request is ever considered late.
+        hedgeable = self._requests if self._budget.allows_hedging else ()
+        self._detect_stalls(hedgeable, now)
         provider = self.providers[name]
         if now < provider.retry_at or provider.unresponsive:
             return None
@@ -150,14 +156,9 @@ class Schedule:
         excluded_nodes = {
             other.name for other in self.providers if not other.is_responsive
         }
-        stragglers = Stragglers(self.providers, self._live_requests(), now)
-        slow_requests = stragglers.requests_to_take_over(provider)
-        in_flight = self._in_flight_except(slow_requests)
-
-        def available(part: int) -> int:
-            mask = self.providers.preferred_chunks(provider, part, now)
-            return mask & ~stragglers.reserved_for_faster(provider, part)
-
+        arrivals = Arrivals(self.providers, hedgeable, provider, now)
+        stragglers = arrivals.replaceable_requests()
+        in_flight = self._in_flight_except(stragglers)
         for reader, needed in self.demand.in_order():
             unrequested = {
                 part: mask & ~in_flight.get(part, 0)
@@ -169,7 +170,7 @@ class Schedule:
             positions = self._pick(
                 provider,
                 unrequested,
-                available,
+                arrivals.requestable_chunks,
                 reader is None,
                 min(offered, portion),
             )
@@ -178,16 +179,14 @@ class Schedule:
                     self.demand.rotate_reader(reader)
                 break
         else:
-            positions = self._hedge(
-                stragglers.speed(provider), limit, available, now
+            positions = self._hedge(arrivals, limit) or self._bypass_members(
+                arrivals, provider, limit, excluded_nodes, now
             )
-            if not positions:
-                positions = self._late(provider, limit, excluded_nodes, now)
         if not self._is_worth_requesting(provider, positions, now):
             return None
         provider.requested_at = now
-        for other in slow_requests:
-            other.is_overtaken |= any(
+        for other in stragglers:
+            other.is_replaced |= any(
                 mask & other.remaining.get(part, 0)
                 for part, mask in positions.items()
             )
@@ -218,7 +217,7 @@ class Schedule:
         if not ignored:
             return self._in_flight
         in_flight: ChunkBitmaps = {}
-        for request in self._live_requests():
+        for request in self._requests:
             if request not in ignored:
                 for position in request.remaining.items():
                     add(in_flight, *position)
@@ -311,8 +310,10 @@ class Schedule:
         ]
 
     # -- late requests ----------------------------------------------------
-    def _detect_stalls(self, now: float) -> None:
-        for request in self._requests:
+    def _detect_stalls(
+        self, requests: Iterable[ChunkRequest], now: float
+    ) -> None:
+        for request in requests:
             provider = self.providers[request.provider]
             # One stalled connection among healthy ones is left to hedging.
             waited = now - max(
@@ -327,20 +328,6 @@ class Schedule:
         if provider.unresponsive != unresponsive:
             provider.unresponsive = unresponsive
             self.providers.refresh_shared()
-            for request in self._requests:
-                if request.provider == provider.name:
-                    self._refresh_in_flight(request.remaining)
-                    request.was_stalled = True
-
-    def _live_requests(self) -> list[ChunkRequest]:
-        """Return the requests in flight whose providers are still
-        responding.
-        """
-        return [
-            request
-            for request in self._requests
-            if not self.providers[request.provider].unresponsive
-        ]
 
     def _refresh_in_flight(self, part_numbers: Iterable[int]) -> None:
         """Recompute the chunks in flight for some parts.
@@ -348,32 +335,54 @@ class Schedule:
         Two requests can contain the same chunk. It counts as in flight while
         either of them may still deliver it.
         """
-        requests = self._live_requests()
         for part in part_numbers:
             self._in_flight.pop(part, None)
-            for request in requests:
+            for request in self._requests:
                 add(self._in_flight, part, request.remaining.get(part, 0))
 
-    def _hedge(
-        self,
-        speed: float,
-        limit: int,
-        available: Callable[[int], int],
-        now: float,
-    ) -> ChunkBitmaps:
+    def _hedge(self, arrivals: Arrivals, limit: int) -> ChunkBitmaps:
+        """Select chunks of a late request to request again, within the budget.
+
+        The chunks are taken from the end of the late request. That request
+        continues from its start, and is aborted where the two meet (work
+        stealing, Blumofe and Leiserson, 1999).
+        """
+        needed = self.demand.all()
         # Everything is in flight, so divide the late chunks among the free
         # connections in the same way as new chunks.
-        needed = self.demand.all()
-        return self._hedges.choose(
-            speed,
-            self._requests,
-            min(limit, self._fair_request_size(needed)),
-            lambda part: available(part) & needed.get(part, 0),
-            now,
-        )
+        limit = min(limit, self._fair_request_size(needed))
+        # A third request would not help: if a hedge is late too, the
+        # bottleneck is usually this node.
+        once: ChunkBitmaps = {}
+        for request in self._requests:
+            if not self.providers[request.provider].unresponsive:
+                for part, mask in request.remaining.items():
+                    remove(needed, part, mask & once.get(part, 0))
+                    add(once, part, mask)
+        for request in arrivals.late_requests(limit):
+            selected = last_positions(
+                (
+                    (
+                        part,
+                        mask
+                        & needed.get(part, 0)
+                        & arrivals.requestable_chunks(part)
+                        & ~request.hedged.get(part, 0),
+                    )
+                    for part, mask in request.remaining.items()
+                ),
+                min(limit, self._budget.chunks),
+            )
+            if selected:
+                self._budget.spend(count(selected))
+                for position in selected.items():
+                    add(request.hedged, *position)
+                return selected
+        return {}
 
-    def _late(
+    def _bypass_members(
         self,
+        arrivals: Arrivals,
         provider: Provider,
         limit: int,
         excluded_nodes: set[str],
@@ -392,7 +401,7 @@ class Schedule:
             # slow.
             if not (
                 self.providers[request.provider].rank is SourceRank.PARTIAL
-                and is_overdue(request, provider.speed, now)
+                and arrivals.is_straggler(request)
             ):
                 for part, mask in request.remaining.items():
                     remove(needed, part, mask)
@@ -423,16 +432,14 @@ class Schedule:
             are delivering its chunks sooner
         """
         request.received += mask.bit_count()
-        self.providers[request.provider].throughput.record_received(
-            mask.bit_count(), now
-        )
+        request.meter.add(mask.bit_count(), now)
         self._record_response(request, part, mask, now)
         if self.demand.has(part, mask):
-            self._hedges.record_received(mask.bit_count())
-        elif request.is_overtaken and request.remaining:
+            self._budget.earn(mask.bit_count())
+        elif request.is_replaced and request.remaining:
             return True
         self.demand.discard(part, mask)
-        if not (request.remaining and (request.hedged or request.was_stalled)):
+        if not (request.remaining and (request.hedged or request.is_replaced)):
             return False
         needed = self.demand.all()
         return not any(

@@ -74,10 +74,13 @@ class FetchSettings:
 
     :ivar node: the name of this node
     :ivar stall_timeout: seconds that a read in progress waits for a source
+    :ivar hedge_budget: the fraction of a download's chunks that may be
+        requested twice because they are late
     """
 
     node: str
     stall_timeout: float
+    hedge_budget: float
 
 
 class Fetcher:
@@ -354,7 +357,10 @@ class Fetcher:
     def _create_download(self, key: DownloadKey) -> Download:
         image, manifest, project = key
         # The seed makes each node start at another position in the image.
-        schedule = Schedule(random.Random(f'{self._settings.node} {image}'))
+        schedule = Schedule(
+            random.Random(f'{self._settings.node} {image}'),
+            self._settings.hedge_budget,
+        )
         if project is None:
             return Download(self._clock, key, schedule, None, None)
         return Download(
