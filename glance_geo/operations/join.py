@@ -22,7 +22,8 @@ from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.pki.tokens import Token
-from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc import local_messages, messages
+from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.replication.runtime.clock import SystemClock
 
@@ -182,7 +183,7 @@ def _fetch(token: Token, site: str) -> NodeKeys:
             _TIMEOUT,
         )
         try:
-            sealed = peer.ask(invitations.CALL, {}).get('sealed')
+            sealed = peer.call(messages.JOIN, Empty()).sealed
         finally:
             peer.close()
     return tokens.unseal(token.keys, sealed)

@@ -200,15 +200,11 @@ class Agent:
             [
                 *self.record_handlers.endpoints(),
                 *self.chunk_handlers.endpoints(),
-                messages.JOIN.bind(lambda caller, _: exchange.joins(caller)),
+                messages.JOIN.bind(exchange.joins),
                 messages.PROBE.bind(
                     lambda _, request: exchange.liveness.handle_probe(request)
                 ),
-                messages.LEAVE.bind(
-                    lambda caller, request: exchange.leaves(
-                        caller.site, request
-                    )
-                ),
+                messages.LEAVE.bind(exchange.leaves),
                 messages.PROGRESS.bind(
                     lambda caller, request: (
                         storage.cluster_progress.handle_request(

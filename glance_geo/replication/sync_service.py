@@ -25,6 +25,11 @@ from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.site_status import LocalNode
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.local_messages import Links, LinksRequest
+from glance_geo.replication.rpc.messages import (
+    Empty,
+    JoinResponse,
+    LeaveRequest,
+)
 from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
@@ -267,27 +272,26 @@ class MetadataSyncService:
         if self.discovery is not None and address is not None:
             self.discovery.called(site, address)
 
-    def joins(self, caller: Certificate) -> dict[str, Any]:
+    def joins(self, caller: Certificate, request: Empty) -> JoinResponse:
         """Handle an invited site's join request: redeem its token, and return
         its encrypted credentials.
         """
-        response = self.invitations.take(caller)
+        response = JoinResponse(self.invitations.take(caller))
         self.written()
         return response
 
-    def leaves(self, site: str, request: dict[str, Any]) -> dict[str, Any]:
+    def leaves(self, caller: Certificate, request: LeaveRequest) -> Empty:
         """Handle a site's request to be retired.
 
-        :param request: contains the site's version vector under ``vector``
         :raises PeerRefused: writes or image data exist only at that site
         """
-        named = self.contacts.admission.named
+        site, named = caller.site, self.contacts.admission.named
         admission.take_over(self._records, self.contacts.site, site, named)
         retirement.release(
-            self._records, site, self.contacts.site, request.get('vector')
+            self._records, site, self.contacts.site, request.vector
         )
         self.written()
-        return {}
+        return Empty()
 
     # -- status -----------------------------------------------------------
     @property

@@ -6,7 +6,7 @@ Sync continues, and rounds complete once the member is honest again.
 
 import pytest
 
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from tests.hostile import ordinary
 from tests.hostile.members import assert_healthy, exchange
 from tests.support.agents import post
@@ -82,11 +82,11 @@ def test_p4_forged_rounds_do_not_block_sync(met, lie):
     for number in range(2):
         write(paris, number)
         sync_all(met, 1)
-        honest = peer.ask('/v1/round', {'base': None, 'round': None})
+        honest = peer.call(messages.ROUND, messages.RoundMessage())
         post(
             peer,
             '/v1/round',
-            framing.pack({'base': None, 'round': lie(*honest['round'])}),
+            framing.pack({'base': None, 'round': lie(*honest.round)}),
         )
     assert_healthy(paris, rennes, 1)
     nantes.lies.clear()

@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.replication.cluster import invitations
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.agents import IMAGE, wait
@@ -40,7 +40,7 @@ def test_p6_join_flood_is_reported_and_does_not_block_sync(sites, stranger):
         count = 0
         while not ends:
             with pytest.raises((errors.PeerRefused, errors.Unreachable)):
-                stranger.ask(invitations.CALL, {})
+                stranger.call(messages.JOIN, messages.Empty())
             count += 1
         return count
 
@@ -59,5 +59,5 @@ def test_p6_join_flood_is_reported_and_does_not_block_sync(sites, stranger):
         (item.client, item.reason.partition(':')[0])
         for item in paris.agent.status().rejected_requests
     }
-    assert rejections == {('lyon', invitations.CALL)}
+    assert rejections == {('lyon', messages.JOIN.path)}
     assert not paris.records.get('site', 'lyon')

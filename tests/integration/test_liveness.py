@@ -16,6 +16,7 @@ from glance_geo.replication.api import peer_server
 from glance_geo.replication.api.peer_server import format_date
 from glance_geo.replication.cluster import liveness
 from glance_geo.replication.cluster.peers import LivenessState, Peer
+from glance_geo.replication.rpc import messages
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, wait
 
@@ -196,7 +197,7 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make, monkeypatch):
             )
             request = {'sites': [f's{number}' for number in range(64)]}
             for _ in range(10):
-                rennes.agent.peers['paris'].ask(liveness.CALL, request)
+                rennes.agent.peers['paris'].call(messages.PROBE, request)
             assert len(tried) <= 2, 'a member keeps all threads busy'
         paris.agent.syncs.pull_soon()
         max_threads = 0
@@ -255,7 +256,7 @@ def test_p7_malformed_liveness_requests_are_rejected(cut):
     paris, rennes, _ = cut
     for sites in (None, 7, [7], ['x'] * 65, ['\n']):
         with pytest.raises(errors.PeerRefused, match='malformed'):
-            paris.agent.peers['rennes'].ask(liveness.CALL, {'sites': sites})
-    assert paris.agent.peers['rennes'].ask(
-        liveness.CALL, {'sites': ['nobody', 'rennes', 'nantes']}
-    ) == {'reached': {'nantes': True}}
+            paris.agent.peers['rennes'].call(messages.PROBE, {'sites': sites})
+    assert paris.agent.peers['rennes'].call(
+        messages.PROBE, {'sites': ['nobody', 'rennes', 'nantes']}
+    ) == messages.ProbeResponse({'nantes': True})

@@ -19,8 +19,6 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.local_messages import InviteRequest
 from glance_geo.replication.rpc.messages import Empty
 
-CALL = '/v1/join'
-"""Request path at which an invited site fetches its keys."""
 STATE_KEY = 'invitations'
 """Local state key of the pending invitations, a mapping by site name.
 
@@ -99,12 +97,12 @@ class Invitations:
         )
         return Empty()
 
-    def take(self, caller: Certificate) -> dict[str, Any]:
+    def take(self, caller: Certificate) -> bytes:
         """Redeem an invitation token and trust the new site. Succeeds only
         once per token.
 
         :param caller: the certificate contained in the token
-        :returns: ``{'sealed': ...}``, the credentials that the token decrypts
+        :returns: the credentials that the token decrypts
         :raises PeerRefused: the token is unknown, has expired or was already
             used
         :raises BackendUnavailable: the metadata backend failed; the caller may
@@ -145,4 +143,4 @@ class Invitations:
                 if name != site
             },
         )
-        return {'sealed': invitation['sealed']}
+        return bytes(invitation['sealed'])

@@ -13,17 +13,17 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.records import fields
 from glance_geo.replication.cluster.peers import (
     LivenessState,
     Peer,
     PeerTable,
     SiteLiveness,
 )
+from glance_geo.replication.rpc import messages
+from glance_geo.replication.rpc.messages import ProbeRequest, ProbeResponse
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 
-CALL = '/v1/reach'
 # A site contacted within the first period is not probed again. A site that
 # responded within the second period is assumed to be alive.
 _FRESH_SECONDS = 3.0
@@ -34,12 +34,10 @@ _WAIT_SECONDS = 5.0
 _POLL_SECONDS = 0.02
 _AT_ONCE = 16
 # First and longest interval between indirect probes, which are repeated
-# because other sites may not know yet. Then the number of sites to ask, and
-# the maximum number of sites per request.
+# because other sites may not know yet. Then the number of sites to ask.
 _WATCH_SECONDS = 5.0
 _CONFIRM_SECONDS = 60.0
 _WITNESSES = 3
-_ASKED_MAXIMUM = 64
 # Minimum interval between probes on behalf of other sites. Each probe can
 # occupy a thread for many seconds.
 _PROXY_PROBE_SECONDS = 5.0
@@ -169,11 +167,13 @@ class LivenessMonitor:
                 if peer not in peers[turn::step]
             ),
         ]
-        request = {'sites': sorted(unreachable)[:_ASKED_MAXIMUM]}
+        request = ProbeRequest(
+            sorted(unreachable)[: messages.MAX_PROBED_SITES]
+        )
 
-        def ask(peer: PeerClient) -> Any:
+        def ask(peer: PeerClient) -> dict[str, bool] | None:
             try:
-                return peer.ask(CALL, request).get('reached')
+                return peer.call(messages.PROBE, request).reached
             except errors.GeoError:
                 return None  # this peer may be down as well
 
@@ -181,31 +181,16 @@ class LivenessMonitor:
         return {
             peer.site: response
             for peer, response in zip(peers, responses, strict=True)
-            if isinstance(response, dict)
+            if response is not None
         }
 
     # -- request handling -------------------------------------------------
-    def handle_probe(self, document: Mapping[str, Any]) -> dict[str, Any]:
+    def handle_probe(self, request: ProbeRequest) -> ProbeResponse:
         """Handle a peer's indirect probe: report which of the listed sites
         this site can reach.
-
-        :param document: request with ``sites``, a list of at most 64 site
-            names
-        :returns: ``{'reached': {site: bool}}``, without sites of unknown state
-        :raises PeerMisbehaved: the list is missing, malformed or too long
         """
-        sites = document.get('sites')
-        if (
-            not isinstance(sites, list)
-            or len(sites) > _ASKED_MAXIMUM
-            or not all(map(fields.is_name, sites))
-        ):
-            raise errors.PeerMisbehaved(
-                'the "sites" field of the probe request is missing or '
-                'malformed'
-            )
         reached, unknown = {}, []
-        for site in sites:
+        for site in request.sites:
             peer = self._peers.get(site)
             if peer is None or peer.retired:
                 continue
@@ -218,7 +203,7 @@ class LivenessMonitor:
             self._proxy_probe_due = now + _PROXY_PROBE_SECONDS
             # Probe now, so that a repeated request gets a result.
             unknown[0].schedule_probe()
-        return {'reached': reached}
+        return ProbeResponse(reached)
 
 
 def _evaluate(

@@ -76,7 +76,7 @@ def seal(token: NodeKeys, keys: NodeKeys) -> bytes:
     return _cipher(token).encrypt(msgpack.packb(list(keys)))
 
 
-def unseal(token: NodeKeys, sealed: object) -> NodeKeys:
+def unseal(token: NodeKeys, sealed: bytes) -> NodeKeys:
     """Decrypt the node keys that ``seal`` encrypted for an invitation token.
 
     :param token: the temporary keys in the token
@@ -84,11 +84,7 @@ def unseal(token: NodeKeys, sealed: object) -> NodeKeys:
         another token
     """
     try:
-        keys = msgpack.unpackb(
-            _cipher(token).decrypt(
-                sealed if isinstance(sealed, bytes) else b''
-            )
-        )
+        keys = msgpack.unpackb(_cipher(token).decrypt(sealed))
         return NodeKeys(*keys)
     except (fernet.InvalidToken, TypeError) as error:
         raise errors.PeerMisbehaved(

@@ -43,6 +43,7 @@ from glance_geo.replication.placement.handoff import (
     ImageHandoff,
 )
 from glance_geo.replication.replicas.leases import DrainLeases, LeaseNeed
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.work_queue import backoff_delay
@@ -50,7 +51,6 @@ from glance_geo.replication.runtime.worker import Worker
 
 LOG = logging.getLogger(__name__)
 
-CALL = '/v1/leave'
 """RPC path by which a site asks another site to retire it."""
 
 # The delay between passes over the remaining images is at least this, or the
@@ -170,7 +170,9 @@ class DrainController:
             try:
                 # already retired
                 with contextlib.suppress(errors.SiteRetired):
-                    peer.ask(CALL, {'vector': local_vector})
+                    peer.call(
+                        messages.LEAVE, messages.LeaveRequest(local_vector)
+                    )
                 membership.learn(self._records, peer.get_site_status())
                 self._on_retired()
                 return peer.site

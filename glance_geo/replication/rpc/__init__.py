@@ -2,6 +2,7 @@
 """The protocol between agents, with its HTTP clients and server.
 
 - ``messages``: the requests, responses and routes between agents
+- ``local_messages``: the same for calls to the agent of the same node
 - ``framing``: MessagePack, and compressed streams of records and chunks
 - ``vector_cache``: sends version vectors as deltas
 - ``peer_client``, ``node_clients``: send requests to other nodes

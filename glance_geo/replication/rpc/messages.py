@@ -6,9 +6,8 @@ of each field, and the receiver checks them once, in ``decode``. Fields with
 their default value are not sent, and unknown fields are ignored, so that a
 later release can add fields.
 
-To add an RPC, declare its two messages and a ``PeerRoute``, list the route in
-``PEER_ROUTES``, and bind a handler to it in the ``api`` package. Clients use
-``PeerClient.call``.
+To add an RPC, declare its two messages and a ``PeerRoute`` here, and bind a
+handler to the route. Clients use ``PeerClient.call``.
 """
 
 import dataclasses
@@ -44,6 +43,7 @@ Response = TypeVar('Response')
 Decoded = TypeVar('Decoded')
 
 KIB = 1024
+MAX_PROBED_SITES = 64
 MAX_DELTA_BASES = 4
 """Maximum number of images that a chunk request offers as delta bases."""
 
@@ -170,6 +170,34 @@ class ImageRequest(Message, frozen=True):
     """A request whose only argument is an image."""
 
     image: ImageId
+
+
+# -- membership and liveness --------------------------------------------------
+class JoinResponse(Message, frozen=True):
+    """The credentials of an invited site, which only its token decrypts."""
+
+    sealed: bytes
+
+
+class LeaveRequest(Message, frozen=True):
+    """Asks a peer to retire the caller's site.
+
+    :ivar vector: the caller's version vector
+    """
+
+    vector: Unchecked
+
+
+class ProbeRequest(Message, frozen=True):
+    """An indirect probe: asks a peer which of some sites it can reach."""
+
+    sites: Annotated[list[Name], Meta(max_length=MAX_PROBED_SITES)]
+
+
+class ProbeResponse(Message, frozen=True):
+    """Whether the peer reaches each site; omits sites of unknown state."""
+
+    reached: Annotated[dict[Name, bool], Meta(max_length=MAX_PROBED_SITES)]
 
 
 # -- image data ---------------------------------------------------------------
@@ -340,9 +368,9 @@ CLAIM_HOME = PeerRoute('/v1/home', ImageRequest, bytes, 4 * KIB)
 SITE_RECORD = PeerRoute(
     '/v1/standing', Empty, bytes, KIB, access=Access.ANY_SITE
 )
-JOIN = PeerRoute('/v1/join', Empty, Document, KIB, access=Access.INVITED)
-LEAVE = PeerRoute('/v1/leave', Document, Document, _LARGE)
-PROBE = PeerRoute('/v1/reach', Document, Document, 64 * KIB)
+JOIN = PeerRoute('/v1/join', Empty, JoinResponse, KIB, access=Access.INVITED)
+LEAVE = PeerRoute('/v1/leave', LeaveRequest, Empty, _LARGE)
+PROBE = PeerRoute('/v1/reach', ProbeRequest, ProbeResponse, 64 * KIB)
 PROGRESS = PeerRoute('/v1/progress', ProgressRequest, LiveReports, KIB)
 LEASES = PeerRoute('/v1/leases', Document, Document, 80 * KIB)
 CHUNKS = PeerRoute(
@@ -352,22 +380,9 @@ PARTS = PeerRoute(
     '/v1/parts', PartsRequest, FrameStream, 256 * KIB, PeerPool.DATA
 )
 
-_ROUTES: tuple[PeerRoute[Any, Any], ...] = (
-    NOTIFY,
-    RECORDS,
-    STATES,
-    DIGEST,
-    RANGES,
-    ROUND,
-    CLAIM_HOME,
-    SITE_RECORD,
-    JOIN,
-    LEAVE,
-    PROBE,
-    PROGRESS,
-    LEASES,
-    CHUNKS,
-    PARTS,
-)
-PEER_ROUTES = {route.path: route for route in _ROUTES}
-"""All RPCs between agents, by path."""
+PEER_ROUTES: dict[str, PeerRoute[Any, Any]] = {
+    route.path: route
+    for route in list(globals().values())
+    if isinstance(route, PeerRoute)
+}
+"""All routes that are declared above, by path."""
