@@ -406,9 +406,6 @@ class Agent:
         self.transfers.traffic.reload_pauses()
         self.peer_server.rejections.log_ended()
         self.monitor.catalogue.prune()
-        if self.storage.drain.progress is None:
-            # Another node of this site may have started a drain.
-            self.storage.drain.worker.wake()
 
     # -- status -----------------------------------------------------------
     @property

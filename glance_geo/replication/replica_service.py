@@ -160,14 +160,14 @@ class ReplicaService:
             self.health,
         )
         self.drain = DrainController(
-            site,
+            runtime,
             records,
             store,
             contacts.peers,
             contacts.nodes,
             DrainLeases(LeaseClient(runtime, site), site),
-            exchange.written,
-            contacts.publisher.mark,
+            exchange,
+            contacts.publisher,
         )
 
     def start(self) -> None:
@@ -180,7 +180,7 @@ class ReplicaService:
 
     def stop(self) -> None:
         """Stop the drain, replication, IPFS and verification workers."""
-        self.drain.worker.stop()
+        self.drain.task.stop()
         self.watcher.stop()
         self.chunks.controller.stop()
         self.ipfs.stop()
@@ -220,7 +220,7 @@ class ReplicaService:
     @property
     def workers(self) -> Sequence[Worker | PeriodicTask]:
         """All background workers of the service, for status reporting."""
-        return [*self.watcher.workers, self.drain.worker]
+        return [*self.watcher.workers, self.drain.task]
 
     def status(self) -> dict[str, Any]:
         """Return the agent status of downloads, replicas, drain, store and

@@ -15,7 +15,7 @@ from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import drain
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.placement import drain as handing_on
+from glance_geo.replication.placement import drain as agent_drain
 from glance_geo.replication.replicas import leases
 from tests.support import agents
 from tests.support.agents import (
@@ -37,8 +37,8 @@ DATA = data_of(1_500_000)
 
 @pytest.fixture
 def sites(tmp_path, authority, monkeypatch):
-    monkeypatch.setattr(handing_on, '_PAUSE_SECONDS', 0.1)
-    monkeypatch.setattr(handing_on, '_ALL_SECONDS', 0.1)
+    monkeypatch.setattr(agent_drain, '_PAUSE_SECONDS', 0.1)
+    monkeypatch.setattr(agent_drain, '_ALL_SECONDS', 0.1)
     all_sites = [
         agents.Site(name, tmp_path, authority)
         for name in ('paris', 'rennes', 'nantes')
@@ -122,7 +122,7 @@ def test_p8_a_draining_site_grants_no_leases(sites):
 
 
 def test_p8_a_leaving_site_hands_off_all_shards(sites, monkeypatch):
-    monkeypatch.setattr(handing_on, '_IDLE_SECONDS', 0.5)
+    monkeypatch.setattr(agent_drain, '_IDLE_SECONDS', 0.5)
     paris, rennes, nantes = sites
     manifest = paris.create(DATA, geo_policy='spread')
     result, by = drain.leave(Commands(paris), ignore_progress)

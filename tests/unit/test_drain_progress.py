@@ -4,7 +4,7 @@
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.records.record import Record
-from glance_geo.replication.placement.drain_progress import DrainProgress
+from glance_geo.replication.placement.drain import DrainProgress
 
 
 def make_progress(*sizes):

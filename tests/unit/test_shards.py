@@ -19,7 +19,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.placement.handoff import ImageHandoff
+from glance_geo.replication.placement.drain import ImageHandoff
 from glance_geo.replication.replicas import eviction, leases
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shard_interleavings as orders
@@ -85,7 +85,7 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
         Replica(IMAGE, site, f'{site}/{site}', '', 1, 3, shard_layout='old')
         for site in ('rennes', 'nantes')
     ]
-    handoff = ImageHandoff('paris', paris.log, None, {}, None)
+    handoff = ImageHandoff(None, 'paris', paris.log, None, {}, None)
     needs = handoff.hand_off(cluster.bits, reports, {'rennes', 'nantes'})
     held = leases.DrainLeases(
         leases.LeaseClient(InlineRuntime(), 'paris'), 'paris'

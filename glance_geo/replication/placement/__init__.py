@@ -3,7 +3,7 @@
 
 - ``controller``: the reconcile loop that writes the placement records
 - ``health``: finds the images that have too few replicas
-- ``drain``, ``handoff``, ``drain_progress``: copy a site's only replicas to
-  other sites before the site is switched off
+- ``drain``: copies a site's only replicas to other sites before the site is
+  switched off
 - ``home``: transfers the right to upload an image's data
 """

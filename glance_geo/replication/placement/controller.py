@@ -89,8 +89,7 @@ class WriteNotifier(Protocol):
         """Announce that this node has changed records; return at once."""
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class _Summary:
+class _Summary(NamedTuple):
     """The facts that show, without a read, whether an image needs a plan.
 
     :ivar is_multi_site: the policy requires the image at several sites
@@ -377,7 +376,7 @@ class PlacementController(ImageController):
             before = self._summaries.get(image) or _Summary(
                 missing_since=self._clock.monotonic()
             )
-            after = dataclasses.replace(before, **facts)
+            after = before._replace(**facts)
             if after.is_relevant:
                 self._summaries[image] = after
             else:

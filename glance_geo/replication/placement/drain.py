@@ -1,53 +1,62 @@
 # SPDX-License-Identifier: Apache-2.0
 """Drains a site, so that it can be switched off without losing data.
 
-For each local replica, another site must grant a lease: a durable commitment
-to keep its own replica, as in ``replicas.leases``. A draining site grants no
-leases itself. If no other site stores or requires an image, one of them
-becomes the image's home site and therefore pulls it. A drain deletes nothing,
-so a site still has all its data if the drain is cancelled.
+A draining site is ineligible for placement, so the placement controllers
+replace it in every replica set. This module covers the remaining images, and
+decides when the drain is finished: for each local replica, another site must
+have granted a lease, as described in ``replicas.leases``. A draining site
+grants no leases itself.
+
+If no other site stores or requires an image, a nearby site becomes the image's
+home site and therefore pulls it. A drain deletes nothing, so a site still has
+all its data if the drain is cancelled.
 """
 
+import collections
 import contextlib
+import dataclasses
 import itertools
 import logging
-import time
+import math
+import zlib
 from collections.abc import (
-    Callable,
     Collection,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
     Set,
 )
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, NoReturn, Protocol
 
 from glance_geo.core import decisions, errors
+from glance_geo.core.decisions import Placement, read_shard_set
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
+from glance_geo.core.records.resolution import (
+    UPLOADING_STATUSES,
+    resolved_values,
+)
 from glance_geo.core.replicas import progress
 from glance_geo.core.replicas.lookup import read_reports
-from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership, retirement
-from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.placement.drain_progress import DrainProgress
-from glance_geo.replication.placement.handoff import (
-    HandoffBlocked,
-    HandoffPending,
-    ImageHandoff,
-)
+from glance_geo.replication.cluster.peers import Peer, PeerTable
+from glance_geo.replication.placement import home
+from glance_geo.replication.placement.controller import WriteNotifier
 from glance_geo.replication.replicas.leases import DrainLeases, LeaseNeed
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.runtime.work_queue import backoff_delay
-from glance_geo.replication.runtime.worker import Worker
+from glance_geo.replication.runtime.backoff import Backoff
+from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
@@ -72,40 +81,471 @@ _REJECTED = (
     'other sites reject the image record as invalid: correct or delete the '
     'image'
 )
+# Interval for noticing a drain that another node of this site has started.
+_POLL_SECONDS = 60.0
+# How long a site is skipped as a target for an image that did not fit.
+_FULL_SECONDS = 600.0
+# Number of nearest sites among which the images are distributed.
+_NEAREST = 4
+# Glance does not notice that the process of an upload or an import has died.
+# It uses the same period to break the lock of an import.
+_ABANDONED_UPLOAD_SECONDS = 3600
+_NO_REACHABLE_SITE = 'no other site can be reached'
+# Maximum number of images listed in the status.
+_MAX_LISTED = 100
+# Maximum number of reasons in the one-line summary.
+_MAX_REASONS = 2
+
+
+class RetirementMarker(Protocol):
+    """Maintains the file that makes glance-api reject writes."""
+
+    def mark(self) -> None:
+        """Create the file if this site is retired, and remove it otherwise."""
+
+
+@dataclasses.dataclass
+class DrainProgress:
+    """Progress of copying a site's images elsewhere before it is switched off.
+
+    :ivar images: total number of images to hand off
+    :ivar size: total size of those images in bytes
+    :ivar remaining: image ID -> bytes that no other site has, for images that
+        are not safe yet
+    :ivar pending: image ID -> the event that its handoff is waiting for
+    :ivar stuck: image ID -> why its handoff needs an operator's action
+    :ivar metadata_synced_to: a site that has applied all local writes
+    :ivar scanned: whether every image has been checked
+    :ivar safe: whether the site can be switched off
+    :ivar error: the error that prevents the whole drain, if any
+    """
+
+    images: int = 0
+    size: int = 0
+    remaining: dict[str, int] = dataclasses.field(default_factory=dict)
+    pending: dict[str, str] = dataclasses.field(default_factory=dict)
+    stuck: dict[str, str] = dataclasses.field(default_factory=dict)
+    metadata_synced_to: str | None = None
+    scanned: bool = False
+    safe: bool = False
+    error: str | None = None
+
+    @classmethod
+    def for_images(cls, images: Iterable[ImageInfo]) -> 'DrainProgress':
+        """Return the initial progress of copying images to other sites.
+
+        :param images: the images that must be safe elsewhere before this site
+            is switched off; all of them start as not yet copied
+        """
+        remaining = {
+            image_info.image: image_info.size or 0 for image_info in images
+        }
+        return cls(len(remaining), sum(remaining.values()), remaining)
+
+    def mark_done(self, image: str) -> None:
+        """Mark an image as done: it is safe at another site, or was
+        deleted.
+        """
+        for mapping in (self.remaining, self.pending, self.stuck):
+            mapping.pop(image, None)
+
+    def mark_pending(self, image: str, reason: str, remaining: int) -> None:
+        """Mark an image as still waiting to be handed off to another site.
+
+        :param reason: what the handoff is waiting for, shown to operators
+        :param remaining: bytes of the image that no other site has yet
+        """
+        self.remaining[image], self.pending[image] = remaining, reason
+        self.stuck.pop(image, None)
+
+    def mark_stuck(self, image: str, reason: str) -> None:
+        """Record that an image cannot be handed off until an operator acts."""
+        self.stuck[image] = reason
+        self.pending.pop(image, None)
+
+    @property
+    def transferred_bytes(self) -> int:
+        """The number of bytes of image data that other sites already have."""
+        return self.size - sum([*self.remaining.values()])
+
+    def blocked_reason(self) -> str | None:
+        """Return one line on why the site cannot be switched off, or None if
+        it can.
+        """
+        if self.safe:
+            return None
+        if self.error:
+            return self.error
+        if not self.scanned:
+            return 'not all images have been checked yet'
+        # List the reasons that need an operator's action first.
+        reasons = [
+            f'{_count(count, "image")}: {cause}'
+            for by_image in (self.stuck, self.pending)
+            for cause, count in collections.Counter(
+                [*by_image.values()]
+            ).most_common()
+        ]
+        if not reasons:
+            return (
+                'no other site has received all metadata written at this '
+                'site yet'
+            )
+        more = len(reasons) - _MAX_REASONS
+        return '; '.join(reasons[:_MAX_REASONS]) + (
+            f'; and {_count(more, "other reason")}' if more > 0 else ''
+        )
+
+    def status(self, rate: int) -> dict[str, Any]:
+        """Return the drain progress as a JSON-compatible dictionary.
+
+        :param rate: bytes per second that reach other sites; 0 if idle or
+            unknown
+        """
+        transferred = self.transferred_bytes
+        active_rate = rate if rate and transferred < self.size else None
+        return {
+            'images': self.images,
+            'done': self.images - len(self.remaining),
+            'bytes': self.size,
+            'bytes_done': transferred,
+            'bytes_per_second': active_rate,
+            'seconds_left': active_rate
+            and round((self.size - transferred) / active_rate),
+            'pending': _first(self.pending),
+            'stuck': _first(self.stuck),
+            'waiting': len(self.pending),
+            'metadata_synced_to': self.metadata_synced_to,
+            'scanned': self.scanned,
+            'safe': self.safe,
+            'blocked_reason': self.blocked_reason(),
+            'error': self.error,
+        }
+
+
+class HandoffBlocked(Exception):
+    """An image cannot be moved off a draining site until an operator acts."""
+
+
+class HandoffPending(Exception):
+    """An image of a draining site is not safe elsewhere yet; retry later."""
+
+
+class ImageHandoff:
+    """Moves images to other sites before this site is switched off.
+
+    :param peers: the other sites, with their reachability
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        site: str,
+        records: SiteRecords,
+        store: ChunkCounts,
+        peers: Mapping[str, Peer],
+        notifier: WriteNotifier,
+    ):
+        self._clock = clock
+        self._site = site
+        self._records = records
+        self._store = store
+        self._peers = peers
+        self._notifier = notifier
+        # Image ID -> site -> monotonic time until which it is treated as full.
+        self._full: dict[str, dict[str, float]] = {}
+
+    def forget_expired(self) -> None:
+        """Discard the expired reports of sites that had no space."""
+        now = self._clock.monotonic()
+        self._full = {
+            image: sites
+            for image, sites in self._full.items()
+            if max(sites.values()) > now
+        }
+
+    def hand_off(
+        self,
+        image_info: ImageInfo,
+        reports: Sequence[Replica],
+        members: Set[str],
+    ) -> dict[LeaseNeed, frozenset[NodeName]]:
+        """Check that an image is stored at other sites, or start moving it
+        there.
+
+        Safe to call repeatedly.
+
+        :param reports: the replica reports of all member sites for the image
+        :param members: the other member sites that are not draining
+        :returns: the leases after which the image is safe, each with the nodes
+            that can grant it
+        :raises HandoffPending: the image is not safe yet; retry later
+        :raises HandoffBlocked: an operator must act; the message says how
+        """
+        if not image_info.ready:
+            self._transfer_home(image_info, members)
+            return {}
+        if image_info.has_http_location:
+            return {}
+        shard_set = read_shard_set(self._records, image_info)
+        if shard_set is not None:
+            return self._shard_leases(image_info, shard_set, reports)
+        others = [
+            report
+            for report in reports
+            if report.site in members and report.describes(image_info)
+        ]
+        complete = [report for report in others if report.is_complete]
+        lease_needs = {}
+        for manifest in image_info.manifests:
+            if not self._is_complete_locally(image_info, manifest, reports):
+                continue
+            nodes = frozenset(
+                report.node
+                for report in complete
+                if report.manifest == manifest.hex()
+            )
+            if not nodes:
+                self._assign_target(image_info, others, members)
+            lease_needs[LeaseNeed(image_info.image, manifest)] = nodes
+        if (
+            complete
+            and image_info.manifests
+            or any(
+                location.site in members for location in image_info.site_local
+            )
+        ):
+            return lease_needs
+        if not (image_info.locations or image_info.files):
+            raise HandoffBlocked(
+                'the image is only in a site-local store of site '
+                f'{self._site}, which other sites cannot read: copy it into '
+                'a store that all sites share'
+            )
+        if self._site not in (
+            complete_sites := {
+                report.site
+                for report in reports
+                if report.describes(image_info) and report.is_complete
+            }
+        ):
+            if complete_sites:
+                # That site is draining too, and hands the image off itself.
+                return lease_needs
+            raise HandoffBlocked(
+                'the local replica is incomplete, and no other site has a '
+                'complete one'
+            )
+        # IPFS pins have no leases, so they are only safe where the placement
+        # policy requires them. A temporary prefetch request is not enough.
+        required = Placement(
+            self._records, image_info, include_prefetch=False
+        ).required_at(members)
+        if not required.intersection(report.site for report in complete):
+            self._assign_target(image_info, others, members)
+        return lease_needs
+
+    def _shard_leases(
+        self,
+        image_info: ImageInfo,
+        shard_set: ReplicaSet,
+        reports: Sequence[Replica],
+    ) -> dict[LeaseNeed, frozenset[NodeName]]:
+        """Check that other sites store all shards; return the leases needed.
+
+        :raises HandoffPending: shards are not assigned or replicated yet
+        """
+        if self._site in shard_set.sites:
+            raise HandoffPending(
+                'waiting for the shards to be assigned to other sites'
+            )
+        have = {report.site for report in reports if report.is_healthy}
+        if receiving := sorted({*shard_set.sites} - have):
+            raise HandoffPending(
+                f'shards are being replicated to {", ".join(receiving)}'
+            )
+        # A report may describe the previous replica set, or data that is about
+        # to be evicted, so leases are needed as well.
+        nodes = frozenset(
+            report.node for report in reports if report.is_healthy
+        )
+        return {
+            LeaseNeed.for_shards(
+                image_info.image, manifest, shard_set, self._site
+            ): nodes
+            for manifest in image_info.manifests
+        }
+
+    def _is_complete_locally(
+        self,
+        image_info: ImageInfo,
+        manifest: bytes,
+        reports: Iterable[Replica],
+    ) -> bool:
+        """Return True if any node of this site has a complete replica."""
+        stored_id = self._store.find_image_id(image_info.names, manifest)
+        if stored_id is not None:
+            present, total, _ = (
+                self._store.cached_count(stored_id, manifest)
+                or self._store.view([stored_id], manifest).chunk_counts()
+            )
+            if present == total > 0:
+                return True
+        return any(
+            report.site == self._site
+            and report.manifest == manifest.hex()
+            and report.is_complete
+            for report in reports
+        )
+
+    def _transfer_home(self, image_info: ImageInfo, members: Set[str]) -> None:
+        """Make another site the home of an image that has no data yet."""
+        record = self._records.get('image', image_info.image)
+        values = {} if record is None else resolved_values(record)
+        state = (values.get('data') or {}).get('status')
+        if state == 'uploading':
+            raise HandoffBlocked(
+                'the image data is staged at this site and has not been '
+                'imported: import the image or delete it'
+            )
+        if state in UPLOADING_STATUSES:
+            age = self._clock.time() - (values.get('updated_at') or 0) / 1e6
+            if age > _ABANDONED_UPLOAD_SECONDS:
+                raise HandoffBlocked(
+                    f'the image has been {state} for over an hour: delete '
+                    'the image, or drain again when its upload has finished'
+                )
+            raise HandoffPending(
+                'the upload at this site has not finished: the image is '
+                f'{state}'
+            )
+        if state != 'queued' or values.get('home') != self._site:
+            return
+        targets = _nearest(self._peers, members)
+        if not targets:
+            raise HandoffPending(_NO_REACHABLE_SITE)
+        home.hand_over(
+            self._records, self._site, image_info.image, targets[0].site
+        )
+        self._notifier.written()
+
+    def _assign_target(
+        self,
+        image_info: ImageInfo,
+        others: Sequence[Replica],
+        members: Set[str],
+    ) -> NoReturn:
+        """Make another site pull an image that only this site has. Always
+        raises.
+
+        :param others: the replica reports of the other sites
+        :raises HandoffPending: a target site is replicating the image, or none
+            is reachable
+        :raises HandoffBlocked: no site is allowed to store it, or has space
+        """
+        placement = Placement(
+            self._records, image_info, include_prefetch=False
+        )
+        required = placement.required_at(members)
+        full = self._full_sites(image_info.image, others, required)
+        near = [peer.site for peer in _nearest(self._peers, members)]
+        if receiving := sorted((required - full).intersection(near)):
+            raise HandoffPending(
+                f'being replicated to site {", ".join(receiving)}'
+            )
+        allowed = {site for site in members if placement.at(site).allowed}
+        if not members:
+            raise HandoffBlocked(
+                'the cluster has no other site that can take over the image'
+            )
+        if not allowed:
+            raise HandoffBlocked(
+                f'{placement.at("").reason}: give it another geo_policy, or '
+                'name another site in geo_sites'
+            )
+        if full.issuperset(allowed):
+            raise HandoffBlocked(
+                'not enough free space for the image at site '
+                f'{", ".join(sorted(full))}'
+            )
+        targets = [site for site in near if site in allowed - full][:_NEAREST]
+        if not targets:
+            raise HandoffPending(_NO_REACHABLE_SITE)
+        # Distribute the images among the nearest sites.
+        target = targets[zlib.crc32(image_info.image.encode()) % len(targets)]
+        self._records.update(
+            'image', image_info.image, lambda present: {'home': target}
+        )
+        LOG.info(
+            'Image %s: changed its home site to %s for the drain',
+            image_info.image,
+            target,
+        )
+        self._notifier.written()
+        raise HandoffPending(f'being replicated to site {target}')
+
+    def _full_sites(
+        self, image: str, others: Sequence[Replica], required: Set[str]
+    ) -> set[str]:
+        """Return the sites that have no space for an image.
+
+        A site stops reporting on an image that it no longer requires, so its
+        last report is remembered for a while.
+        """
+        now = self._clock.monotonic()
+        reported_full = {
+            report.site
+            for report in others
+            if report.pull_state == ReplicaState.DOES_NOT_FIT
+            and not report.fill_mode  # a required pull could evict
+        }
+        until = self._full.get(image, {}) | dict.fromkeys(
+            reported_full, now + _FULL_SECONDS
+        )
+        if until:
+            self._full[image] = until
+        return reported_full | {
+            site
+            for site, expires_at in until.items()
+            if expires_at > now and site not in required
+        }
 
 
 class DrainController:
     """Copies this site's images to other sites before it is switched off.
 
-    A background worker runs while the site is marked as draining, and reports
+    A background task runs while the site is marked as draining, and reports
     when all image data and metadata are safe elsewhere.
 
     :param peers: the other sites, with their reachability
     :param nodes: clients for the individual nodes of multi-node sites
-    :param on_write: called after this object has changed records
-    :param on_retired: called after another site has retired this site
+    :param marker: updated after another site has retired this site
     :ivar progress: state of the drain; None if no drain is running
     """
 
     def __init__(
         self,
-        site: str,
+        runtime: Runtime,
         records: SiteRecords,
         store: ChunkCounts,
         peers: PeerTable,
         nodes: NodeClients,
         leases: DrainLeases,
-        on_write: Callable[[], None],
-        on_retired: Callable[[], None],
+        notifier: WriteNotifier,
+        marker: RetirementMarker,
     ):
-        self._site = site
+        self._runtime = runtime
+        self._clock = runtime.clock
+        self._site = peers.site
         self._records = records
         self._store = store
         self._peers = peers
         self._nodes = nodes
-        self._on_write = on_write
-        self._on_retired = on_retired
-        self._handoff = ImageHandoff(site, records, store, peers, on_write)
+        self._notifier = notifier
+        self._marker = marker
+        self._handoff = ImageHandoff(
+            runtime.clock, peers.site, records, store, peers, notifier
+        )
         self._leases = leases
         self._meter = RateMeter(_RATE_SECONDS)
         self._all_due = 0.0
@@ -114,11 +554,11 @@ class DrainController:
         # the result of a pass that is still running.
         self._generation = 0
         self.progress: DrainProgress | None = None
-        self.worker = Worker('drain', self._run)
+        self.task = runtime.task('drain', self._run)
 
     def start(self) -> None:
-        """Start the worker, which resumes a drain interrupted by a restart."""
-        self.worker.start()
+        """Start the task, which resumes a drain interrupted by a restart."""
+        self.task.start()
 
     # -- operator commands ------------------------------------------------
     def begin(self) -> None:
@@ -134,14 +574,14 @@ class DrainController:
                 membership.refusal(self._records, self._site, since)
             )
         if membership.set_leaving(self._records, self._site, True):
-            self._on_write()
+            self._notifier.written()
         # The caller expects current progress, not an earlier result.
         self._restart()
 
     def cancel(self) -> None:
         """Cancel the drain. Images already handed off remain at both sites."""
         if membership.set_leaving(self._records, self._site, False):
-            self._on_write()
+            self._notifier.written()
         self._restart()
 
     def _restart(self) -> None:
@@ -153,7 +593,7 @@ class DrainController:
         self._generation += 1
         self.progress = None
         self._leases.clear()
-        self.worker.wake()
+        self.task.wake()
 
     def leave(self) -> str:
         """Ask the nearest reachable site to retire this site from the cluster.
@@ -165,7 +605,9 @@ class DrainController:
         """
         local_vector = self._records.replication.vector()
         causes = []
-        for target in self._handoff.nearest_targets():
+        for target in _nearest(
+            self._peers, self._staying_sites(self._records.sites())
+        ):
             peer = target.client
             try:
                 # already retired
@@ -174,7 +616,7 @@ class DrainController:
                         messages.LEAVE, messages.LeaveRequest(local_vector)
                     )
                 membership.learn(self._records, peer.get_site_status())
-                self._on_retired()
+                self._marker.mark()
                 return peer.site
             except errors.GeoError as error:
                 causes.append(str(error))
@@ -184,15 +626,16 @@ class DrainController:
             f'{"; ".join(causes) or "none can be reached"}'
         )
 
-    # -- worker -----------------------------------------------------------
-    def _run(self) -> float | None:
+    # -- passes -----------------------------------------------------------
+    def _run(self) -> float:
         record = self._records.get('site', self._site)
         if not membership.leaving(record):
             self.progress = None  # another node may have cancelled the drain
             self._leases.clear()
-            return None
+            self._handoff.forget_expired()
+            return _POLL_SECONDS
         if membership.retired(record):
-            return None
+            return _POLL_SECONDS
         try:
             pause = self.run_once()
         except errors.GeoError as error:
@@ -200,7 +643,7 @@ class DrainController:
             raise
         if self.progress is not None:
             self._meter.update_total(
-                self.progress.transferred_bytes, time.monotonic()
+                self.progress.transferred_bytes, self._clock.monotonic()
             )
         return pause
 
@@ -214,7 +657,7 @@ class DrainController:
         :returns: seconds to wait before the next pass
         """
         began, generation, previous = (
-            time.monotonic(),
+            self._clock.monotonic(),
             self._generation,
             self.progress,
         )
@@ -236,21 +679,23 @@ class DrainController:
                 previous.transferred_bytes,
             ) != before
             self._idle_passes = 0 if is_new else self._idle_passes + 1
-            took = time.monotonic() - began
-            return backoff_delay(
-                1 + self._idle_passes,
+            took = self._clock.monotonic() - began
+            return Backoff(
                 max(_PAUSE_SECONDS, took),
                 max(_IDLE_SECONDS, _IDLE_PART * took),
-            )
+            ).delay(1 + self._idle_passes)
+        self._handoff.forget_expired()
         images = list(self._local_images(sites))
         state = DrainProgress.for_images(images)
         if previous is None or previous.error:
             self.progress = state
         self._hand_off(images, state, sites)
-        if self.worker.stopping:
+        if self.task.stopping:
             return 0.0
         if not state.remaining:
-            state.metadata_synced_to = self._wait_for_synced_site()
+            state.metadata_synced_to = self._wait_for_synced_site(
+                self._staying_sites(sites)
+            )
             state.safe = state.metadata_synced_to is not None
         state.scanned = True
         if state.safe and not (previous and previous.safe):
@@ -262,8 +707,10 @@ class DrainController:
             )
         if self._generation == generation:
             self.progress = state
-        took = time.monotonic() - began
-        self._all_due = time.monotonic() + max(_ALL_SECONDS, _ALL_PART * took)
+        took = self._clock.monotonic() - began
+        self._all_due = self._clock.monotonic() + max(
+            _ALL_SECONDS, _ALL_PART * took
+        )
         if state.safe:
             return _ALL_SECONDS
         return _PAUSE_SECONDS if state.remaining else max(_PAUSE_SECONDS, took)
@@ -285,8 +732,13 @@ class DrainController:
         return (
             None
             if state is None
-            else state.status(self._meter.rate(time.monotonic()))
+            else state.status(self._meter.rate(self._clock.monotonic()))
         )
+
+    def _staying_sites(self, sites: Iterable[Record]) -> set[str]:
+        """Return the other member sites that are not draining."""
+        leaving = {record.id for record in sites if membership.leaving(record)}
+        return {*self._peers.members()} - leaving - {self._site}
 
     # -- images -----------------------------------------------------------
     def _local_images(self, sites: Iterable[Record]) -> Iterator[ImageInfo]:
@@ -343,10 +795,7 @@ class DrainController:
         ``state``.
         """
         members = {*self._peers.members()}
-        self._handoff.leaving = {
-            record.id for record in sites if membership.leaving(record)
-        }
-        staying = members - {self._site, *self._handoff.leaving}
+        staying = self._staying_sites(sites)
         for peer in self._peers.values():
             # A node that does not lead its site may never have called a peer.
             if peer.reachable is None:
@@ -355,7 +804,7 @@ class DrainController:
             record for record in sites if record.id in members
         )
         for start in range(0, len(images), _BATCH_SIZE):
-            if self.worker.stopping:
+            if self.task.stopping:
                 return
             batch = images[start : start + _BATCH_SIZE]
             self._hand_off_batch(batch, state, nodes, staying)
@@ -375,7 +824,7 @@ class DrainController:
         lease_needs: dict[str, dict[LeaseNeed, frozenset[NodeName]]] = {}
 
         def hand_off(image_info: ImageInfo) -> None:
-            if self.worker.stopping:
+            if self.task.stopping:
                 return
             if self._is_rejected(self._records.get('image', image_info.image)):
                 state.mark_stuck(image_info.image, _REJECTED)
@@ -395,18 +844,14 @@ class DrainController:
                 )
 
         # Concurrent writes share one flush to disk.
-        with ThreadPoolExecutor(_CONCURRENCY, 'drain') as pool:
-            for done in [
-                pool.submit(hand_off, image_info) for image_info in images
-            ]:
-                done.result()
+        self._runtime.map('drain', hand_off, images, _CONCURRENCY)
         refused = self._leases.acquire(
             {
                 need: sources
                 for needs in lease_needs.values()
                 for need, sources in needs.items()
             },
-            self._reachable_nodes(),
+            self._reachable_nodes(staying),
         )
         for image in lease_needs:
             if image in refused:
@@ -414,11 +859,13 @@ class DrainController:
             else:
                 state.mark_done(image)
 
-    def _reachable_nodes(self) -> dict[NodeName, PeerClient]:
+    def _reachable_nodes(
+        self, staying: Set[str]
+    ) -> dict[NodeName, PeerClient]:
         """Return the nodes of reachable, non-draining sites, nearest first."""
         return {
             node: client
-            for peer in self._handoff.nearest_targets()
+            for peer in _nearest(self._peers, staying)
             for node, client in self._nodes.for_site(peer.client).items()
         }
 
@@ -460,21 +907,21 @@ class DrainController:
         )
 
     # -- records ----------------------------------------------------------
-    def _wait_for_synced_site(self) -> str | None:
+    def _wait_for_synced_site(self, staying: Set[str]) -> str | None:
         """Wait briefly for a site that has all local writes; return it or
         None.
         """
         for _ in range(_TRIES):
-            synced_site = self._find_synced_site()
-            if synced_site is not None or self.worker.stopping:
+            synced_site = self._find_synced_site(staying)
+            if synced_site is not None or self.task.stopping:
                 return synced_site
-            self.worker.pause(_TRY_SECONDS)
+            self.task.pause(_TRY_SECONDS)
         return None
 
-    def _find_synced_site(self) -> str | None:
+    def _find_synced_site(self, staying: Set[str]) -> str | None:
         """Return a nearby site that has applied all local writes, or None."""
         local_vector = self._records.replication.vector()
-        for peer in self._handoff.nearest_targets()[:_SITES_QUERIED]:
+        for peer in _nearest(self._peers, staying)[:_SITES_QUERIED]:
             if self._records.replicates:
                 return peer.site
             try:
@@ -488,3 +935,23 @@ class DrainController:
             ):
                 return peer.site
         return None
+
+
+def _nearest(peers: Mapping[str, Peer], sites: Collection[str]) -> list[Peer]:
+    """Return the reachable peers among some sites, nearest first."""
+    return sorted(
+        (
+            peer
+            for site, peer in peers.items()
+            if site in sites and peer.reachable and not peer.retired
+        ),
+        key=lambda peer: (peer.distance or math.inf, peer.site),
+    )
+
+
+def _first(reasons: Mapping[str, str]) -> dict[str, str]:
+    return dict(itertools.islice([*reasons.items()], _MAX_LISTED))
+
+
+def _count(number: int, noun: str) -> str:
+    return f'{number} {noun}{"" if number == 1 else "s"}'
