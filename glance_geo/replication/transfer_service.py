@@ -14,8 +14,10 @@ from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.ipfs_backend import IPFSSource, IPFSStores
-from glance_geo.replication.replicas.source_finder import SourceFinder
-from glance_geo.replication.replicas.sources import SourceResolver
+from glance_geo.replication.replicas.sources import (
+    SourceFinder,
+    SourceResolver,
+)
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings

@@ -40,6 +40,8 @@ ROUTES = Routes()
 _PAGE_SECONDS = 5.0
 # The errors that sites report can reveal addresses, paths and other images.
 _USER_MESSAGES = {
+    ReplicaState.PAUSED: 'An operator has paused the download. It continues '
+    'when the operator resumes it.',
     ReplicaState.FAILED: 'The site could not download the image and will '
     'retry automatically. If the problem persists, contact the operator.',
     ReplicaState.DOES_NOT_FIT: 'The site has too little free space for the '

@@ -55,10 +55,11 @@ class Tour:
         sample(admin, 'POST /transfers/pause', {'site': 'paris'})
         sample(admin, 'GET /transfers')
         sample(admin, f'POST {path}/pull', {'keep_days': 3})
-        self.until('failed')
+        self.until('paused')
         sample(admin, 'GET /images?missing=true&site=rennes&at_risk=true')
-        (failed,) = sample(admin, 'GET /pulls?failed=true')['pulls']
-        assert 'paused' in failed['error']
+        (paused,) = sample(admin, 'GET /pulls')['pulls']
+        assert 'paused' in paused['error']
+        assert not listed(admin, '/pulls?failed=true', 'pulls')
         sample(admin, 'POST /pulls/retry', {'image': self.image})
         sample(admin, 'POST /transfers/resume', {'site': 'paris'})
         self.until('complete')

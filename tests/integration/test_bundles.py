@@ -150,7 +150,7 @@ def test_p5_an_import_ends_a_pending_pull(sites, tmp_path):
     ask = rennes.agent.local_server._dispatch
     ask('/pause', {'kind': 'site', 'name': '', 'names': []})
     manifest = paris.create(data_of(1_000_000), geo_policy='everywhere')
-    wait(lambda: agents.fetch_state(rennes) == 'failed')
+    wait(lambda: agents.fetch_state(rennes) == 'paused')
     assert not has_complete_replica(rennes, manifest)
     make(paris, rennes, tmp_path / 'usb')
     assert import_at(rennes, tmp_path / 'usb', 'paris').images == [IMAGE]

@@ -109,6 +109,7 @@ class Node:
         )
 
     def close(self):
+        self.agent.runtime.stop()
         self.store.close()
         self.records.backend.close()
 

@@ -15,7 +15,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.leader import leader_only
-from glance_geo.replication.replicas.source_finder import SourceFinder
+from glance_geo.replication.replicas.sources import SourceFinder
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.peers import peer_table
 

@@ -5,6 +5,8 @@ import threading
 import weakref
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.pool import ThreadPool
@@ -164,6 +166,35 @@ def test_p9_a_failed_key_backs_off_and_leaves_no_state(simulation, runtime):
     assert not queue.failures()
     assert 'a' not in queue
     assert queue.tasks[0].status()['error'] is None
+
+
+def test_a_key_is_processed_in_the_caller_unless_it_is_in_progress(
+    simulation, runtime
+):
+    starts = []
+
+    def process(key):
+        starts.append(simulation.now)
+        runtime.clock.sleep(5)
+
+    queue = WorkQueue(runtime, 'queue', process, Backoff(1))
+    queue.process_now('a')
+    assert starts == [0] and 'a' not in queue
+    queue.start()
+    queue.add('a')
+    simulation.run(1)
+    queue.process_now('a')
+    simulation.run(100)
+    assert starts == [0, 5, 10]
+
+
+@given(st.integers(1, 10_000), st.floats(0.01, 60), st.floats(60, 3600))
+def test_backoff_grows_and_is_bounded(failures, initial, maximum):
+    backoff = Backoff(initial, maximum)
+    delays = [backoff.delay(n) for n in (1, failures, failures + 1)]
+    assert delays == sorted(delays)
+    assert delays[0] == initial and delays[2] <= maximum
+    assert backoff.delay(40) == maximum
 
 
 def threads(name):

@@ -9,9 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
+from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.store.chunks import locks, packs, sweep
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import chunks
@@ -339,3 +342,26 @@ def test_new_store_can_be_opened_concurrently(tmp_path):
         for thread in threads:
             thread.join()
     assert not failures
+
+
+pairs = st.sets(
+    st.tuples(st.sampled_from('xyz'), st.sampled_from(['1', '2', COPY]))
+)
+
+
+@given(pairs, pairs, pairs, st.booleans())
+def test_p8_listed_and_unreleased_references_are_kept(
+    kept, listed, asked, deleted
+):
+    obsolete = set(obsolete_references(kept, listed, asked, deleted))
+    assert obsolete <= kept and not obsolete & listed
+    for content, nonce in kept - obsolete:
+        assert (
+            (content, nonce) in listed
+            or not deleted
+            or (nonce == COPY and content in {c for c, _ in listed})
+        )
+    if not deleted:
+        assert {content for content, _ in obsolete} <= {
+            content for content, _ in asked
+        }

@@ -7,7 +7,7 @@
 - ``chunk_backend`` manages replicas in the chunk store, ``ipfs_backend`` those
   in IPFS, and ``glance_backend`` those in Glance's site-local stores
 - ``capacity`` checks for space
-- ``sources`` and ``source_finder`` select the nodes to download from
+- ``sources`` selects the nodes to download from
 - ``release``, ``eviction`` and ``maintenance`` free space
 - ``leases`` grants and requests commitments to keep replicas
 - ``inventory`` counts the local chunks, ``reporter`` writes replica reports,

@@ -50,7 +50,7 @@ from glance_geo.replication.replicas.maintenance import (
     StoreMaintenance,
 )
 from glance_geo.replication.replicas.release import Releaser
-from glance_geo.replication.replicas.source_finder import SourceFinder
+from glance_geo.replication.replicas.sources import SourceFinder
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.rpc.local_messages import (
     EvictRequest,

@@ -246,7 +246,9 @@ def _is_idle(report: Replica) -> bool:
     Only nodes that require the image or have part of it are polled.
     """
     return not (report.stats and report.stats.sources) and (
-        report.is_stuck or (report.pull is None and report.present_chunks > 0)
+        report.is_stuck
+        or report.pull_state is ReplicaState.PAUSED
+        or (report.pull is None and report.present_chunks > 0)
     )
 
 

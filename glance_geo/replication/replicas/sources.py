@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides whether this site may read an image, and from which peers."""
+"""Decides whether this site may read an image, and ranks the nodes from which
+it can be downloaded, without network calls.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple, Protocol
 
 from glance_geo.core import decisions, errors, user_messages
 from glance_geo.core.images.image_info import (
@@ -9,8 +14,302 @@ from glance_geo.core.images.image_info import (
 )
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.replication.replicas.source_finder import SourceFinder
+from glance_geo.core.replicas.fetch_order import first_node
+from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.model import Replica
+from glance_geo.core.topology import NodeName
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.replication.cluster.peers import Peer
+from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.clock import Clock
+
+# Cache time of a ranking. Reading hundreds of peers' reports takes 50 ms.
+_SECONDS = 2.0
+_COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
+# Maximum number of nodes tried that never responded and report no replica.
+_MAX_UNPROVEN = 3
+
+
+class _Node(NamedTuple):
+    """Another node that may have image data.
+
+    :ivar distance: measured or estimated round-trip time in seconds; 0 if
+        unknown
+    :ivar is_same_site: whether the node belongs to this site
+    :ivar is_suspect: its last request failed, so other nodes are tried first
+    :ivar is_down: it is considered unreachable, beyond one lost response
+    """
+
+    name: NodeName
+    peer: PeerClient
+    distance: float
+    is_same_site: bool
+    is_suspect: bool
+    is_down: bool
+
+
+class LinkLoad(Protocol):
+    """Knows how busy the incoming links from other sites are."""
+
+    def is_saturated(self, site: str) -> bool:
+        """Return True if a transfer recently waited for a site's limit."""
+
+
+class SourceFinder:
+    """Ranks other nodes as download sources for an image, without network
+    calls.
+
+    :param node: name of this node
+    :param peers: the other sites, with their reachability
+    :param nodes: clients for the individual nodes of multi-node sites
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        node: NodeName,
+        records: RecordReader,
+        peers: Mapping[str, Peer],
+        nodes: NodeClients,
+        links: LinkLoad,
+    ):
+        self._clock = clock
+        self._node = node
+        self._records = records
+        self._peers = peers
+        self._nodes = nodes
+        self._links = links
+        self._last: tuple[tuple[str, bytes], float, dict[NodeName, int]] = (
+            ('', b''),
+            0.0,
+            {},
+        )
+
+    def _others(self) -> Iterator[_Node]:
+        for name, peer in self._nodes.same_site().items():
+            yield _Node(
+                name,
+                peer,
+                peer.rtt or 0.0,
+                True,
+                peer.is_unresponsive,
+                peer.is_unresponsive,
+            )
+        for remote in list(self._peers.values()):
+            for name, peer in self._nodes.for_site(remote.client).items():
+                if peer is remote.client:
+                    is_suspect = remote.is_unresponsive
+                    is_down = remote.reachable is False
+                else:
+                    is_suspect = is_down = peer.is_unresponsive
+                distance = peer.rtt or remote.distance or 0.0
+                yield _Node(name, peer, distance, False, is_suspect, is_down)
+
+    def _read_reports(
+        self, nodes: Iterable[NodeName], image_info: ImageInfo, manifest: bytes
+    ) -> dict[NodeName, Replica]:
+        """Return node -> its replica report for one manifest of an image."""
+        return {
+            timed.report.node: timed.report
+            for timed in read_reports(self._records, image_info, nodes)
+            if timed.report.manifest == manifest.hex()
+        }
+
+    def _rank(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> dict[NodeName, int]:
+        rank = {
+            node.name: _HOME if node.peer.site == image_info.home else _UNKNOWN
+            for node in self._others()
+        }
+        for node, report in self._read_reports(
+            rank, image_info, manifest
+        ).items():
+            if node in rank and report.total_chunks:
+                # A complete shard ranks as complete: its node reports missing
+                # chunks at once.
+                rank[node] = _COMPLETE if report.is_healthy else _PARTIAL
+        return rank
+
+    def _recent_rank(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> dict[NodeName, int]:
+        """Return the node ranks, cached briefly while one image is
+        downloaded.
+        """
+        cached_key, until, rank = self._last
+        if (
+            cached_key != (image_info.image, manifest)
+            or self._clock.monotonic() >= until
+        ):
+            rank = self._rank(image_info, manifest)
+            self._last = (
+                (image_info.image, manifest),
+                self._clock.monotonic() + _SECONDS,
+                rank,
+            )
+        return rank
+
+    def order(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[PeerClient]:
+        """Return the peers that may have an image's data, best source
+        first.
+        """
+        return [source.peer for source in self._ranked(image_info, manifest)]
+
+    def candidates(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[Candidate]:
+        """Return the nodes that may have an image's data, best source first.
+
+        Each candidate's rank marks it as a node of this site, or as a remote
+        node that is expected to have the complete image. The rank is None for
+        unreachable nodes and all others.
+        """
+        rank = self._recent_rank(image_info, manifest)
+
+        def source_rank(node: _Node) -> SourceRank | None:
+            if node.is_down:
+                return None
+            if node.is_same_site:
+                return SourceRank.SAME_SITE
+            is_complete = rank.get(node.name) in (_COMPLETE, _HOME)
+            return SourceRank.COMPLETE if is_complete else None
+
+        return [
+            Candidate(source.name, source.peer, source_rank(source))
+            for source in self._ranked(image_info, manifest)
+        ]
+
+    def _ranked(self, image_info: ImageInfo, manifest: bytes) -> list[_Node]:
+        """Return the nodes that may have an image's data, best first.
+
+        The order is: nodes of this site, complete replicas, the home site,
+        partial replicas, and all others, because reports can be out of date.
+        Within a group, unsaturated links and nearer nodes come first. Suspect
+        nodes come last.
+        """
+        rank = self._recent_rank(image_info, manifest)
+        ranked = sorted(
+            self._others(),
+            key=lambda node: (
+                node.is_suspect,
+                not node.is_same_site,
+                rank.get(node.name, _UNKNOWN),
+                self._links.is_saturated(node.peer.site),
+                node.distance,
+                node.name,
+            ),
+        )
+        # Each costs a timeout, and a malicious site could invent many.
+        unproven = [
+            node
+            for node in ranked
+            if node.is_down
+            and node.peer.rtt is None
+            and rank.get(node.name, _UNKNOWN) == _UNKNOWN
+        ]
+        return [
+            node for node in ranked if node not in unproven[_MAX_UNPROVEN:]
+        ]
+
+    def _likely_sources(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[_Node]:
+        """Return the home site's nodes and those that report a replica."""
+        rank = self._rank(image_info, manifest)
+        return [
+            node
+            for node in self._others()
+            if rank.get(node.name, _UNKNOWN) != _UNKNOWN
+        ]
+
+    def remote_sites(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[str]:
+        """Return the other sites that are known to have an image's data, or
+        all other sites if none is known to have it.
+        """
+        nodes = self._likely_sources(image_info, manifest) or self._others()
+        return sorted(
+            {node.peer.site for node in nodes if not node.is_same_site}
+        )
+
+    def reachable_sites(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[str]:
+        """Return the reachable sites that are known to have an image's data.
+
+        Makes no network calls, so that many pulls do not queue up behind
+        timeouts.
+
+        :returns: an empty list if no site is known to have the data
+        :raises ImageDataUnavailable: all such sites are down
+        """
+        likely = self._likely_sources(image_info, manifest)
+        # A node that responds with an error may still have the data.
+        if likely and all(
+            node.is_down and node.peer.last_error is not None
+            for node in likely
+        ):
+            down_sites = sorted({node.peer.site for node in likely})
+            raise errors.ImageDataUnavailable(
+                f'image {image_info.image} is stored only at unreachable '
+                f'sites: {", ".join(down_sites)}',
+                '; '.join(
+                    f'site {site} is unreachable' for site in down_sites
+                ),
+            )
+        return sorted({node.peer.site for node in likely if not node.is_down})
+
+    # -- other nodes of this site -----------------------------------------
+    def is_filled_by_other_node(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> bool:
+        """Return True if another node of this site has or is getting an image.
+
+        This node can then skip its optional download of the rest of the
+        partially read image. The other node must either have a complete
+        replica, or be running the same kind of download and have a name that
+        sorts before this node's.
+        """
+        same_site = self._nodes.same_site()
+        return any(
+            report.is_complete
+            or (
+                report.fill_mode
+                and not report.is_stuck
+                and node < self._node
+                and same_site[node].last_error is None
+            )
+            for node, report in self._read_reports(
+                same_site, image_info, manifest
+            ).items()
+        )
+
+    def awaited_node(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> NodeName | None:
+        """Return the other node of this site that pulls an image first.
+
+        :returns: None if this node need not wait: it is the first one, a node
+            of the site has the image, or the first node's pull is stuck
+        """
+        same_site = self._nodes.same_site()
+        responsive = [
+            node for node, peer in same_site.items() if peer.last_error is None
+        ]
+        first = first_node(image_info.image, [self._node, *responsive])
+        if first == self._node:
+            return None
+        reports = self._read_reports(same_site, image_info, manifest)
+        if any(report.is_complete for report in reports.values()) or (
+            first in reports and reports[first].is_stuck
+        ):
+            return None
+        return first
 
 
 class SourceResolver:

@@ -9,5 +9,4 @@
 - ``cache``: a shared cache whose unused entries expire
 - ``pool``: the threads and timers that run tasks
 - ``worker``: runs one recurring task in its own thread
-- ``work_queue``: processes keyed items, and retries failures with backoff
 """
