@@ -67,7 +67,7 @@ def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
     The function raises ``PeerRefused`` if the certificate's site is not a
     member, and ``SiteRetired`` if the site was retired.
     """
-    from glance_geo.replication.cluster.admission import Admission
+    from glance_geo.replication.cluster.trust import Admission
     from glance_geo.replication.runtime.clock import SystemClock
 
     return Admission(
@@ -109,12 +109,10 @@ def peer(
     for peer_site, host, port in agent_options.peers(conf):
         if peer_site == site:
             return _client(conf, node_credentials, site, Address(host, port))
-    from glance_geo.replication.cluster import admission
+    from glance_geo.replication.cluster import trust
 
     record = records(conf).get('site', site)
-    advertised_address = (
-        None if record is None else admission.address_of(record)
-    )
+    advertised_address = None if record is None else trust.address_of(record)
     if advertised_address is None:
         raise errors.ConfigurationInvalid(
             f'[glance_geo] peers lists no site {site!r}, and no site of that '
@@ -162,13 +160,13 @@ def _client(
     address: Address,
 ) -> PeerClient:
     """Return an RPC client for a site's agent at the given address."""
-    from glance_geo.replication.cluster import admission
+    from glance_geo.replication.cluster import trust
 
     local_site = conf[options.GROUP].site_name
-    return admission.ClientFactory(
+    return trust.ClientFactory(
         SystemClock(),
         records(conf),
-        admission.Admission(SystemClock(), records(conf), local_site, [site]),
+        trust.Admission(SystemClock(), records(conf), local_site, [site]),
         functools.partial(_transport, conf, node_credentials),
         lambda: agent_options.advertised(conf, node_credentials.addresses),
     ).connect(site, address)

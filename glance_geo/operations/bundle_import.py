@@ -35,8 +35,8 @@ from glance_geo.operations.bundle_files import Bundle, BundleImage
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
 from glance_geo.replication.rpc import framing, local_messages
-from glance_geo.replication.sync import claim_verification
-from glance_geo.replication.sync.attestations import LatestWrite
+from glance_geo.replication.sync import attestation
+from glance_geo.replication.sync.attestation import LatestWrite
 from glance_geo.replication.sync.pull import pull
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
@@ -412,9 +412,7 @@ def _pull(
     def ask(site: str) -> LatestWrite | None:
         # If a site is reachable, only its own statement about its writes is
         # trusted.
-        return (
-            None if agent is None else claim_verification.ask_by(agent, site)
-        )
+        return None if agent is None else attestation.ask_by(agent, site)
 
     def step() -> None:
         nonlocal done

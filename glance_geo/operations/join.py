@@ -16,7 +16,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.operations import agents
-from glance_geo.replication.cluster import admission, invitations
+from glance_geo.replication.cluster import trust
 from glance_geo.replication.pki import ca, certificates, tokens
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
@@ -80,11 +80,9 @@ def invite(
             f'invalid site name {site!r}: use lower-case letters, digits and '
             'hyphens'
         )
-    invitations.check_new(records, site)
+    trust.check_new(records, site)
     site_record = records.get('site', local_site)
-    address = (
-        None if site_record is None else admission.address_of(site_record)
-    )
+    address = None if site_record is None else trust.address_of(site_record)
     if address is None:
         raise errors.ConfigurationInvalid(
             f'site {local_site} does not advertise an address: set '

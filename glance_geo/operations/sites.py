@@ -18,7 +18,7 @@ from glance_geo.core.status import AgentStatus, PeerStatus
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import agents, quarantine, record_files
-from glance_geo.replication.cluster import admission, membership, retirement
+from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.cluster.retirement import SoleReplica
 from glance_geo.replication.rpc import local_messages
 from glance_geo.replication.rpc.messages import Empty
@@ -149,7 +149,7 @@ def retire(
                     retirement.find_sole_replicas(records, site)
                 )
             ) from error
-    taken_over = admission.take_over(records, local_site, site, configured)
+    taken_over = trust.take_over(records, local_site, site, configured)
     lost = retirement.retire(
         records, site, local_site, peer is None, site_vector
     )
@@ -191,7 +191,7 @@ def admit(
         )
     known_sites = {*configured}
     for record in records.list('site'):
-        known_sites |= {record.id, *admission.vouched_sites(record)}
+        known_sites |= {record.id, *trust.vouched_sites(record)}
     if site not in known_sites and not is_new:
         similar = difflib.get_close_matches(site, known_sites, 1)
         hint = f' Did you mean {similar[0]}?' if similar else ''
@@ -204,7 +204,7 @@ def admit(
         records, site, local_site
     )
     # The site that vouched for it before may have been retired.
-    admission.vouch_for(records, local_site, site)
+    trust.vouch_for(records, local_site, site)
     if must_bootstrap:
         return AdmissionResult('admitted', describe_rejoin(records, site))
     return AdmissionResult('member' if was_retired else 'trusted')
@@ -233,7 +233,7 @@ def join(
     record_count = None
     if not records.replicates:
         record_count = bootstrap_from(records, peer, export, progress).records
-    admission.vouch_for(records, records.site, peer.site)
+    trust.vouch_for(records, records.site, peer.site)
     return record_count
 
 

@@ -34,7 +34,7 @@ from glance_geo.replication.api.local_server import (
 )
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
-from glance_geo.replication.cluster import site_keys
+from glance_geo.replication.cluster import site_record
 from glance_geo.replication.cluster.certificate_expiry import (
     CertificateMonitor,
 )
@@ -58,8 +58,8 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync import claim_verification
-from glance_geo.replication.sync.attestations import SigningKeys
+from glance_geo.replication.sync import attestation
+from glance_geo.replication.sync.attestation import SigningKeys
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer_service import TransferService
 
@@ -86,7 +86,7 @@ class Agent:
         new_transport: Callable[[], Transport],
         ipfs: IPFSStores | None = None,
         local_stores: SiteLocalStores = NO_STORES,
-        location_keys: site_keys.Keys = site_keys.no_keys,
+        location_keys: site_record.Keys = site_record.no_keys,
         address: Callable[[], Address | None] = lambda: None,
         discovers: bool = False,
         nodes: SiteNodes | None = None,
@@ -257,9 +257,7 @@ class Agent:
                 routes.STATUS.bind(lambda request: self.status()),
                 routes.INVITE.bind(self.sync_service.invitations.offer),
                 routes.LATEST_WRITE.bind(
-                    functools.partial(
-                        claim_verification.answer, self.syncs.ask
-                    )
+                    functools.partial(attestation.answer, self.syncs.ask)
                 ),
                 routes.LINKS.bind(self.sync_service.links),
                 routes.EVENTS.bind(storage.events.answer),

@@ -11,18 +11,18 @@ from glance_geo.core.records.record import Context
 from glance_geo.core.status import PeerStatus, from_document
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import (
-    admission,
     membership,
     retirement,
-    site_keys,
+    site_record,
+    trust,
 )
 from glance_geo.replication.cluster.discovery import Discovery
 from glance_geo.replication.cluster.distances import Distances
-from glance_geo.replication.cluster.invitations import Invitations
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.cluster.site_status import LocalNode
+from glance_geo.replication.cluster.site_record import LocalNode
+from glance_geo.replication.cluster.trust import Invitations
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.local_messages import Links, LinksRequest
 from glance_geo.replication.rpc.messages import (
@@ -34,14 +34,13 @@ from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync import leader_tasks
-from glance_geo.replication.sync.attestations import Attestations, SigningKeys
-from glance_geo.replication.sync.change_feed import ChangeFeedWatcher
+from glance_geo.replication.sync import gc
+from glance_geo.replication.sync.attestation import Attestations, SigningKeys
 from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
-from glance_geo.replication.sync.gossip import PeerSyncs
+from glance_geo.replication.sync.gc import TombstoneStats
+from glance_geo.replication.sync.gossip import ChangeFeedWatcher, PeerSyncs
 from glance_geo.replication.sync.index_check import PeriodicIndexCheck
 from glance_geo.replication.sync.peer_sync import SyncContext
-from glance_geo.replication.sync.tombstone_gc import TombstoneStats
 
 
 class MetadataSyncService:
@@ -80,12 +79,12 @@ class MetadataSyncService:
         address: Callable[[], Address | None],
         free_bytes: Callable[[], int],
         keys: SigningKeys | None,
-        location_keys: site_keys.Keys,
+        location_keys: site_record.Keys,
     ):
         site, intervals = settings.site, settings.intervals
-        trust = admission.Admission(runtime.clock, records, site, addresses)
-        self.clients = admission.ClientFactory(
-            runtime.clock, records, trust, new_transport, address
+        admitted = trust.Admission(runtime.clock, records, site, addresses)
+        self.clients = trust.ClientFactory(
+            runtime.clock, records, admitted, new_transport, address
         )
         peers = PeerTable(
             runtime.clock,
@@ -108,7 +107,7 @@ class MetadataSyncService:
             runtime,
             local,
             records,
-            trust,
+            admitted,
             peers,
             self.clients.connect if discovers else None,
             registry,
@@ -146,12 +145,12 @@ class MetadataSyncService:
         self.liveness = LivenessMonitor(runtime, peers)
         self.distances = Distances(runtime, contacts.leader_records, peers)
         self.invitations = Invitations(site, records, contacts.admission)
-        self.location_keys = site_keys.SiteKeys(site, records, location_keys)
+        self.location_keys = site_record.SiteKeys(site, records, location_keys)
         self.index = PeriodicIndexCheck(
             runtime, records, intervals.audit, is_leader
         )
         self.tombstones = TombstoneStats()
-        self.leader_tasks = leader_tasks.LeaderTasks(
+        self.leader_tasks = gc.LeaderTasks(
             runtime.random,
             contacts.leader_records,
             peers,
@@ -286,7 +285,7 @@ class MetadataSyncService:
         :raises PeerRefused: writes or image data exist only at that site
         """
         site, named = caller.site, self.contacts.admission.named
-        admission.take_over(self._records, self.contacts.site, site, named)
+        trust.take_over(self._records, self.contacts.site, site, named)
         retirement.release(
             self._records, site, self.contacts.site, request.vector
         )

@@ -21,7 +21,7 @@ from glance_geo.db.records.node_registry import (
 )
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.leader import leader_only
-from glance_geo.replication.cluster.site_status import (
+from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
 )

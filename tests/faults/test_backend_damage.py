@@ -16,7 +16,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import anti_entropy, stability_rounds
+from glance_geo.replication.sync import anti_entropy, gc
 from tests.property.sync import Peer, pull
 from tests.support.redis_states import running
 
@@ -583,7 +583,7 @@ def test_p4_damaged_counters_never_reuse_a_sequence_number(redis, what):
     url = f'{redis.url}?prefix={prefix}'
     store = fill(open_backend(url))
     other = RecordStore(MemoryBackend(), 'rennes')
-    stability_rounds.exchange(other, Peer(store))
+    gc.exchange_round(other, Peer(store))
     pull(other, store)
     COUNTERS[what](redis.client(), f'{{{prefix}}}:n')
     store.backend.close()

@@ -22,7 +22,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.sync import stability_rounds, tombstone_gc
+from glance_geo.replication.sync import gc
 from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.pull import pull
 from tests.support import metadata_backends
@@ -342,7 +342,7 @@ def gossip(stores):
     for one in stores:
         for other in stores:
             if one != other:
-                stability_rounds.exchange(
+                gc.exchange_round(
                     stores[one], Wire(stores[one], stores[other])
                 )
 
@@ -432,7 +432,7 @@ def test_p4_incoming_gossip_reveals_a_rollback():
     gossip(stores)
     roll_back(stores['paris'], saved)
     first = stores['paris'].replication.incarnation
-    stability_rounds.exchange(
+    gc.exchange_round(
         stores['rennes'], Wire(stores['rennes'], stores['paris'])
     )
     assert (
@@ -450,9 +450,7 @@ def test_p4_incoming_gossip_reveals_a_rollback():
 def collect_tombstones(stores):
     gossip(stores)
     for store in stores.values():
-        tombstone_gc.collect(
-            store, list(stores), 0, tombstone_gc.TombstoneStats()
-        )
+        gc.collect_tombstones(store, list(stores), 0, gc.TombstoneStats())
 
 
 def peer_sync(stores, at, to):
@@ -560,19 +558,17 @@ def test_p4_tombstone_gc_waits_for_a_rolled_back_site():
     gossip(stores)
     roll_back(stores['nantes'], saved)
     # Nantes learns of its rollback from rennes, and paris indirectly.
-    stability_rounds.exchange(
+    gc.exchange_round(
         stores['nantes'], Wire(stores['nantes'], stores['rennes'])
     )
-    stability_rounds.exchange(
+    gc.exchange_round(
         stores['nantes'], Wire(stores['nantes'], stores['rennes'])
     )
-    stability_rounds.exchange(
-        stores['paris'], Wire(stores['paris'], stores['rennes'])
-    )
-    stats = tombstone_gc.TombstoneStats()
-    tombstone_gc.collect(stores['paris'], SITES, 0, stats)
+    gc.exchange_round(stores['paris'], Wire(stores['paris'], stores['rennes']))
+    stats = gc.TombstoneStats()
+    gc.collect_tombstones(stores['paris'], SITES, 0, stats)
     assert stats.blocked_by == {'nantes': 1}
     sync_all(stores)
     gossip(stores)
-    tombstone_gc.collect(stores['paris'], SITES, 0, stats)
+    gc.collect_tombstones(stores['paris'], SITES, 0, stats)
     assert (stats.waiting, stats.collected) == (0, 1)

@@ -40,12 +40,7 @@ from glance_geo.replication.replicas.glance_backend import (
 )
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.sync import (
-    bootstrap,
-    record_compaction,
-    stability_rounds,
-    tombstone_gc,
-)
+from glance_geo.replication.sync import bootstrap, gc
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.pull import pull
 from tests.histories import peers
@@ -257,7 +252,7 @@ class World:
                 with contextlib.suppress(
                     errors.SiteRetired, errors.Unreachable
                 ):
-                    stability_rounds.exchange(site.records, site.peer(other))
+                    gc.exchange_round(site.records, site.peer(other))
 
     def meet(self, rounds: int = 1) -> int:
         """Sync all connected pairs of sites, and return the number of records
@@ -300,17 +295,13 @@ class World:
         self.free(at)
         self.gossip(at)
         site = self.at(at)
-        stats = tombstone_gc.TombstoneStats()
-        tombstone_gc.collect(
+        stats = gc.TombstoneStats()
+        gc.collect_tombstones(
             site.records, site.members(), _ANY_AGE_DAYS, stats
         )
         self.forgot = self.forgot or stats.collected > 0
-        record_compaction.prune_siblings(
-            site.records, at, site.members(), random.Random()
-        )
-        record_compaction.collect_field_tombstones(
-            site.records, at, site.members()
-        )
+        gc.prune_siblings(site.records, at, site.members(), random.Random())
+        gc.collect_field_tombstones(site.records, at, site.members())
         return stats.waiting
 
     def retire(self, by: str, site: str) -> None:

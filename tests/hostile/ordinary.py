@@ -14,7 +14,7 @@ from glance_geo.operations import prefetch_status
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import record_compaction, tombstone_gc
+from glance_geo.replication.sync import gc
 from tests.support.callers import ADMIN, caller
 
 USER = caller('two')
@@ -220,13 +220,13 @@ def run_maintenance(agent):
     """Run the agent's background tasks once and return its status as JSON."""
     records = agent._records
     agent.storage.watcher.run_once()
-    tombstone_gc.collect(
+    gc.collect_tombstones(
         records, agent.peer_table.members(), 0, agent.sync_service.tombstones
     )
-    record_compaction.collect_field_tombstones(
+    gc.collect_field_tombstones(
         records, agent.site, agent.peer_table.members()
     )
-    record_compaction.prune_siblings(
+    gc.prune_siblings(
         records, agent.site, agent.peer_table.members(), agent.runtime.random
     )
     retirement.find_sole_replicas(records, 'nantes')

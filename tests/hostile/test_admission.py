@@ -21,7 +21,7 @@ from glance_geo.core.records.record import (
     write,
 )
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.cluster import admission, membership, retirement
+from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
 from glance_geo.replication.runtime.clock import SystemClock
@@ -208,7 +208,7 @@ def test_p6_stolen_key_does_not_use_the_sites_connection_quota(
     held = [
         opened(malicious_clients.body(Thief, victim.port)) for _ in range(6)
     ]
-    wait(lambda: TOO_MANY_FROM_SITE in victim.refused(admission.REVOKED_KEYS))
+    wait(lambda: TOO_MANY_FROM_SITE in victim.refused(trust.REVOKED_KEYS))
     assert any(map(malicious_clients.is_connected, held))
     peer = nantes.client('paris', victim.port)
     peer.notify()
@@ -394,7 +394,7 @@ def test_p7_only_trusted_sites_extend_trust(says, named, lies):
         site_record(name, peers, retired)
         for name, (peers, retired) in says.items()
     ]
-    before = admission.trusted_sites('a', named, found)
+    before = trust.trusted_sites('a', named, found)
     assert {'a', *named} <= before.keys()
     for name, introducer in before.items():
         assert introducer in before
@@ -414,6 +414,5 @@ def test_p7_only_trusted_sites_extend_trust(says, named, lies):
         site_record(name, lies) for name in 'abcdefg' if name not in before
     ]
     assert (
-        admission.trusted_sites('a', named, others + liars).keys()
-        == before.keys()
+        trust.trusted_sites('a', named, others + liars).keys() == before.keys()
     )

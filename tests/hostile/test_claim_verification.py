@@ -12,7 +12,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import report_compaction
 from glance_geo.db.records import rollbacks
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import attestations
+from glance_geo.replication.sync import attestation
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
@@ -124,7 +124,7 @@ def signed_by(liar, forge):
         data_frames, last = members.frames_in(body)
         shown = [
             forge(*framing.unpack(frame[1:]))
-            if frame.startswith(attestations.MARK)
+            if frame.startswith(attestation.MARK)
             else frame
             for frame in data_frames
         ]
@@ -136,9 +136,9 @@ def signed_by(liar, forge):
 def own(liar, name, number):
     """Return an attestation signed with the key of ``liar``."""
     signed = liar.credentials.signer.sign(
-        attestations._text(attestations.LatestWrite(name, number))
+        attestation._text(attestation.LatestWrite(name, number))
     )
-    return attestations.MARK + framing.pack([name, number, *signed])
+    return attestation.MARK + framing.pack([name, number, *signed])
 
 
 @pytest.mark.parametrize(
@@ -152,7 +152,7 @@ def test_p7_nobody_signs_for_another_site(met, case):
         nantes,
         {
             'another number': lambda name, number, *signed: (
-                attestations.MARK + framing.pack([name, number + 9, *signed])
+                attestation.MARK + framing.pack([name, number + 9, *signed])
             ),
             'another site': lambda name, number, *signed: own(
                 nantes, name, number + 9

@@ -13,9 +13,7 @@ from glance_geo.core.topology import Address
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import leader
-from glance_geo.replication.cluster.duplicate_identity import (
-    DuplicateSiteDetector,
-)
+from glance_geo.replication.cluster.leader import DuplicateSiteDetector
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, wait
 from tests.support.peers import peer_table

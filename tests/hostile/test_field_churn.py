@@ -8,7 +8,7 @@ import pytest
 import webob.exc
 
 from glance_geo.core.records import collisions, limits
-from glance_geo.replication.sync import record_compaction
+from glance_geo.replication.sync import gc
 from tests.hostile import greedy
 from tests.hostile.greedy import (
     GREEDY,
@@ -187,9 +187,7 @@ def test_p4_field_tombstone_gc_waits_for_concurrent_writes():
                 paris.records.rounds.join_round(None, begin=True)
             )
             paris.records.rounds.join_round(round_state)
-        record_compaction.collect_field_tombstones(
-            paris.records, 'paris', SITES
-        )
+        gc.collect_field_tombstones(paris.records, 'paris', SITES)
         world.cuts = set()
         settle(world)
         for site in world.sites.values():

@@ -19,7 +19,7 @@ from glance_geo.db.calls import rows
 from glance_geo.db.migration import read_only
 from glance_geo.operations import quarantine
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import record_compaction
+from glance_geo.replication.sync import gc
 from tests.histories.world import user
 from tests.hostile import greedy
 from tests.hostile.greedy import (
@@ -354,9 +354,7 @@ def test_p4_sites_with_unsendable_records_converge(rng, scaled):
             for site in sites:
                 # Computing digests makes the agent notice oversized records.
                 assert site.records.digests()
-                record_compaction.prune_siblings(
-                    site.records, site.site, SITES, rng
-                )
+                gc.prune_siblings(site.records, site.site, SITES, rng)
             held = [size(site, 'image', id) for site in sites]
             if (
                 max(held) <= framing.RECORD_MAXIMUM
@@ -380,9 +378,7 @@ def test_p4_pruning_a_deleted_image_is_not_a_conflict(scaled):
         site.api.image_destroy(user(GREEDY), id)
         assert site.records.digests()
         assert (
-            record_compaction.prune_siblings(
-                site.records, 'paris', SITES, random.Random()
-            )
+            gc.prune_siblings(site.records, 'paris', SITES, random.Random())
             == 1
         )
         left = site.records.get('image', id)

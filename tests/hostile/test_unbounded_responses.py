@@ -9,7 +9,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import anti_entropy, ingest
+from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import assert_healthy, exchange
@@ -72,7 +72,9 @@ def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
     verified.
     """
     paris, rennes, nantes = met
-    monkeypatch.setattr(ingest, '_WAITING_BYTES', 1 << 20)
+    monkeypatch.setattr(
+        'glance_geo.replication.sync.pull._WAITING_BYTES', 1 << 20
+    )
     own = paris.records.replication.incarnation
     stream = members.frames(
         [

@@ -29,7 +29,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ReplicaSettings,
 )
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync import anti_entropy, tombstone_gc
+from glance_geo.replication.sync import anti_entropy, gc
 from glance_geo.replication.transfer import writer
 from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
@@ -201,7 +201,7 @@ def frequent_operations(node, manifest):
     yield 'sites', agent.peer_table.members
     yield (
         'tombstones',
-        lambda: tombstone_gc.collect(
+        lambda: gc.collect_tombstones(
             node.records,
             agent.peer_table.members(),
             0,
@@ -312,7 +312,7 @@ def periodic_tasks(node):
         chunk_backend.inventory.report_touched(),
         chunk_backend.maintenance.check_disk_pressure(),
     )
-    yield lambda: tombstone_gc.collect(
+    yield lambda: gc.collect_tombstones(
         node.records, ['paris'], 7, node.agent.sync_service.tombstones
     )
 

@@ -29,7 +29,7 @@ from glance_geo.db.migration import copy
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
-from glance_geo.replication.sync import bootstrap, tombstone_gc
+from glance_geo.replication.sync import bootstrap, gc
 from tests.support import manual_sync, metadata_backends
 from tests.support.agents import Site
 from tests.support.backend_images import image
@@ -441,11 +441,11 @@ def test_tombstone_gc_turns_image_tombstones_into_markers():
         },
     )
     store.rounds.join_round(None, begin=True)
-    stats = tombstone_gc.TombstoneStats()
+    stats = gc.TombstoneStats()
     store.rounds.join_round(None, begin=True)
-    tombstone_gc.collect(store, ['paris'], 0, stats)
+    gc.collect_tombstones(store, ['paris'], 0, stats)
     assert stats.collected == 1
-    tombstone_gc.collect(store, ['paris'], 0, stats)
+    gc.collect_tombstones(store, ['paris'], 0, stats)
     assert stats.collected == 1  # a marker is no tombstone
     assert [m.id for m in store.gc.markers()] == [ID]
     assert digests.summarize(store.everything()) == store.digests()

@@ -12,7 +12,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import Address
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import admission, discovery, retirement
+from glance_geo.replication.cluster import discovery, retirement, trust
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
@@ -55,7 +55,7 @@ def knows(site, *names):
     )
 
 
-def trust(member, *names):
+def vouch(member, *names):
     """Trust these sites, as if they were added to ``peers``."""
     member.agent.contacts.admission.named |= {*names}
     member.agent.contacts.publisher.peers = sorted(
@@ -68,7 +68,7 @@ def trust(member, *names):
 def test_p3_a_site_trusted_by_one_member_is_discovered_by_all(make):
     paris = make('paris')
     rennes = make('rennes', paris)
-    trust(paris, 'rennes', 'lyon')
+    vouch(paris, 'rennes', 'lyon')
     wait(knows(paris, 'rennes'))
     lyon = make('lyon', paris)
     for site in (paris, rennes, lyon):
@@ -83,7 +83,7 @@ def test_p3_a_site_trusted_by_one_member_is_discovered_by_all(make):
 def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
     paris = make('paris')
     rennes, lyon = make('rennes', paris), make('lyon', paris)
-    trust(paris, 'rennes', 'lyon')
+    vouch(paris, 'rennes', 'lyon')
     wait(knows(rennes, 'paris', 'lyon'))
     before = rennes.agent.peers['lyon']
     lyon.serving.stop()
@@ -108,10 +108,10 @@ def test_p3_a_retired_site_is_dropped_and_one_that_moves_is_followed(make):
 
 def test_a_site_that_advertises_no_address_is_not_contacted(make):
     old = make('old', finds=False)
-    trust(old, 'paris')
+    vouch(old, 'paris')
     paris = make('paris', old)
     rennes = make('rennes', paris)
-    trust(paris, 'rennes', 'old')
+    vouch(paris, 'rennes', 'old')
     wait(lambda: rennes.records.get('site', 'old'))
     runs = rennes.agent.sync_service.discovery.task.status()['runs']
     wait(
@@ -152,7 +152,7 @@ def test_p7_a_wrong_address_cannot_impersonate_a_site(make):
     # record.
     lyon.port = paris.port
     lyon.agent.contacts.publisher.announce()
-    trust(paris, 'rennes', 'lyon')
+    vouch(paris, 'rennes', 'lyon')
 
     def is_refused():
         sync = rennes.agent.syncs.get('lyon')
@@ -173,8 +173,8 @@ def test_p6_fake_sites_do_not_delay_replication(make):
         lyon.records.update(
             'site', name, lambda present: {'site': {'address': '127.0.0.1:1'}}
         )
-    trust(lyon, *fake_sites)
-    trust(paris, 'rennes', 'lyon')
+    vouch(lyon, *fake_sites)
+    vouch(paris, 'rennes', 'lyon')
     wait(lambda: 'lyon' in rennes.agent.peers)
     untried = sum(
         sync.peer.reachable is None for sync in rennes.agent.syncs.values()
@@ -207,7 +207,7 @@ def test_p3_discovery_continues_beyond_the_untried_limit(
     syncs = PeerSyncs(sync_context(threaded_runtime, records, peers))
     site_discovery = discovery.Discovery(
         threaded_runtime,
-        admission.Admission(SystemClock(), records, 'paris', others),
+        trust.Admission(SystemClock(), records, 'paris', others),
         peers,
         lambda site, address: mock.Mock(
             site=site, host='10.0.0.1', rtt=None, vector=None
@@ -246,4 +246,4 @@ def test_p7_an_invalid_address_is_ignored(text, make):
     paris.reconfigure(address=lambda: text)
     with forgery.without_validation():
         paris.agent.contacts.publisher.announce()
-    assert admission.address_of(paris.records.get('site', 'paris')) is None
+    assert trust.address_of(paris.records.get('site', 'paris')) is None

@@ -17,7 +17,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
 from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.cluster import invitations, membership, retirement
+from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.pki import ca, tokens
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
@@ -221,10 +221,10 @@ def test_p7_a_token_survives_a_restart_and_is_used_once(tmp_path, paris):
     token = tokens.encode(
         good._replace(address=good.address._replace(port=paris.port))
     )
-    stored = str(paris.records.local_state.get(invitations.STATE_KEY))
+    stored = str(paris.records.local_state.get(trust.STATE_KEY))
     assert 'lyon' in stored and 'PRIVATE KEY' not in stored
     JoiningSite('lyon', tmp_path).accept(token)
-    assert not paris.records.local_state.get(invitations.STATE_KEY)
+    assert not paris.records.local_state.get(trust.STATE_KEY)
     with pytest.raises(errors.PeerRefused, match='already used'):
         JoiningSite('lyon', tmp_path / 'thief').accept(token)
     paris.begin_again()
@@ -239,7 +239,7 @@ def test_p7_concurrent_uses_of_one_token_admit_one_site(paris):
     """The two requests may reach different nodes of the inviting site."""
     certificate = tokens.decode(paris.invite('lyon')).certificate
     nodes = [
-        invitations.Invitations(
+        trust.Invitations(
             'paris', paris.records, paris.agent.contacts.admission
         )
         for _ in range(2)

@@ -29,7 +29,7 @@ from glance_geo.replication.replicas.glance_backend import (
     SiteLocalStores,
 )
 from glance_geo.replication.runtime.backoff import Backoff
-from glance_geo.replication.sync import tombstone_gc
+from glance_geo.replication.sync import gc
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.callers import ADMIN, caller
@@ -190,8 +190,8 @@ def test_a_failed_deletion_is_retried(sites):
     for one, other in (sites, sites[::-1]):
         one.records.replication.advance(other.records.replication.vector())
     for data_api in sites:
-        stats = tombstone_gc.TombstoneStats()
-        tombstone_gc.collect(data_api.records, ['paris'], 0, stats)
+        stats = gc.TombstoneStats()
+        gc.collect_tombstones(data_api.records, ['paris'], 0, stats)
         assert stats.blocked_by == {'paris': 1}
         # A site that is no longer a member does not block the tombstone.
         assert not pending_deletions(
@@ -201,8 +201,8 @@ def test_a_failed_deletion_is_retried(sites):
     simulation.run(60)
     assert not backend.failed_deletions()
     paris.records.rounds.join_round(None, begin=True)
-    stats = tombstone_gc.TombstoneStats()
-    tombstone_gc.collect(paris.records, ['paris'], 0, stats)
+    stats = gc.TombstoneStats()
+    gc.collect_tombstones(paris.records, ['paris'], 0, stats)
     assert stats.collected == 1
 
 

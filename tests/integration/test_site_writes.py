@@ -14,7 +14,7 @@ from glance_geo.core.records.revert import ALL
 from glance_geo.db import api
 from glance_geo.db.records import index_terms
 from glance_geo.operations import site_writes
-from glance_geo.replication.cluster import admission, retirement
+from glance_geo.replication.cluster import retirement, trust
 from glance_geo.replication.replicas import replica_status
 from tests.property.sync import pull
 from tests.support import commands, metadata_backends
@@ -256,7 +256,7 @@ def test_p7_writes_on_behalf_of_other_sites_are_reverted(sites):
     def believed():
         return (
             set(
-                admission.trusted_sites(
+                trust.trusted_sites(
                     'lyon', ['paris'], paris.records.list('site')
                 )
             ),

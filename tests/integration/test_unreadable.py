@@ -26,11 +26,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api import record_handlers
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import (
-    anti_entropy,
-    bootstrap,
-    stability_rounds,
-)
+from glance_geo.replication.sync import anti_entropy, bootstrap, gc
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import audits, metadata_backends
@@ -179,7 +175,7 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
             'site', store.site, lambda present: {'site': {'name': 'x'}}
         )
     pull(paris, Peer(rennes))
-    stability_rounds.exchange(paris, Peer(rennes))
+    gc.exchange_round(paris, Peer(rennes))
     paris.update('image', 'i', lambda present: {'name': 'x'})
     image = paris.get('image', 'i')
     assert not paris.rounds.is_stable(image)
@@ -189,7 +185,7 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
         ]
     assert not paris.rounds.is_stable(image)
     pull(rennes, Peer(paris))
-    stability_rounds.exchange(paris, Peer(rennes))
+    gc.exchange_round(paris, Peer(rennes))
     assert paris.rounds.is_stable(image)
 
 
@@ -243,7 +239,7 @@ def test_records_without_a_checksum_are_read():
 @pytest.mark.parametrize('value', (b'', b'\x81', b'\x93\1\2\3', b'\xc1'))
 def test_p4_a_damaged_vector_claims_nothing(name, value):
     paris, rennes = sites(2)
-    stability_rounds.exchange(rennes, Peer(paris))
+    gc.exchange_round(rennes, Peer(paris))
     at = f'local/rennes/{name}'
     rennes.backend.put(at, value, rennes.backend.get(at).token, ())
     before = rennes.replication.vector()
@@ -251,7 +247,7 @@ def test_p4_a_damaged_vector_claims_nothing(name, value):
         rennes.replication.vector(), {rennes.replication.incarnation: 0}
     )
     pull(rennes, Peer(paris))
-    stability_rounds.exchange(rennes, Peer(paris))
+    gc.exchange_round(rennes, Peer(paris))
     assert includes(rennes.replication.vector(), before)
     assert (
         rennes.replication.vector()[paris.replication.incarnation]

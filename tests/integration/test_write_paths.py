@@ -31,7 +31,7 @@ from glance_geo.db.records import quarantine
 from glance_geo.operations import backups, conflicts, metadata, restore
 from glance_geo.operations import quarantine as operations_quarantine
 from glance_geo.operations.adoption import copier
-from glance_geo.replication.sync.ingest import RecordIngester
+from glance_geo.replication.sync.pull import RecordIngester
 from tests.support import agents, bundles, forgery
 from tests.support.callers import ADMIN
 

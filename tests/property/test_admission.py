@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.replication.cluster import admission
+from glance_geo.replication.cluster import trust
 
 SITES = [f's{number:02}' for number in range(24)]
 
@@ -31,16 +31,14 @@ def record(name, peers, retired=False):
 def announce(peers, records, order):
     """Let the sites in ``order`` publish their peer lists again."""
     for site in order:
-        named = admission.peers_to_list(site, peers[site], records.values())
+        named = trust.peers_to_list(site, peers[site], records.values())
         assert {*named} <= {*peers[site]}
         records[site] = record(site, named)
 
 
 def admitted_sites(peers, records):
     return {
-        site: admission.trusted_sites(
-            site, site_peers, records.values()
-        ).keys()
+        site: trust.trusted_sites(site, site_peers, records.values()).keys()
         for site, site_peers in peers.items()
     }
 
@@ -90,18 +88,11 @@ def test_p7_a_site_with_many_peers_lists_few():
     records = {site: record(site, entry) for site, entry in peers.items()}
     announce(peers, records, sites)
     assert (
-        max(
-            len({*admission.vouched_sites(entry)})
-            for entry in records.values()
-        )
+        max(len({*trust.vouched_sites(entry)}) for entry in records.values())
         == 8
     )
-    assert (
-        len(admission.trusted_sites('new', ['s007'], records.values())) == 61
-    )
+    assert len(trust.trusted_sites('new', ['s007'], records.values())) == 61
     # This also holds if many sites retire at once, before any list is updated.
     for site in sites[::3]:
         records[site] = record(site, (), True)
-    assert (
-        len(admission.trusted_sites('new', ['s007'], records.values())) == 61
-    )
+    assert len(trust.trusted_sites('new', ['s007'], records.values())) == 61

@@ -35,12 +35,7 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import (
-    anti_entropy,
-    bootstrap,
-    stability_rounds,
-    tombstone_gc,
-)
+from glance_geo.replication.sync import anti_entropy, bootstrap, gc
 from glance_geo.replication.sync.pull import pull
 from tests.support import audits, metadata_backends, tiers
 from tests.support.convergence import Wire, restored, snapshot
@@ -271,16 +266,14 @@ class Convergence(RuleBasedStateMachine):
                 and not self.retired(site, other)
                 and not self.retired(other, site)
             ):
-                stability_rounds.exchange(
-                    store, Wire(store, self.sites[other])
-                )
+                gc.exchange_round(store, Wire(store, self.sites[other]))
         retired_sites = membership.retired_sites(store.list('site'))
         before = set(facts(store))
-        tombstone_gc.collect(
+        gc.collect_tombstones(
             store,
             [s for s in self.names if s not in retired_sites],
             0,
-            tombstone_gc.TombstoneStats(),
+            gc.TombstoneStats(),
         )
         # A deletion that all sites have seen supersedes the values.
         self.acknowledged -= before - set(facts(store))

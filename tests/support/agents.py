@@ -14,7 +14,7 @@ from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.api.listeners import serve_peers
-from glance_geo.replication.cluster import admission
+from glance_geo.replication.cluster import trust
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials, create_context
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
@@ -151,12 +151,10 @@ class Site:
         )
 
     def client(self, site, port):
-        return admission.ClientFactory(
+        return trust.ClientFactory(
             SystemClock(),
             self.records,
-            admission.Admission(
-                SystemClock(), self.records, self.name, [site]
-            ),
+            trust.Admission(SystemClock(), self.records, self.name, [site]),
             self.transport,
             self.address,
         ).connect(site, Address('127.0.0.1', port))

@@ -5,11 +5,11 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import anti_entropy, merkle_ranges
+from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
+from glance_geo.replication.sync.peer_sync import PeerMaintenance
 
-_honest = merkle_ranges.answer
+_honest = anti_entropy.answer_ranges
 BY_RECORD, BY_RANGES = 'by record', 'by ranges'
 
 
@@ -18,7 +18,7 @@ def by_ranges(log, peer, digest_cache=None):
 
     :param digest_cache: the site's digest cache; None creates a new one
     """
-    audit = merkle_ranges.RangeAudit(
+    audit = anti_entropy.RangeAudit(
         log, peer, digest_cache or DigestCache(log)
     )
     while audit.step():
@@ -33,7 +33,7 @@ def compare(log, peer, digest_cache):
     """
     if digest_cache is None:
         return anti_entropy.audit(log, peer)
-    audit = merkle_ranges.RangeAudit(log, peer, digest_cache)
+    audit = anti_entropy.RangeAudit(log, peer, digest_cache)
     while audit.step():
         pass
     return audit.done
@@ -92,7 +92,7 @@ def each_way(request, monkeypatch):
         digest_cache.prepare(rescan=True)
         return _honest(digest_cache, document)
 
-    monkeypatch.setattr(merkle_ranges, 'answer', answer)
+    monkeypatch.setattr(anti_entropy, 'answer_ranges', answer)
     monkeypatch.setattr(anti_entropy, 'audit', by_ranges)
     return request.param
 

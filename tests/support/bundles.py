@@ -8,7 +8,7 @@ from geolab import uploads
 
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.operations import bundle_import, bundles, site_inventory
-from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import agents

@@ -10,11 +10,7 @@ from glance_geo.core.records import image_fields
 from glance_geo.db import api
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import (
-    anti_entropy,
-    stability_rounds,
-    tombstone_gc,
-)
+from glance_geo.replication.sync import anti_entropy, gc
 from tests.property.sync import Peer, pull
 from tests.support.callers import ADMIN
 from tests.support.convergence import restored
@@ -51,10 +47,10 @@ class Sites:
     def forget(self):
         self.meet()
         for to, source in itertools.permutations(self.stores.values(), 2):
-            stability_rounds.exchange(to, Peer(source))
-        stats = tombstone_gc.TombstoneStats()
+            gc.exchange_round(to, Peer(source))
+        stats = gc.TombstoneStats()
         for store in self.stores.values():
-            tombstone_gc.collect(store, SITES, 0, stats)
+            gc.collect_tombstones(store, SITES, 0, stats)
             assert not stats.waiting
         return stats.collected
 

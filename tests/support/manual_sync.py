@@ -5,7 +5,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.replication.pki import ca
-from glance_geo.replication.sync import anti_entropy, stability_rounds
+from glance_geo.replication.sync import anti_entropy, gc
 from glance_geo.replication.sync.pull import pull
 from tests.support.agents import Site
 
@@ -45,9 +45,7 @@ def sync_sites(sites, *names):
     for at in names or sites:
         for to in names or sites:
             if at != to:
-                stability_rounds.exchange(
-                    sites[at].records, client(sites, at, to)
-                )
+                gc.exchange_round(sites[at].records, client(sites, at, to))
 
 
 def create(site, id, **fields):
@@ -70,9 +68,9 @@ def compare(sites, at, *peers):
 def collect_tombstones(sites, *names):
     for name in names or sites:
         agent = sites[name].agent
-        from glance_geo.replication.sync import tombstone_gc
+        from glance_geo.replication.sync import gc
 
-        tombstone_gc.collect(
+        gc.collect_tombstones(
             sites[name].records,
             agent.peer_table.members(),
             0,

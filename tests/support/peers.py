@@ -6,7 +6,7 @@ from unittest import mock
 from glance_geo.core.failure_detector import GRACE_SECONDS
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync.attestation import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_sync import Intervals, SyncContext
 

@@ -7,7 +7,7 @@ from glance_geo.core.records import vectors
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.sync import stability_rounds
+from glance_geo.replication.sync import gc
 from tests.property.sync import Peer, pull
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
@@ -54,7 +54,7 @@ def sync_stores(stores, rounds=2):
 
 def gossip(stores, to, source):
     if not (retires(stores[to], source) or retires(stores[source], to)):
-        stability_rounds.exchange(stores[to], Peer(stores[source]))
+        gc.exchange_round(stores[to], Peer(stores[source]))
 
 
 def leak(stores, to, source, key):

@@ -11,12 +11,12 @@ from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync.attestations import (
+from glance_geo.replication.sync.attestation import (
     MARK,
     Attestations,
+    ClaimVerifier,
     LatestWrite,
 )
-from glance_geo.replication.sync.claim_verification import ClaimVerifier
 
 FIRST, SECOND = 'rennes.1-0123456789ab', 'rennes.2-0123456789ab'
 

@@ -12,7 +12,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
 from glance_geo.replication.sync import anti_entropy
-from glance_geo.replication.sync import peer_maintenance as sync_upkeep
+from glance_geo.replication.sync import peer_sync as sync_upkeep
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import BATCH, Link, sites, sync_all
 

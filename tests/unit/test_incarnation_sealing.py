@@ -16,7 +16,7 @@ from glance_geo.core.records.record import (
     join,
 )
 from glance_geo.replication.cluster import retirement
-from glance_geo.replication.sync import bootstrap, tombstone_gc
+from glance_geo.replication.sync import bootstrap, gc
 from glance_geo.replication.sync.pull import pull as pull_records
 from tests.property.sync import Peer
 from tests.support.sealing import (
@@ -69,8 +69,8 @@ def test_p4_tombstone_gc_does_not_wait_for_sealed_incarnations():
         for source in stores:
             if to != source:
                 gossip(stores, to, source)
-    stats = tombstone_gc.TombstoneStats()
-    tombstone_gc.collect(stores['nantes'], list(stores), 0, stats)
+    stats = gc.TombstoneStats()
+    gc.collect_tombstones(stores['nantes'], list(stores), 0, stats)
     assert (stats.waiting, stats.collected) == (0, 1)
 
 

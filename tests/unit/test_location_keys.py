@@ -19,7 +19,7 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import membership, site_keys
+from glance_geo.replication.cluster import membership, site_record
 from tests.support.commands import run
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
@@ -185,8 +185,8 @@ def prints(*names):
     st.dictionaries(st.sampled_from('abc'), st.sampled_from('12')),
 )
 def test_two_sites_see_the_same_difference(one, other):
-    forward = site_keys.difference(one, other)
-    remote = site_keys.difference(other, one)
+    forward = site_record.difference(one, other)
+    remote = site_record.difference(other, one)
     assert bool(forward) == bool(remote) == (one != other)
     assert forward.get('missing') == remote.get('extra')
     assert forward.get('different') == remote.get('different')
@@ -195,7 +195,7 @@ def test_two_sites_see_the_same_difference(one, other):
 def test_p9_status_lists_sites_with_different_keys():
     records = RecordStore(MemoryBackend(), 'paris')
     accepted = prints('k2', 'k1')
-    own = site_keys.SiteKeys('paris', records, lambda: (accepted, None))
+    own = site_record.SiteKeys('paris', records, lambda: (accepted, None))
     own.announce()
     before = records.replication.vector()
     own.announce()
@@ -209,7 +209,7 @@ def test_p9_status_lists_sites_with_different_keys():
         ('lyon', {**prints('k2'), 'k1': PRINTS['k3']}),
         ('gone', prints('k1')),
     ):
-        site_keys.SiteKeys(
+        site_record.SiteKeys(
             site, records, lambda t=remote: (t, None)
         ).announce()
     records.update(

@@ -15,8 +15,8 @@ from glance_geo.core.records import digest_tree, digests
 from glance_geo.db.records import entries
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import anti_entropy, merkle_ranges
-from glance_geo.replication.sync import peer_maintenance as sync_upkeep
+from glance_geo.replication.sync import anti_entropy
+from glance_geo.replication.sync import peer_sync as sync_upkeep
 from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
 from tests.property.sync import pull
 from tests.support import audits, batched_audits
@@ -50,7 +50,7 @@ class Ranged(Link):
 
 
 def run(records, peer, own):
-    audit = merkle_ranges.RangeAudit(records, peer, own)
+    audit = anti_entropy.RangeAudit(records, peer, own)
     while audit.step():
         pass
     return audit.done
@@ -190,7 +190,7 @@ def test_nearly_empty_site_is_repaired_in_batches(rng):
     for key in expected:
         paris.backend.delete(key)
     own, most = DigestCache(rennes), 0
-    audit = merkle_ranges.RangeAudit(rennes, Ranged(paris), own)
+    audit = anti_entropy.RangeAudit(rennes, Ranged(paris), own)
     own.prepare()
     while True:
         before = rennes.backend.given
@@ -242,7 +242,7 @@ def test_p7_invalid_range_response_is_rejected(what, rng):
 @pytest.mark.parametrize('how', ['all', 'one at a time', 'records'])
 def test_p7_endless_range_responses_are_rejected(how, rng, monkeypatch):
     """The peer sends digests that never match, or nonexistent records."""
-    monkeypatch.setattr(merkle_ranges, '_BASE_REQUEST_LIMIT', 20)
+    monkeypatch.setattr(anti_entropy, '_BASE_REQUEST_LIMIT', 20)
     paris, rennes = sites(rng, 2)
     link, asked = Ranged(paris), 0
     names = {f'image/{n}' for n in range(3000)}
@@ -269,7 +269,7 @@ def test_p7_endless_range_responses_are_rejected(how, rng, monkeypatch):
 
     link.ranges = answer
     own = DigestCache(rennes)
-    audit = merkle_ranges.RangeAudit(rennes, link, own)
+    audit = anti_entropy.RangeAudit(rennes, link, own)
     with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
         while audit.step():
             assert len(audit._differing) < 120_000, 'it takes memory'
@@ -296,7 +296,7 @@ def test_p7_endless_range_responses_are_rejected(how, rng, monkeypatch):
 def test_p7_invalid_range_request_is_rejected(asked, rng):
     paris, _ = sites(rng, 2)
     with pytest.raises(errors.PeerMisbehaved):
-        merkle_ranges.answer(audits.digests_of(paris), {'ranges': asked})
+        anti_entropy.answer_ranges(audits.digests_of(paris), {'ranges': asked})
 
 
 # -- the digest cache -------------------------------------------------------

@@ -24,7 +24,7 @@ from glance_geo.replication.replicas import index_pages
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import tombstone_gc
+from glance_geo.replication.sync import gc
 
 NODE = 'paris/paris'
 MANIFEST = 'ab' * 32
@@ -241,7 +241,7 @@ def forget(store, monkeypatch):
     monkeypatch.setattr(
         store.rounds, 'stable_vector', lambda sites: store.replication.vector()
     )
-    tombstone_gc.collect(store, ['paris'], -1, tombstone_gc.TombstoneStats())
+    gc.collect_tombstones(store, ['paris'], -1, gc.TombstoneStats())
 
 
 def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):

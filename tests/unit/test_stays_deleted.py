@@ -15,7 +15,7 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
-from glance_geo.replication.sync import tombstone_gc
+from glance_geo.replication.sync import gc
 from tests.support.callers import ADMIN
 from tests.support.convergence import snapshot
 from tests.support.deletions import (
@@ -211,9 +211,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     later = wall_ms() + 2 * DAY_US // 1000
     monkeypatch.setattr('time.time_ns', lambda: later * 1_000_000)
     # Each site collects its own marker, and peers do not resend theirs.
-    tombstone_gc.collect(
-        sites['paris'], SITES, 0, tombstone_gc.TombstoneStats()
-    )
+    gc.collect_tombstones(sites['paris'], SITES, 0, gc.TombstoneStats())
     sites.compare()
     assert list(sites['paris'].gc.markers()) == []
     assert sites.forget() == 2

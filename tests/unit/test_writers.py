@@ -13,7 +13,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.sibling_writer import SiblingWriter
-from glance_geo.replication.sync import tombstone_gc
+from glance_geo.replication.sync import gc
 from tests.support import metadata_backends
 
 DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
@@ -66,8 +66,8 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         )
         assert not list(store.replication.newer(vector))
         store.rounds.join_round(None, begin=True)
-        stats = tombstone_gc.TombstoneStats()
-        tombstone_gc.collect(store, ['paris'], 0, stats)
+        stats = gc.TombstoneStats()
+        gc.collect_tombstones(store, ['paris'], 0, stats)
         assert (stats.waiting, stats.collected) == (0, 1)
     finally:
         store.backend.close()

@@ -12,13 +12,13 @@ from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
-from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.rpc.messages import PeerRoute
 from glance_geo.replication.rpc.transport import RawResponse
 from glance_geo.replication.rpc.wsgi import PEER_ENVIRON
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync.attestation import Attestations
 from glance_geo.replication.sync.digest_cache import DigestCache
 
 

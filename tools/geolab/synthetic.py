@@ -26,7 +26,7 @@ from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite.backend import SQLiteBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk.sqlite import ConnectionPool
-from glance_geo.replication.cluster.site_status import (
+from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
 )

@@ -15,7 +15,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import stability_rounds as round_notes
 from glance_geo.db.records.local_state import ROUND
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster.site_status import (
+from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
 )

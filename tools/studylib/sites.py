@@ -15,7 +15,7 @@ from glance_geo.core.topology import Address, NodeName
 from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.api.record_handlers import RecordHandlers
-from glance_geo.replication.cluster import site_keys
+from glance_geo.replication.cluster import site_record
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
@@ -144,7 +144,7 @@ class Node:
             lambda: address,
             lambda: 0,
             SimulatedSigner(site),
-            site_keys.no_keys,
+            site_record.no_keys,
         )
         contacts = self.service.contacts
         contacts.publisher.peers = named

@@ -16,7 +16,7 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.disk import ownership
-from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.pki.tls import TLS
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.fair_pool import FairThreadPool

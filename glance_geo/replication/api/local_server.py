@@ -20,7 +20,7 @@ from glance_geo.core.interfaces.sources import ChunkSource
 from glance_geo.core.status import DrainStatus, from_document
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.liveness import LivenessMonitor
-from glance_geo.replication.cluster.site_keys import SiteKeys
+from glance_geo.replication.cluster.site_record import SiteKeys
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.eviction import Evictor

@@ -16,7 +16,7 @@ import webob.exc
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.user_messages import shorten
-from glance_geo.replication.cluster.admission import Admission
+from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc import framing, messages

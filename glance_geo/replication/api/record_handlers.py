@@ -35,8 +35,8 @@ from glance_geo.replication.rpc.messages import (
     StatesRequest,
 )
 from glance_geo.replication.rpc.vector_cache import SentVectorCache
-from glance_geo.replication.sync import anti_entropy, merkle_ranges
-from glance_geo.replication.sync.attestations import Attestations, LatestWrite
+from glance_geo.replication.sync import anti_entropy
+from glance_geo.replication.sync.attestation import Attestations, LatestWrite
 from glance_geo.replication.sync.digest_cache import DigestCache
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -225,7 +225,7 @@ class RecordHandlers:
         return response
 
     def _ranges(self, caller: Certificate, request: Document) -> Document:
-        return merkle_ranges.answer(self._digests, request)
+        return anti_entropy.answer_ranges(self._digests, request)
 
     def _round(
         self, caller: Certificate, request: RoundMessage

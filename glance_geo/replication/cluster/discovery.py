@@ -16,8 +16,8 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from glance_geo.core.topology import Address
-from glance_geo.replication.cluster.admission import Admission
 from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.rpc.node_clients import Connect
 from glance_geo.replication.runtime.runtime import Runtime
 

@@ -9,11 +9,8 @@ from typing import Any
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.topology import NodeName
-from glance_geo.replication.cluster.admission import Admission
-from glance_geo.replication.cluster.duplicate_identity import (
-    DuplicateSiteDetector,
-)
 from glance_geo.replication.cluster.leader import (
+    DuplicateSiteDetector,
     NodeHeartbeat,
     SingleNodeRegistry,
     check_certificate,
@@ -21,10 +18,11 @@ from glance_geo.replication.cluster.leader import (
     own_nodes,
 )
 from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.cluster.site_status import (
+from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
 )
+from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.node_clients import Connect, NodeClients
 from glance_geo.replication.runtime.runtime import Runtime

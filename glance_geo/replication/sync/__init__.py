@@ -1,18 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replication of metadata records between sites.
 
-- ``gossip``, ``peer_sync``, ``notifications``: with which peers to sync, and
-  when
-- ``pull``, ``paging``, ``ingest``: fetching, validating and merging records
-- ``claim_verification``, ``attestations``: verifying claims about a third
-  site's writes
-- ``change_feed``: writes by other nodes of this site
-- ``peer_maintenance``: schedules stability rounds and anti-entropy
-- ``anti_entropy``, ``merkle_ranges``, ``digest_cache``: finding and repairing
-  differences
+- ``gossip``: selects the peers to sync with, and forwards change notifications
+- ``peer_sync``: schedules the exchanges with one peer
+- ``pull``: fetches, validates and merges records
+- ``attestation``: verifies claims about a third site's writes
+- ``anti_entropy``, ``digest_cache``: find and repair differences
 - ``index_check``: consistency of the local search index
-- ``bootstrap``: initializing a site from another site
-- ``leader_tasks``: the periodic work of a site's leader node
-- ``stability_rounds``: finding the writes that every site has applied
-- ``tombstone_gc``, ``record_compaction``: metadata garbage collection
+- ``gc``: stability rounds and metadata garbage collection
+- ``bootstrap``: initializes a site from another site
 """

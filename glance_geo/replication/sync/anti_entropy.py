@@ -8,29 +8,47 @@ copy of each record that differs, is unreadable or is missing locally. A
 record's absence at the peer alone never causes a deletion: that requires
 evidence of a tombstone or deletion marker.
 
-Sites are normally compared by Merkle ranges (``merkle_ranges``) and repaired
-by ``repair``. ``FullScanAudit`` reads all records at both sites. It is used
-only on demand and for backends that replicate themselves, whose changes the
-digest cache cannot follow.
+Sites are compared by Merkle ranges (range-based set reconciliation, Meyer,
+2022).
+A range contains the records whose key hash has a given prefix. Two sites
+compare the checksums of ranges, and descend only into those that differ. Equal
+sites need one small request and read no records.
+
+A request carries the checksums of a range's subranges. For each one that
+differs, the response carries the checksums of the next level, so each round
+trip descends two digits. For small ranges the response lists the record
+digests, which ``repair`` then uses.
+
+``FullScanAudit`` reads all records at both sites. It runs only on demand and
+for backends that replicate themselves, whose changes the digest cache cannot
+follow.
 """
 
 import dataclasses
 import logging
-from collections.abc import Mapping
+import re
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import digests, validation
+from glance_geo.core.records.digest_tree import (
+    DEPTH,
+    DIGITS,
+    SUM_BYTES,
+    key_hash,
+)
 from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.record import Record
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.rpc.peer_client import PeerClient
-from glance_geo.replication.sync.claim_verification import (
+from glance_geo.replication.sync.attestation import (
     ClaimVerifier,
     LatestWriteQuery,
 )
-from glance_geo.replication.sync.ingest import RecordIngester
+from glance_geo.replication.sync.digest_cache import DigestCache
+from glance_geo.replication.sync.pull import RecordIngester
 
 LOG = logging.getLogger(__name__)
 
@@ -40,6 +58,19 @@ _COUNTED = 50_000
 # Maximum number of consecutive batches in which no record is compared or
 # merged.
 _MAX_EMPTY_BATCHES = 1000
+
+MAX_RANGES = 64
+"""Maximum number of ranges in one request."""
+_NAME = re.compile(f'[{DIGITS}]{{0,{DEPTH - 1}}}')
+# Ranges up to this size are listed record by record. The larger limit applies
+# if most neighbouring ranges differ, because descending further would save
+# little.
+_LIST_LIMIT = 8
+_DENSE_LIST_LIMIT = 64
+# Request limit per audit: a fixed allowance, plus one request for each
+# _RECORDS_ASKED records.
+_BASE_REQUEST_LIMIT = 1000
+_RECORDS_ASKED = 32
 
 
 class PeerNotReady(errors.GeoError):
@@ -367,3 +398,282 @@ def repair(
         for frame in frames:
             ingester.take(frame, missing)
     result.merged += ingester.changed
+
+
+def answer_ranges(
+    own: DigestCache, document: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Tell a peer which groups of records differ, for anti-entropy.
+
+    A group (range) is a Merkle tree node: the records whose key hash starts
+    with a given prefix. For as many requested ranges as fit in one batch, the
+    response lists the child ranges that differ, each with its checksums or its
+    record digests by key. Its ``ranges`` field is None, which means "retry",
+    until the first scan of the local records is complete.
+
+    :param own: the local Merkle tree
+    :param document: the request, with the peer's checksums by prefix under
+        ``ranges``
+    :raises PeerMisbehaved: the request is malformed
+    """
+    requested = _parse_request(document.get('ranges'))
+    if not own.try_prepare(BATCH_SIZE):
+        return {'ranges': None}
+    if '' in requested:
+        # A new audit starts. Include the latest writes, so that they do not
+        # appear as differences.
+        own.follow(waits=False)
+    differing: dict[str, list[str]] = {}
+    small_ranges: list[str] = []
+    size = 0
+    for name, sums in requested.items():
+        parts = _differing(own, name, sums)
+        limit = (
+            _LIST_LIMIT
+            if len(parts) <= len(DIGITS) // 2
+            else _DENSE_LIST_LIMIT
+        )
+        counts = {part: own.count(part) for part in parts}
+        listed = [
+            part
+            for part, count in counts.items()
+            if count <= limit or len(part) == DEPTH
+        ]
+        size += sum(counts[part] for part in listed)
+        if differing and size > BATCH_SIZE:
+            break
+        differing[name] = parts
+        small_ranges += listed
+    records = dict(zip(small_ranges, own.read(small_ranges), strict=True))
+    return {
+        'ranges': {
+            name: {
+                part[-1]: (
+                    records[part] if part in records else own.sums(part)
+                )
+                for part in parts
+            }
+            for name, parts in differing.items()
+        }
+    }
+
+
+def _differing(own: DigestCache, name: str, sums: bytes) -> list[str]:
+    """Return the subranges whose local checksums differ from ``sums``."""
+    local_sums = own.sums(name)
+    return [
+        name + digit
+        for offset, digit in zip(
+            range(0, len(local_sums), SUM_BYTES), DIGITS, strict=True
+        )
+        if local_sums[offset : offset + SUM_BYTES]
+        != sums[offset : offset + SUM_BYTES]
+    ]
+
+
+# -- validation of peer messages ----------------------------------------------
+def _are_sums(value: object) -> bool:
+    return isinstance(value, bytes) and len(value) == SUM_BYTES * len(DIGITS)
+
+
+def _parse_request(value: object) -> dict[str, bytes]:
+    if (
+        not isinstance(value, dict)
+        or not 0 < len(value) <= MAX_RANGES
+        or not all(
+            isinstance(name, str) and _NAME.fullmatch(name) for name in value
+        )
+        or not all(map(_are_sums, value.values()))
+    ):
+        raise errors.PeerMisbehaved(
+            'the "ranges" field of the anti-entropy request is malformed'
+        )
+    return value
+
+
+def _parse_response(
+    value: object, requested: Sequence[str]
+) -> dict[str, dict[str, bytes | dict[str, bytes]]]:
+    """Validate a peer's response, and return the differing subranges of each
+    range.
+
+    :raises PeerMisbehaved: the response is malformed or describes other ranges
+    """
+    if (
+        not isinstance(value, dict)
+        or not value
+        or not value.keys() <= set(requested)
+        or not all(isinstance(parts, dict) for parts in value.values())
+    ):
+        raise errors.PeerMisbehaved(
+            'the anti-entropy response is malformed or describes ranges '
+            'that were not requested'
+        )
+    return {
+        name: {
+            _part(name, digit): _parse_subrange(name + digit, content)
+            for digit, content in parts.items()
+        }
+        for name, parts in value.items()
+    }
+
+
+def _part(name: str, digit: object) -> str:
+    if not isinstance(digit, str) or len(digit) != 1 or digit not in DIGITS:
+        raise errors.PeerMisbehaved(
+            'cannot compare metadata with the peer: its anti-entropy '
+            'response names an invalid subrange of record keys'
+        )
+    return name + digit
+
+
+def _parse_subrange(part: str, value: object) -> bytes | dict[str, bytes]:
+    if isinstance(value, bytes):
+        if not _are_sums(value) or len(part) == DEPTH:
+            raise errors.PeerMisbehaved(
+                'the anti-entropy response has malformed range checksums'
+            )
+        return value
+    record_digests = validation.parse_bucket(value)
+    if not all(key_hash(key).startswith(part) for key in record_digests):
+        raise errors.PeerMisbehaved(
+            'cannot compare metadata with the peer: its anti-entropy '
+            'response lists records outside their range of keys'
+        )
+    return record_digests
+
+
+# -- client side --------------------------------------------------------------
+class RangeAudit:
+    """Repairs the local records by comparing Merkle trees with a peer.
+
+    An interrupted audit resumes where it stopped.
+
+    :param own: the local Merkle tree of record digests
+    :param ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
+    """
+
+    def __init__(
+        self,
+        records: SiteRecords,
+        peer: PeerClient,
+        own: DigestCache,
+        ask: LatestWriteQuery = lambda site: None,
+    ):
+        self._records = records
+        self._peer = peer
+        self._own = own
+        self._ask = ask
+        self.done = AuditResult()
+        self._is_prepared = False
+        # Ranges that differ: those still to query, and those whose record
+        # digests the peer has listed.
+        self._differing = ['']
+        self._listed: list[tuple[str, Mapping[str, bytes]]] = []
+        self._requests = 0
+
+    def step(self) -> bool:
+        """Send one comparison request, or repair one batch of differences.
+        Return True if work remains.
+
+        :raises Unreachable: the peer did not respond; call again to resume
+        :raises PeerNotReady: the peer has no digests yet; call again later
+        :raises PeerMisbehaved: the peer reports differences endlessly
+        """
+        if not self._is_prepared:
+            self._own.prepare()
+            self._is_prepared = True
+        if self._listed and (
+            not self._differing or len(self._listed) >= MAX_RANGES
+        ):
+            self._repair()
+        else:
+            self._compare()
+        if self._differing or self._listed:
+            return True
+        self.done.compared = len(self._own)
+        conclude(self._records, self._peer, self.done)
+        return False
+
+    def _compare(self) -> None:
+        """Query some differing ranges."""
+        names = self._differing[-MAX_RANGES:]
+        response = self._peer.ranges({n: self._own.sums(n) for n in names})
+        if response is None:
+            raise PeerNotReady(
+                f'site {self._peer.site} is still scanning its records after '
+                'a start or a restore: try again in a few minutes'
+            )
+        differing = _parse_response(response, names)
+        self._check_end()
+        self._differing[-len(names) :] = [
+            n for n in names if n not in differing
+        ]
+        for parts in differing.values():
+            for part, content in parts.items():
+                if isinstance(content, dict):
+                    self._listed.append((part, content))
+                else:
+                    self._differing += _differing(self._own, part, content)
+
+    def _check_end(self) -> None:
+        """Abort if the peer reports more differing ranges than is
+        plausible.
+        """
+        self._requests += 1
+        records = len(self._own) + self.done.merged
+        if self._requests > _BASE_REQUEST_LIMIT + records // _RECORDS_ASKED:
+            raise errors.PeerMisbehaved(
+                f'anti-entropy with site {self._peer.site} was aborted: the '
+                'site keeps listing records that it does not send'
+            )
+
+    def _repair(self) -> None:
+        names, remote = self._next()
+        local = {
+            key: digest
+            for range_digests in self._own.read(names)
+            for key, digest in range_digests.items()
+        }
+        repair(self._records, self._peer, local, remote, self.done, self._ask)
+        for key in remote.keys() - local.keys():
+            self._own.read_again(key)
+        del self._listed[-len(names) :]
+
+    def _next(self) -> tuple[list[str], dict[str, bytes]]:
+        """Return the next ranges to repair, limited to one batch of records,
+        and the peer's digests for them.
+        """
+        names: list[str] = []
+        remote: dict[str, bytes] = {}
+        size = 0
+        while len(names) < len(self._listed):
+            name, range_digests = self._listed[-1 - len(names)]
+            count = self._own.count(name) + len(range_digests)
+            if not names and count > BATCH_SIZE and len(name) < DEPTH:
+                self._listed[-1:] = _in_parts(name, range_digests)
+                continue
+            if names and size + count > BATCH_SIZE:
+                break
+            names.append(name)
+            remote |= range_digests
+            size += count
+        return names, remote
+
+
+def _in_parts(
+    name: str, range_digests: Mapping[str, bytes]
+) -> list[tuple[str, Mapping[str, bytes]]]:
+    """Split a range into its subranges, each with the peer's digests."""
+    return [
+        (
+            name + digit,
+            {
+                key: digest
+                for key, digest in range_digests.items()
+                if key_hash(key).startswith(name + digit)
+            },
+        )
+        for digit in DIGITS
+    ]

@@ -30,10 +30,9 @@ from glance_geo.disk import free_space
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import Clock
-from glance_geo.replication.sync import anti_entropy, merkle_ranges
+from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.paging import Paging
-from glance_geo.replication.sync.pull import pull
+from glance_geo.replication.sync.pull import Paging, pull
 
 LOG = logging.getLogger(__name__)
 
@@ -173,7 +172,7 @@ def _verify(
     :raises Unreachable: the peer did not respond, or did not finish scanning
         its records within ten minutes
     """
-    audit = merkle_ranges.RangeAudit(records, peer, DigestCache(records))
+    audit = anti_entropy.RangeAudit(records, peer, DigestCache(records))
     retries = 0
     while True:
         try:

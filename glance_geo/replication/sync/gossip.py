@@ -15,15 +15,19 @@ from collections.abc import (
 from typing import Any
 
 from glance_geo.core import errors, overlay, progress_context
+from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
 from glance_geo.replication.cluster.peers import Peer
-from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.sync.attestations import LatestWrite
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
+from glance_geo.replication.sync.attestation import LatestWrite
 from glance_geo.replication.sync.peer_sync import PeerSync, SyncContext
 
 # Interval at which the random gossip peers are selected again.
 _DRAW_SECONDS = 600.0
 _STOP_SECONDS = 5.0
+
+_FEED_SECONDS = 10.0
 
 
 class PeerSyncs(Mapping[str, PeerSync]):
@@ -257,6 +261,37 @@ class PeerSyncs(Mapping[str, PeerSync]):
 
     def ask(self, site: str) -> LatestWrite | None:
         """Ask a site for the number of its latest metadata write; see
-        ``claim_verification.ask``.
+        ``attestation.ask``.
         """
         return self._context.ask(site)
+
+
+class ChangeFeedWatcher:
+    """Detects writes by other nodes of this site, by following the metadata
+    backend's change feed.
+
+    :param written: emitted after new writes
+    """
+
+    def __init__(
+        self, runtime: Runtime, records: SiteRecords, written: Signal
+    ):
+        self._records = records
+        self._written = written
+        self._position = 0
+        self.task = runtime.task('feed', self._follow)
+
+    def _follow(self) -> float:
+        return (
+            0.0
+            if self.task.attempt(
+                'Reading the change feed of the metadata backend', self._wait
+            )
+            else 1.0
+        )
+
+    def _wait(self) -> None:
+        last = self._records.wait(self._position, _FEED_SECONDS)
+        if last > self._position > 0:
+            self._written.emit()
+        self._position = max(self._position, last)

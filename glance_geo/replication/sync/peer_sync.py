@@ -1,11 +1,19 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Schedules the pulls, change notifications and probes for one peer."""
+"""Schedules the exchanges with one peer: change notifications, pulls, probes,
+stability rounds and anti-entropy audits.
 
+A change notification lists the writes that the sender has and the receiver
+lacks. In a large cluster, several peers announce the same writes to each site.
+The site pulls from one of them, and skips the other pulls if the writes have
+arrived.
+"""
+
+import collections
 import dataclasses
 import functools
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from glance_geo import logs
@@ -14,18 +22,43 @@ from glance_geo.core.failure_detector import GRACE_SECONDS
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
+from glance_geo.core.records.stability_rounds import Round
+from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer, PeerTable
+from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import Signal
-from glance_geo.replication.sync import claim_verification, notifications
-from glance_geo.replication.sync.anti_entropy import AuditResult
-from glance_geo.replication.sync.attestations import Attestations
+from glance_geo.replication.sync import attestation, gc
+from glance_geo.replication.sync.anti_entropy import (
+    AuditResult,
+    FullScanAudit,
+    PeerNotReady,
+    RangeAudit,
+)
+from glance_geo.replication.sync.attestation import (
+    Attestations,
+    LatestWriteQuery,
+)
 from glance_geo.replication.sync.digest_cache import DigestCache
-from glance_geo.replication.sync.peer_maintenance import PeerMaintenance
 from glance_geo.replication.sync.pull import pull
 
 LOG = logging.getLogger(__name__)
+
+# Size limit of a notification. Above it, the notification does not list the
+# writes, because receivers reject long ones.
+_NAMED_BYTES = 900
+_ENTRY_BYTES = 12
+# Time that one peer has to deliver writes before another peer is asked.
+_PULL_TIMEOUT_SECONDS = 1.0
+
+# Number of audit steps between two pulls.
+_AUDIT_STEPS = 8
+# Delay before an audit is resumed with a peer that is still scanning.
+_NOT_READY_SECONDS = 30.0
+
+Audit = FullScanAudit | RangeAudit
 
 # Retry interval for a peer that is down.
 _DOWN_SECONDS = 2.0
@@ -39,6 +72,212 @@ MAX_EXCHANGES = 16
 number applies separately to all other peers, which may block a thread until a
 timeout.
 """
+
+
+def writes_to_announce(
+    local_vector: Context, *peer_vectors: Mapping[str, int] | None
+) -> Context | None:
+    """Return the writes to announce in a change notification to a peer.
+
+    :param local_vector: this site's version vector
+    :param peer_vectors: vectors that the peer is known to have; None values
+        are ignored
+    :returns: the entries of ``local_vector`` that are ahead of the peer, or
+        None if they cannot be listed briefly, so that the peer must pull to
+        find out
+    """
+    known_vectors = [vector for vector in peer_vectors if vector is not None]
+    ahead = dict(local_vector)
+    for vector in known_vectors:
+        ahead = {
+            name: number
+            for name, number in ahead.items() - vector.items()
+            if vector.get(name, 0) < number
+        }
+    # A backend without write numbers reports a timestamp, which belongs to no
+    # incarnation.
+    can_be_named = known_vectors and all(map(incarnation_site, ahead))
+    length = sum(len(name.encode()) + _ENTRY_BYTES for name in ahead)
+    return ahead if can_be_named and length <= _NAMED_BYTES else None
+
+
+class PendingPulls:
+    """Tracks the writes that are being pulled, to avoid requesting them from
+    several peers at once. Thread-safe.
+
+    A false notification can delay pulls that other notifications trigger, but
+    not the periodic pulls.
+    """
+
+    def __init__(self, clock: Clock):
+        self._clock = clock
+        # Copy-on-write. A lost update costs only a duplicate pull.
+        self._until: Mapping[str, tuple[int, float]] = {}
+
+    def pause(self, wanted: Mapping[str, int]) -> float:
+        """Return the seconds to wait before pulling some writes from a peer.
+
+        Several peers may announce the same writes. If they were just requested
+        from another peer, waiting avoids a duplicate transfer. A result of 0
+        means that the caller should pull now, and registers the writes as
+        requested. This method does not sleep.
+
+        :param wanted: version vector of the writes to pull
+        """
+        now = self._clock.monotonic()
+        until = {
+            name: entry
+            for name, entry in self._until.items()
+            if entry[1] > now
+        }
+        deadlines = [
+            until[name][1]
+            for name, number in wanted.items()
+            if until.get(name, (-1, 0.0))[0] >= number
+        ]
+        if deadlines and len(deadlines) == len(wanted):
+            return max(deadlines) - now
+        for name, number in wanted.items():
+            until[name] = number, now + _PULL_TIMEOUT_SECONDS
+        self._until = until
+        return 0.0
+
+
+class PeerMaintenance:
+    """Runs the periodic work with one peer other than pulling records.
+
+    This work consists of anti-entropy audits and stability rounds. A stability
+    round determines which writes all sites have applied, so that tombstones
+    can be collected.
+
+    :param round_interval: seconds between stability round exchanges
+    :param audit_interval: seconds between audits; 0 disables them
+    :param ask: queries a third site for the number of its latest write, to
+        verify that the writes in the peer's records exist
+    :ivar last: the result of the last complete audit
+    :ivar audits: number of complete audits
+    :ivar repaired: number of local records that audits have changed
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        records: SiteRecords,
+        peer: PeerClient,
+        digests: DigestCache,
+        ask: LatestWriteQuery,
+        round_interval: float,
+        audit_interval: float,
+    ):
+        self.last: AuditResult | None = None
+        self.audits = self.repaired = 0
+        self._clock = clock
+        self._records = records
+        self._peer = peer
+        self._digests = digests
+        self._ask = ask
+        self._round_interval = round_interval
+        self._audit_interval = audit_interval
+        self._agreed: Round | None = None
+        self._round_due = -math.inf
+        # Delay the first audit, because a starting site must pull records
+        # first.
+        self._audit_due = clock.monotonic() + audit_interval
+        # The audit that can be resumed. A thread removes it while running it,
+        # so a command and the peer's task never run the same audit.
+        self._paused = collections.deque[Audit](maxlen=1)
+        self._interrupted = False
+
+    def run_once(self) -> bool:
+        """Exchange the stability round, and run a few steps of an audit, if
+        they are due.
+
+        :returns: True if the audit changed local records
+        """
+        now = self._clock.monotonic()
+        if self._records.replicates:
+            return False
+        if now >= self._round_due:
+            self._round_due = now + self._round_interval
+            self._agreed = gc.exchange_round(
+                self._records, self._peer, self._agreed
+            )
+        if not self._audit_interval or now < self._audit_due:
+            return False
+        repaired = self.repaired
+        try:
+            self._run_audit(_AUDIT_STEPS)
+        except PeerNotReady:
+            self._audit_due = now + min(
+                self._audit_interval, _NOT_READY_SECONDS
+            )
+        return self.repaired != repaired
+
+    @property
+    def unfinished(self) -> bool:
+        """True if an audit is in progress and can continue immediately."""
+        return bool(self._paused) and not self._interrupted
+
+    def audit_soon(self) -> None:
+        """Schedule an audit for the next exchange with the peer."""
+        self._audit_due = -math.inf
+
+    def audit(self, rescan: bool = True) -> bool:
+        """Run a complete audit now, or finish an interrupted one.
+
+        :param rescan: read all local records again before a new audit, to find
+            damage on the disk
+        :returns: True if local records changed
+        :raises Unreachable, PeerNotReady: call again to resume
+        """
+        if not self._interrupted:
+            self._paused.clear()
+        if rescan and not self._paused and not self._records.replicates:
+            self._digests.prepare(rescan=True)
+        repaired = self.repaired
+        self._run_audit(math.inf)
+        return self.repaired != repaired
+
+    def forget(self) -> None:
+        """Discard the unfinished audit and the last agreed round."""
+        self._paused.clear()
+        self._agreed = None
+
+    def _begin(self) -> Audit:
+        # The digest cache does not follow a backend that replicates itself.
+        if self._records.replicates:
+            return FullScanAudit(self._records, self._peer, self._ask)
+        return RangeAudit(self._records, self._peer, self._digests, self._ask)
+
+    def _run_audit(self, max_steps: float) -> None:
+        try:
+            audit = self._paused.pop()
+        except IndexError:
+            audit = self._begin()
+        before = audit.done.merged + audit.done.dropped
+        more, steps = True, 0
+        try:
+            while more and steps < max_steps:
+                more = audit.step()
+                steps += 1
+        except (errors.Unreachable, PeerNotReady):
+            self._interrupted = True
+            self._paused.append(audit)
+            raise
+        except Exception:
+            # Resuming would fail again, so start a new audit after the
+            # interval.
+            self._audit_due = self._clock.monotonic() + self._audit_interval
+            raise
+        finally:
+            self.repaired += audit.done.merged + audit.done.dropped - before
+        self._interrupted = False
+        if more:
+            self._paused.append(audit)
+        else:
+            self._audit_due = self._clock.monotonic() + self._audit_interval
+            self.last = audit.done
+            self.audits += 1
 
 
 @dataclasses.dataclass(frozen=True)
@@ -86,10 +325,10 @@ class SyncContext:
         self.digests = digests
         self.attested = attested
         self.is_leader = is_leader
-        self.ask = functools.partial(claim_verification.ask, peers, attested)
+        self.ask = functools.partial(attestation.ask, peers, attested)
         self.received = Signal()
         self.forward_at: dict[str, float] = {}
-        self.pending_pulls = notifications.PendingPulls(runtime.clock)
+        self.pending_pulls = PendingPulls(runtime.clock)
         self.responsive_limit = runtime.limit(MAX_EXCHANGES)
         self.doubtful_limit = runtime.limit(MAX_EXCHANGES)
 
@@ -293,7 +532,7 @@ class PeerSync:
         return True
 
     def _lacks(self, local_vector: Context) -> Context | None:
-        return notifications.news(
+        return writes_to_announce(
             local_vector, self.peer.client.vector, self.shown, self._news
         )
 

@@ -1,0 +1,342 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Garbage collection of metadata, which the leader node of a site runs.
+
+A stability round collects every site's version vector to find the writes that
+all sites have applied. Only then is a tombstone (a deleted record) replaced by
+a compact deletion marker, or a field tombstone removed. Age alone is never
+sufficient: a site that was disconnected for longer than any fixed delay would
+resurrect the records.
+
+Siblings (concurrent values) are pruned when they make a record too large. This
+and the removal of field tombstones are ordinary writes, normally made by one
+site: the record's home, or a substitute.
+
+A leader that was paused notices that it lost the leadership before it writes
+(``LeaderOnlyRecords``). Stability rounds are safe on two nodes at once,
+because they only merge.
+"""
+
+import collections
+import dataclasses
+import logging
+import random
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, Protocol
+
+from glance_geo.core import errors
+from glance_geo.core.images.site_local_stores import pending_deletions
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records import codec, field_gc, sibling_pruning
+from glance_geo.core.records.record import Record, includes
+from glance_geo.core.records.resolution import (
+    acknowledge_deletion,
+    resolved_values,
+)
+from glance_geo.core.records.stability_rounds import Round
+from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.cluster.site_record import (
+    SiteKeys,
+    SiteRecordPublisher,
+)
+from glance_geo.replication.rpc import framing
+
+LOG = logging.getLogger(__name__)
+
+# Probability that a site prunes a record that is too large to send. It is low
+# because concurrent pruning creates new siblings.
+_PRUNE_PROBABILITY = 0.25
+
+
+class RoundPeer(Protocol):
+    """Interface of a peer with which tombstone collection is coordinated.
+
+    Sites pass around a survey of their version vectors (a stability round) to
+    find the writes that all sites have applied. Only the tombstones of those
+    writes can be garbage-collected.
+    """
+
+    @property
+    def site(self) -> str: ...
+
+    def round(self, local_round: Round | None) -> Round | None:
+        """Exchange the state of the current stability round with the peer.
+
+        A stability round collects every site's version vector to find the
+        writes that all sites have applied, so that tombstones can be
+        collected.
+
+        :param local_round: this site's state, or None if it knows of no round
+        :returns: the peer's state after merging, or None if there is no round
+        :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed,
+            but the peer may have merged the state
+        """
+
+
+def exchange_round(
+    records: SiteRecords, peer: RoundPeer, agreed: Round | None = None
+) -> Round | None:
+    """Merge the state of the current stability round with a peer's.
+
+    A stability round collects every site's version vector to find the writes
+    that all sites have applied, so that tombstones can be collected. A new
+    round is started if one is due. Idempotent.
+
+    :param agreed: the result of the previous exchange with this peer; nothing
+        is sent if the state is unchanged
+    :returns: the merged state, or None if there is no round
+    :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed, but
+        the peer may have merged the state
+    """
+    local_round = records.rounds.join_round(None, begin=True)
+    if local_round is None or local_round == agreed:
+        return local_round
+    peer_round = peer.round(local_round)
+    return (
+        local_round
+        if peer_round is None
+        else records.rounds.join_round(peer_round, peer.site)
+    )
+
+
+@dataclasses.dataclass
+class TombstoneStats:
+    """Statistics of the garbage collection of tombstones (deleted records).
+
+    :ivar waiting: number of tombstones that were old enough in the last run,
+        but that some site still blocks
+    :ivar blocked_by: number of tombstones that each site blocks, because it
+        has not reported its version vector or must still delete image data
+    :ivar collected: number of tombstones collected since the agent started
+    """
+
+    waiting: int = 0
+    blocked_by: dict[str, int] = dataclasses.field(default_factory=dict)
+    collected: int = 0
+
+
+def collect_tombstones(
+    records: SiteRecords,
+    sites: Iterable[str],
+    days: float,
+    stats: TombstoneStats,
+) -> None:
+    """Replace the tombstones (deleted records) that all sites have applied
+    with compact deletion markers.
+
+    :param sites: the names of all member sites
+    :param days: minimum age of a tombstone, so that operators can inspect it
+    :param stats: updated with the counts of this run
+    """
+    sites = list(sites)
+    stable, awaited = (
+        records.rounds.stable_vector(sites),
+        records.rounds.awaited_sites(sites),
+    )
+    before_us = records.now_us() - int(days * 86_400_000_000)
+    waiting, blocked, collected = 0, collections.Counter[str](), 0
+    for record, token in records.gc.tombstones(before_us):
+        # A site that must still delete image data from its site-local store
+        # needs the tombstone too.
+        pending_sites = {
+            location.site for location in pending_deletions(record, sites)
+        }
+        if stable is None or not includes(stable, record.seen):
+            waiting += 1
+            blocked.update(pending_sites.union(awaited))
+        elif pending_sites:
+            waiting += 1
+            blocked.update(pending_sites)
+        elif records.gc.compact_tombstone(record, token):
+            collected += 1
+    stats.waiting, stats.blocked_by = waiting, dict(blocked)
+    stats.collected += collected
+    if collected:
+        LOG.info(
+            'Collected the tombstones of %d deleted records that every site '
+            'has applied',
+            collected,
+        )
+
+
+def compacting_site(record: Record, sites: Collection[str]) -> str | None:
+    """Return the site that is responsible for keeping a record small.
+
+    That site removes the record's obsolete field tombstones and excess
+    concurrent values. It is the record's home site (or, without one, its
+    creating site) if that is a member, and otherwise the first member by name.
+
+    :param sites: the names of all member sites; if empty, the result is None
+    """
+    first: str | None = resolved_values(record).get('home')
+    if first is None and record.creation is not None:
+        first = record.creation.site
+    return first if first in sites else min(sites, default=None)
+
+
+def collect_field_tombstones(
+    records: SiteRecords, site: str, sites: Collection[str]
+) -> int:
+    """Remove the tombstones of image fields that all sites have deleted.
+
+    Each image is handled by only one site, normally its home site, so images
+    of other sites are skipped.
+
+    :param site: name of this site
+    :param sites: the names of all member sites
+    :returns: the number of images changed
+    """
+    stable = records.rounds.stable_vector(sites)
+    if stable is None:
+        return 0
+
+    def change(present: Any) -> Mapping[str, Any] | None:
+        if present is None or present.sealed:
+            return None
+        return field_gc.gc_changes(present, stable) or None
+
+    changed_count = 0
+    for record in records.gc.images_with_field_tombstones():
+        if compacting_site(record, sites) == site and change(record):
+            records.update('image', record.id, change)
+            changed_count += 1
+    return changed_count
+
+
+def prune_siblings(
+    records: SiteRecords, site: str, sites: Collection[str], rng: random.Random
+) -> int:
+    """Shrink oversized records by quarantining their concurrent values.
+
+    The record's home site does this. Other sites do it at random if the record
+    is too large to replicate.
+
+    :param site: name of this site
+    :param sites: the names of all member sites
+    :param rng: random number generator for that decision
+    :returns: the number of records changed
+    """
+    changed_count = 0
+    for key in sorted(records.large):
+        kind, _, id = key.partition('/')
+        try:
+            record = records.get(kind, id)
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            continue
+        size = 0 if record is None else len(codec.encode(record))
+        if record is None or size <= codec.MAX_RECORD_BYTES:
+            records.large.discard(key)
+            continue
+        if compacting_site(record, sites) == site or (
+            size > framing.RECORD_MAXIMUM and rng.random() < _PRUNE_PROBABILITY
+        ):
+            changed_count += _prune_record(records, record)
+    return changed_count
+
+
+def _prune_record(records: SiteRecords, record: Record) -> bool:
+    def change(present: Any) -> Mapping[str, Any] | None:
+        if present is None or present.sealed:
+            return None
+        changes = sibling_pruning.pruning_changes(
+            present, codec.MAX_RECORD_BYTES, framing.RECORD_MAXIMUM
+        )
+        if not changes:
+            return None
+        size = len(codec.encode(present))
+        # Quarantine the values first, so that a crash cannot lose them.
+        records.quarantine.add_pruned(
+            present.key,
+            f'the record grew to {size} bytes through concurrent writes at '
+            'many sites, so these values were pruned',
+            codec.encode(sibling_pruning.pruned_values(present, changes)),
+        )
+        return acknowledge_deletion(present, changes)
+
+    before = record.context
+    after = records.update(record.kind, record.id, change)
+    changed = after is not None and after.context != before
+    if changed:
+        LOG.warning(
+            'Record %s had %d bytes, above the size limit: its conflicting '
+            "values were moved to this site's quarantine",
+            record.key,
+            len(codec.encode(record)),
+        )
+    return changed
+
+
+class LeaderTasks:
+    """Runs the once-per-site tasks: publishing the site record, and metadata
+    garbage collection.
+
+    Does nothing unless this node is the site's leader.
+
+    :param records: record store wrapped by ``leader_only``
+    :param trash_days: minimum number of days to keep deleted records
+    :param tombstone_stats: updated by each tombstone collection
+    """
+
+    def __init__(
+        self,
+        rng: random.Random,
+        records: SiteRecords,
+        peers: PeerTable,
+        publisher: SiteRecordPublisher,
+        location_keys: SiteKeys,
+        trash_days: float,
+        tombstone_stats: TombstoneStats,
+        is_leader: Callable[[], bool],
+    ):
+        self._rng = rng
+        self._site = peers.site
+        self._records = records
+        self._peers = peers
+        self._publisher = publisher
+        self._location_keys = location_keys
+        self._trash_days = trash_days
+        self._is_leader = is_leader
+        self._tombstone_stats = tombstone_stats
+
+    def announce(self) -> None:
+        """Publish this site's details to the other sites, if they have
+        changed.
+
+        The site's replicated membership record receives its address, peers,
+        software release and free space, and the fingerprints of the keys that
+        sign image location URLs. Does nothing unless this node is the site's
+        leader.
+        """
+        if self._is_leader():
+            self._publisher.announce()
+            self._location_keys.announce()
+
+    def run_once(self) -> None:
+        """Run the periodic metadata maintenance that only one node per site
+        does.
+
+        This publishes the site's membership record. If due, it starts a survey
+        of the writes that all sites have applied (a stability round). It then
+        shrinks oversized records and garbage-collects tombstones. Idempotent.
+        Does nothing unless this node is the site's leader.
+        """
+        if not self._is_leader():
+            return
+        self.announce()
+        # A site without peers completes the round by itself.
+        self._records.rounds.join_round(None, begin=True)
+        if self._records.replication.stale_reason:
+            return
+        prune_siblings(
+            self._records, self._site, self._peers.members(), self._rng
+        )
+        if self._records.replicates:
+            return  # reads in progress at other sites are unknown
+        collect_tombstones(
+            self._records,
+            self._peers.members(),
+            self._trash_days,
+            self._tombstone_stats,
+        )
+        collect_field_tombstones(
+            self._records, self._site, self._peers.members()
+        )
