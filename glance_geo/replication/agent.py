@@ -56,7 +56,6 @@ from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import attestation
 from glance_geo.replication.sync.attestation import SigningKeys
@@ -407,7 +406,7 @@ class Agent:
 
     # -- status -----------------------------------------------------------
     @property
-    def workers(self) -> list[Worker | PeriodicTask]:
+    def workers(self) -> list[PeriodicTask]:
         """All background workers of this agent."""
         return [
             *self.sync_service.workers,

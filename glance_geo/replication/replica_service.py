@@ -43,7 +43,6 @@ from glance_geo.replication.replicas.remote_progress import ClusterProgress
 from glance_geo.replication.replicas.watcher import ImageWatcher, RecordIndex
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer_service import TransferService
@@ -218,7 +217,7 @@ class ReplicaService:
 
     # -- status -----------------------------------------------------------
     @property
-    def workers(self) -> Sequence[Worker | PeriodicTask]:
+    def workers(self) -> Sequence[PeriodicTask]:
         """All background workers of the service, for status reporting."""
         return [*self.watcher.workers, self.drain.task]
 

@@ -102,7 +102,7 @@ def test_p7_peer_cannot_make_a_site_its_own_duplicate(begin):
     )
     asked = []
 
-    def connect(site, address):
+    def connect(site, address, node):
         asked.append(address)
         return lyon.client(site, lyon.port)
 
@@ -121,7 +121,10 @@ def test_p9_duplicate_with_unreadable_record_is_detected():
         get_site_status=lambda: b'later', close=lambda: None
     )
     twins = DuplicateSiteDetector(
-        log, peer_table('lyon', log), 'lyon/lyon', lambda site, address: twin
+        log,
+        peer_table('lyon', log),
+        'lyon/lyon',
+        lambda site, address, node: twin,
     )
     with pytest.raises(
         errors.ConfigurationInvalid, match='is already running'

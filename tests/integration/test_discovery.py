@@ -17,7 +17,7 @@ from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import PeerSync
 from tests.support import agents, forgery
-from tests.support.agents import IMAGE, Site, data_of, read, wait
+from tests.support.agents import IMAGE, Site, data_of, on_response, read, wait
 from tests.support.peers import peer_table, sync_context
 
 pytestmark = pytest.mark.system
@@ -139,7 +139,7 @@ def test_a_peer_dropped_during_a_response_is_unreachable(make):
         peer.close()
         socket._sslobj.getpeercert()
 
-    peer._check = check
+    on_response(peer, check)
     with pytest.raises(errors.Unreachable, match='no longer a peer'):
         peer.notify()
 

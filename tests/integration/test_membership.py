@@ -16,7 +16,7 @@ from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import anti_entropy, bootstrap
 from tests.support import audits, manual_sync
-from tests.support.agents import Site, wait
+from tests.support.agents import Site, on_response, wait
 from tests.support.damage import damage
 from tests.support.manual_sync import (
     client,
@@ -246,25 +246,18 @@ def test_a_thousand_records_cross_in_one_request(sites, monkeypatch):
     assert len(requests) == 1
 
 
-def test_notifications_and_pulls_use_one_connection(sites, monkeypatch):
+def test_notifications_and_pulls_use_one_connection(sites):
     """Regression: each change notification left its connection unusable, which
     cost three round trips.
     """
     peer = client(sites, 'rennes', 'paris')
     ports = set()
-    check = peer._check
-    monkeypatch.setattr(
-        peer,
-        '_check',
-        lambda response: (
-            ports.add(
-                response.extensions['network_stream'].get_extra_info(
-                    'client_addr'
-                )
-            ),
-            check(response),
-        ),
-    )
+
+    def note_port(response):
+        stream = response.extensions['network_stream']
+        ports.add(stream.get_extra_info('client_addr'))
+
+    on_response(peer, note_port)
     for _ in range(3):
         peer.notify()
         sync(sites, 'rennes', 'paris')

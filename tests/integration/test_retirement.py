@@ -229,8 +229,11 @@ def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
     sync_sites(sites)
     retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
     sync_sites(sites, 'paris', 'rennes')
+    agent = sites['nantes'].agent
+    agent.sync_service.marker_task.start()
     with pytest.raises(errors.SiteRetired):
-        sites['nantes'].agent.syncs['rennes'].run_once()
+        agent.syncs['rennes'].run_once()
+    wait(agent.contacts.publisher.local.retired_marker.exists)
     for name, write in WRITES.items():
         with pytest.raises(webob.exc.HTTPConflict) as refused:
             write(data_api)

@@ -51,6 +51,12 @@ def post(peer, path, body):
     return http.post(f'https://{peer.address}{path}', content=body)
 
 
+def on_response(peer, hook):
+    """Call a function with each ``httpx`` response that a client receives."""
+    for http in peer._transport._pools.values():
+        http.event_hooks['response'].append(hook)
+
+
 class Commands:
     """The interface through which commands call a site's agent."""
 

@@ -62,7 +62,6 @@ from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.runtime.worker import Worker
 from glance_geo.replication.transfer.throttle import Traffic
 
 LOG = logging.getLogger(__name__)
@@ -287,7 +286,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         )
 
     @property
-    def workers(self) -> Sequence[Worker | PeriodicTask]:
+    def workers(self) -> Sequence[PeriodicTask]:
         return [
             *self.controller.tasks,
             self.maintenance.task,

@@ -18,7 +18,6 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.runtime.worker import Worker
 
 _DUE_SECONDS = 2.0
 # Debounce period: consecutive writes are handled in one pass.
@@ -32,7 +31,7 @@ class ImageController(ABC):
     """
 
     @property
-    def workers(self) -> Sequence[Worker | PeriodicTask]:
+    def workers(self) -> Sequence[PeriodicTask]:
         """The controller's background tasks, which the watcher starts and
         stops.
         """
@@ -110,7 +109,7 @@ class ImageWatcher:
         )
 
     @property
-    def workers(self) -> Sequence[Worker | PeriodicTask]:
+    def workers(self) -> Sequence[PeriodicTask]:
         """The background workers that act on and detect record changes.
 
         Those of the components that this watcher notifies come first, followed

@@ -3,10 +3,9 @@
 
 - ``runtime``: the object through which components use everything below
 - ``clock``: reads the time and waits, in real or simulated time
-- ``tasks``: runs a function periodically, or when it is woken
+- ``tasks``: runs a function periodically, or when a signal wakes it
 - ``workqueue``: processes keys for a controller, and retries failures
 - ``backoff``: computes the delay before a retry
 - ``cache``: a shared cache whose unused entries expire
 - ``pool``: the threads and timers that run tasks
-- ``worker``: runs one recurring task in its own thread
 """
