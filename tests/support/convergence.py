@@ -33,7 +33,7 @@ class Wire:
             raise errors.SiteRetired(self.here.site)
 
     @contextlib.contextmanager
-    def records(self, vector, bootstrap=False):
+    def records(self, vector, bootstrap=False, attested=False):
         if bootstrap:
             membership.reinstate(self.origin, self.here.site)
         self._check()

@@ -82,6 +82,8 @@ class Peer:
     :ivar retired: True if the site was retired at the last exchange
     :ivar is_gossip_peer: True if this node contacts the peer periodically. The
         reachability of other peers may be outdated; see ``schedule_probe``.
+    :ivar is_dead: True if the last ``PeerTable.update_downtimes`` found the
+        site dead
     :ivar estimated_rtt: round-trip time in seconds from network coordinates,
         or None
     :ivar tried: monotonic time at which the last exchange ended
@@ -415,14 +417,15 @@ class PeerTable(Mapping[str, Peer]):
 
     def dead_sites(self) -> dict[str, float]:
         """Return the dead sites with their downtime in seconds, as last
-        persisted by the leader node (rounded down to hours).
+        persisted by the leader node (rounded down to hours). Retired sites are
+        omitted.
         """
         saved = _seconds(self._records.local_state.get(_DOWNTIME_KEY))
-        return {
-            site: seconds
-            for site, seconds in self._dead(saved).items()
-            if not membership.retired(self._records.get('site', site))
-        }
+        dead = self._dead(saved)
+        if dead:
+            for site in membership.retired_sites(self._records.list('site')):
+                dead.pop(site, None)
+        return dead
 
     def _dead(self, downtimes: Mapping[str, float]) -> dict[str, float]:
         return {
