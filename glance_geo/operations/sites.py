@@ -21,7 +21,7 @@ from glance_geo.operations import agents, quarantine, record_files
 from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.cluster.retirement import SoleReplica
 from glance_geo.replication.rpc import local_messages
-from glance_geo.replication.rpc.messages import Empty
+from glance_geo.replication.rpc.messages import DigestRequest, Empty
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
@@ -139,7 +139,7 @@ def retire(
         try:
             # Query the site first, so that its latest writes are included.
             site_vector = validation.parse_vector(
-                peer().digest({}).get('vector')
+                peer().digest(DigestRequest()).vector
             )
         except errors.Unreachable as error:
             raise errors.Unreachable(

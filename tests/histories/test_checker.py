@@ -21,6 +21,7 @@ from glance_geo.core.records.stability_rounds import RoundEntry
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import sibling_writer
 from glance_geo.db.records.stability_rounds import StabilityTracker
+from glance_geo.replication.rpc.messages import DigestRequest
 from tests.histories import history, world
 from tests.histories.steps import step
 
@@ -125,7 +126,7 @@ def advance_past_a_torn_pull(monkeypatch):
     def pull(log, peer, **options):
         with contextlib.suppress(errors.Unreachable):
             return true_pull(log, peer, **options)
-        log.replication.advance(peer.digest({})['vector'])
+        log.replication.advance(peer.digest(DigestRequest()).vector)
         return 0
 
     true_pull = world.pull

@@ -24,6 +24,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull
@@ -168,7 +169,7 @@ def test_p7_server_with_revoked_certificate_is_rejected(sites, thief):
         peer.get_site_status,
         lambda: request_lease(peer, IMAGE, MANIFEST),
         lambda: peer.claim_home(IMAGE),
-        lambda: peer.digest({}),
+        lambda: peer.digest(DigestRequest()),
     ):
         with pytest.raises(errors.PeerRefused, match='nantes/nantes.*revoked'):
             ask()

@@ -11,6 +11,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import direct_client
 from tests.hostile import malicious_servers
 from tests.support.agents import IMAGE, wait
@@ -36,7 +37,7 @@ CALLS = {
     'hint': lambda peer: peer.notify(),
     'records': lambda peer: consume(peer.records({'x': 1})),
     'states': lambda peer: consume(peer.states([f'image/{IMAGE}'])),
-    'digest': lambda peer: peer.digest({}),
+    'digest': lambda peer: peer.digest(DigestRequest()),
     'round': lambda peer: peer.round(Round(1, 'rennes')),
     'chunks': lambda peer: consume(peer.chunks(IMAGE, NAME, [NAME])),
     'leases': lambda peer: request_lease(peer, IMAGE, NAME),

@@ -19,6 +19,7 @@ from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
@@ -44,7 +45,7 @@ class Application:
         self.together.wait(20)
         self.asked += 1
         start_response('200 OK', [])
-        return [framing.pack({'asked': self.asked})]
+        return [framing.pack({'count': self.asked})]
 
 
 @pytest.fixture
@@ -85,7 +86,7 @@ def proxied(tmp_path, application):
 def test_p3_a_peer_request_survives_a_stale_connection(proxied, application):
     client, proxy = proxied
     for number in range(1, 4):
-        assert client.digest({}) == {'asked': number}
+        assert client.digest(DigestRequest()).count == number
         proxy.forget()
     assert client.last_error is None
     assert application.asked == 3  # no request was repeated
@@ -97,12 +98,12 @@ def test_p3_requests_succeed_when_all_pooled_connections_are_stale(
     client, proxy = proxied
     application.together = threading.Barrier(POOLED)
     with ThreadPoolExecutor(POOLED) as pool:
-        list(pool.map(client.digest, [{}] * POOLED))
+        list(pool.map(client.digest, [DigestRequest()] * POOLED))
     assert proxy.connections == POOLED
     application.together = threading.Barrier(1)
     proxy.forget()
     for number in range(1, POOLED + 2):
-        assert client.digest({}) == {'asked': POOLED + number}
+        assert client.digest(DigestRequest()).count == POOLED + number
 
 
 def test_p9_one_slow_request_does_not_raise_the_rtt(
@@ -117,11 +118,11 @@ def test_p9_one_slow_request_does_not_raise_the_rtt(
         return shake_hands(*arguments, **options)
 
     monkeypatch.setattr(ssl.SSLContext, 'wrap_socket', slowly)
-    client.digest({})
+    client.digest(DigestRequest())
     assert client.rtt < 0.4
     application.together = threading.Barrier(2)
     threading.Timer(0.5, application.together.wait).start()
-    client.digest({})
+    client.digest(DigestRequest())
     assert client.rtt < 0.4
 
 
@@ -135,7 +136,7 @@ def test_p9_local_cpu_load_does_not_lower_the_rtt(proxied, monkeypatch):
         return sent
 
     monkeypatch.setattr(ssl.SSLSocket, 'send', and_wait_for_a_processor)
-    client.digest({})
+    client.digest(DigestRequest())
     assert client.rtt >= 0.2
 
 
@@ -152,7 +153,7 @@ def local(tmp_path, application):
 def test_p3_a_request_survives_an_agent_restart(local):
     agent, proxy = local
     for number in range(1, 4):
-        assert agent.call('/status', {}) == {'asked': number}
+        assert agent.call('/status', {}) == {'count': number}
         proxy.forget()
     proxy.stop()
     with pytest.raises(errors.Unreachable, match='does not respond'):

@@ -28,6 +28,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, gc
 from glance_geo.replication.transfer import writer
@@ -223,12 +224,9 @@ def frequent_operations(node, manifest):
             f'stretch {request}',
             lambda request=request: anti_entropy.answer(
                 records,
-                {
-                    'index': 'kind/image',
-                    'after': b'1',
-                    'until': b'9',
-                    **request,
-                },
+                DigestRequest(
+                    index='kind/image', after=b'1', until=b'9', **request
+                ),
             ),
         )
     yield 'states', lambda: list(records.states([f'image/{id}']))

@@ -21,6 +21,7 @@ from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.pki import ca, tokens
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support import agents
 from tests.support.agents import IMAGE, Site, data_of, read, wait
@@ -184,7 +185,7 @@ def test_the_inviter_of_all_other_sites_can_leave(tmp_path, paris):
                 member.name for member in others
             }
             for other in others:
-                other.client(site.name, site.port).digest({})
+                other.client(site.name, site.port).digest(DigestRequest())
     finally:
         for site in invited:
             site.stop()
@@ -209,7 +210,7 @@ def test_p7_a_token_is_used_once(tmp_path, paris):
     )
     peer = lyon.client('paris', paris.port)
     with pytest.raises(errors.PeerRefused, match='an invitation'):
-        peer.digest({})
+        peer.digest(DigestRequest())
     peer.close()
 
 
@@ -278,7 +279,7 @@ def test_p7_an_unused_token_grants_no_access(tmp_path, paris):
     )
     peer = lyon.client('paris', paris.port)
     with pytest.raises(errors.PeerRefused, match='an invitation'):
-        peer.digest({})
+        peer.digest(DigestRequest())
     peer.close()
 
 
@@ -408,7 +409,10 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
         False,
     )
     with contextlib.closing(thief.client('paris', paris.port)) as peer:
-        for call in (lambda: peer.digest({}), peer.get_site_status):
+        for call in (
+            lambda: peer.digest(DigestRequest()),
+            peer.get_site_status,
+        ):
             with pytest.raises(errors.PeerRefused, match='an invitation'):
                 call()
     # Nor can the key pose as a server.
@@ -422,7 +426,7 @@ def test_p7_an_invitation_is_not_the_key_of_a_member(tmp_path, paris):
             ) as peer,
             pytest.raises(errors.PeerRefused, match='an invitation'),
         ):
-            peer.digest({})
+            peer.digest(DigestRequest())
     finally:
         serving.stop()
     JoiningSite('lyon', tmp_path).accept(token)

@@ -13,6 +13,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import anti_entropy, bootstrap
 from tests.support import audits, manual_sync
@@ -220,7 +221,7 @@ def test_expired_tasks_are_purged_like_deleted_ones(sites):
 def test_p4_a_site_with_unreplicated_writes_is_not_retired(sites):
     sync_sites(sites)
     create(sites['nantes'], 'alone', name='x')
-    vector = client(sites, 'paris', 'nantes').digest({})['vector']
+    vector = client(sites, 'paris', 'nantes').digest(DigestRequest()).vector
     with pytest.raises(errors.PeerRefused, match='--force'):
         retirement.retire(
             sites['paris'].records, 'nantes', 'paris', False, vector

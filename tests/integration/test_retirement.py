@@ -14,6 +14,7 @@ from glance_geo.core.replicas.lookup import live_reports
 from glance_geo.db import api
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.rpc.local_client import LocalAgent, retired_path
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from tests.support import manual_sync
@@ -122,7 +123,7 @@ def test_sole_replicas_are_listed_even_if_writes_are_missing(sites):
     image(sites['nantes'], SHARED)
     sync_sites(sites)
     create(sites['nantes'], 'more', name='y')
-    vector = client(sites, 'paris', 'nantes').digest({})['vector']
+    vector = client(sites, 'paris', 'nantes').digest(DigestRequest()).vector
     with pytest.raises(errors.PeerRefused, match=f'writes.*{ID}'):
         retirement.retire(
             sites['paris'].records, 'nantes', 'paris', False, vector

@@ -41,8 +41,8 @@ class Peer:
             )
         )
 
-    def digest(self, document):
-        return anti_entropy.answer(self.origin, document)
+    def digest(self, request):
+        return anti_entropy.answer(self.origin, request)
 
     def ranges(self, sums):
         return audits.ranges_response(audits.digests_of(self.origin), sums)

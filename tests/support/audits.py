@@ -4,6 +4,7 @@
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.replication.rpc.messages import RangesRequest
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.digest_cache import DigestCache
@@ -76,7 +77,7 @@ def cached_digests(store):
 
 def ranges_response(digest_cache, sums):
     """Return the ranges response of a site with this digest cache."""
-    return _honest(digest_cache, {'ranges': sums})['ranges']
+    return _honest(digest_cache, RangesRequest(sums)).ranges
 
 
 @pytest.fixture(params=[BY_RECORD, BY_RANGES])

@@ -86,9 +86,9 @@ class Link(Peer):
         with self._call(), super().states(keys) as frames:
             yield frames
 
-    def digest(self, document):
+    def digest(self, request):
         with self._call():
-            return super().digest(document)
+            return super().digest(request)
 
     def ranges(self, sums):
         own = audits.digests_of(self.origin)  # a real agent has these cached

@@ -51,8 +51,8 @@ class Wire:
     def states(self, keys):
         yield Frames([codec.encode(r) for r in self.origin.states(keys)])
 
-    def digest(self, document):
-        return anti_entropy.answer(self.origin, document)
+    def digest(self, request):
+        return anti_entropy.answer(self.origin, request)
 
     def ranges(self, sums):
         return audits.ranges_response(audits.cached_digests(self.origin), sums)

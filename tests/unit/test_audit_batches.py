@@ -7,10 +7,12 @@ the result equals that of a single pass.
 
 import itertools
 
+import msgspec
 import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_sync as sync_upkeep
 from tests.support import audits, batched_audits
@@ -139,22 +141,24 @@ def test_p7_invalid_cursor_from_a_peer_is_rejected(order, rng):
     before = rennes.digests()
 
     class Wrong(Link):
-        def digest(self, document):
-            response = super().digest(document)
-            if 'index' in document and (
+        def digest(self, request):
+            response = msgspec.to_builtins(
+                super().digest(request), builtin_types=[bytes]
+            )
+            if request.index is not msgspec.UNSET and (
                 'digest' in response
                 if order == 'digest'
-                else order in document
+                else getattr(request, order)
             ):
                 response['through'] = rng.choice(
-                    (b'', document['after'], b'\xff' * 9, 7)
+                    (b'', request.after, b'\xff' * 9, 7)
                 )
                 if order == 'counts' and response['through'] == b'\xff' * 9:
                     response['through'] = None
                     response['count'] = -1
             elif 'digest' in response:
                 response['digest'] = bytes(16)
-            return response
+            return messages.convert(response, messages.DigestResponse, '')
 
     with pytest.raises(errors.PeerMisbehaved):
         if order == 'counts':

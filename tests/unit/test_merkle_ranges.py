@@ -14,7 +14,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import digest_tree, digests
 from glance_geo.db.records import entries
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_sync as sync_upkeep
 from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
@@ -293,10 +293,9 @@ def test_p7_endless_range_responses_are_rejected(how, rng, monkeypatch):
         {f'{n:02x}': SUMS for n in range(65)},
     ],
 )
-def test_p7_invalid_range_request_is_rejected(asked, rng):
-    paris, _ = sites(rng, 2)
+def test_p7_invalid_range_request_is_rejected(asked):
     with pytest.raises(errors.PeerMisbehaved):
-        anti_entropy.answer_ranges(audits.digests_of(paris), {'ranges': asked})
+        messages.convert({'ranges': asked}, messages.RANGES.request, '')
 
 
 # -- the digest cache -------------------------------------------------------

@@ -18,7 +18,8 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.rpc.messages import DigestRequest, DigestResponse
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
@@ -373,13 +374,18 @@ def test_p7_vectors_are_validated(found, origin):
 
 def test_p7_digests_buckets_and_keys_are_validated(origin):
     peer = Peer(origin)
-    validation.parse_indexes(peer.digest({})['indexes'])
+
+    def decode(kind, **fields):
+        return messages.convert(fields, kind, 'the message')
+
+    decode(DigestResponse, indexes=peer.digest(DigestRequest()).indexes)
     for invalid in (None, 'kind/image', [7], ['é'], ['x' * 65], ['x'] * 300):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_indexes(invalid)
+            decode(DigestResponse, indexes=invalid)
     request = {'index': 'kind/image', 'after': b'', 'until': None}
-    response = peer.digest(request)
-    validation.parse_range_digest(response)
+    honest = peer.digest(decode(DigestRequest, **request))
+    response = {'digest': honest.digest, 'count': honest.count}
+    assert decode(DigestResponse, **response) == honest
     for change in (
         {'digest': None},
         {'digest': b'x'},
@@ -388,7 +394,7 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
         {'count': 1 << 63},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_range_digest({**response, **change})
+            decode(DigestResponse, **{**response, **change})
     for change in (
         {'index': None},
         {'index': 7},
@@ -399,11 +405,11 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
         {'until': b'x' * 1025},
     ):
         with pytest.raises(errors.PeerMisbehaved):
-            peer.digest({**request, **change})
+            decode(DigestRequest, **{**request, **change})
     for invalid in (b'a', b'b', b'd', b'x' * 1025, 'c', 7):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_range_end({'through': invalid}, b'b', b'c')
-    assert validation.parse_range_end({'through': b'bb'}, b'b', b'c') == b'bb'
+            validation.parse_range_end(invalid, b'b', b'c')
+    assert validation.parse_range_end(b'bb', b'b', b'c') == b'bb'
     for invalid in (
         [],
         [{}, {}],
@@ -416,9 +422,7 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
             validation.parse_page_trailer(invalid, {})
     # Peers cannot request the local state of a site.
     for index in ('kind/local', 'aside/damaged/', 'seen/paris.1'):
-        assert not peer.digest({'index': index, 'after': b'', 'each': True})[
-            'records'
-        ]
+        assert not peer.digest(DigestRequest(index=index, each=True)).records
     good = bytes(digests.BYTES)
     for invalid in (
         [],

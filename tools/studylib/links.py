@@ -17,6 +17,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.replication.runtime.clock import SystemClock
 from studylib.relay import Crossed, Relay
@@ -85,7 +86,7 @@ def _run(folder: Path) -> dict[str, Any]:
     calls: dict[str, Callable[[], Any]] = {
         'hint': client.notify,
         'records': records,
-        'digest': lambda: client.digest({}),
+        'digest': lambda: client.digest(DigestRequest()),
     }
     try:
         first = added(client.notify)

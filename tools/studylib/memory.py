@@ -26,6 +26,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import PeerClient, direct_client
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
@@ -199,7 +200,7 @@ def _pulls(running: _Running) -> None:
     for name in running.names[1:]:
         with running.client(name) as client:
             if not vector:
-                vector = client.digest({})['vector']
+                vector = client.digest(DigestRequest()).vector
             with client.records(vector) as frames:
                 list(frames)
 
@@ -208,12 +209,12 @@ def _audit(running: _Running) -> None:
     """Make the agent read all records, then audit it record by record."""
     running.local.call('/audit', {})
     with running.client(running.names[1]) as client:
-        for index in client.digest({})['indexes']:
+        for index in client.digest(DigestRequest()).indexes:
             after: bytes | None = b''
             while after is not None:
                 after = client.digest(
-                    {'index': index, 'after': after, 'until': None}
-                )['through']
+                    DigestRequest(index=index, after=after)
+                ).through
 
 
 def _fetch(running: _Running) -> None:

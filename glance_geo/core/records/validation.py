@@ -51,8 +51,6 @@ its retirement.
 INCARNATIONS_MAXIMUM = 10_000
 _KEY_BYTES = 1024
 _POSITION_MAXIMUM = _KEY_BYTES
-_INDEX_MAXIMUM = 64
-_INDEXES_MAXIMUM = 256
 _REPLACED_MAXIMUM = 10_000
 _BUCKET_MAXIMUM = 4096
 _KIND = re.compile(r'[a-z][a-z_]{0,31}')
@@ -388,31 +386,6 @@ def parse_bucket(value: object) -> dict[str, bytes]:
     return dict(value)
 
 
-def _is_index(value: object) -> bool:
-    return (
-        isinstance(value, str)
-        and value.isascii()
-        and 0 < len(value) <= _INDEX_MAXIMUM
-    )
-
-
-def parse_indexes(value: object) -> list[str]:
-    """Validate and return the list of index names that a peer sent.
-
-    :raises PeerMisbehaved: the list is malformed or too long
-    """
-    if (
-        not isinstance(value, list)
-        or len(value) > _INDEXES_MAXIMUM
-        or not all(map(_is_index, value))
-    ):
-        raise errors.PeerMisbehaved(
-            'the peer sent a list of metadata indexes that is malformed or '
-            f'has more than {_INDEXES_MAXIMUM} names'
-        )
-    return value
-
-
 def parse_position(value: object) -> bytes:
     """Validate and return a pagination cursor that a peer sent.
 
@@ -430,32 +403,8 @@ def parse_position(value: object) -> bytes:
     return value
 
 
-def parse_index_range(
-    request: Mapping[str, object],
-) -> tuple[str, bytes, bytes | None]:
-    """Validate the range of metadata records that a peer asks to compare.
-
-    The range is given as two sort keys in a database index of the records.
-
-    :returns: the index name, the exclusive start key, and the inclusive end
-        key or None for the end of the index
-    :raises PeerMisbehaved: the request is malformed
-    """
-    index, until = request.get('index'), request.get('until')
-    if not _is_index(index):
-        raise errors.PeerMisbehaved(
-            'the peer requested metadata records with a malformed index '
-            f'name: expected 1 to {_INDEX_MAXIMUM} ASCII characters'
-        )
-    return (
-        str(index),
-        parse_position(request.get('after')),
-        None if until is None else parse_position(until),
-    )
-
-
 def parse_range_end(
-    response: Mapping[str, object], after: bytes, until: bytes | None
+    through: object, after: bytes, until: bytes | None
 ) -> bytes | None:
     """Return how much of a requested range of records a peer has answered.
 
@@ -463,6 +412,7 @@ def parse_range_end(
     delimited by opaque sort keys. A peer may answer only the first part of the
     requested range.
 
+    :param through: the end that the peer reported, or None
     :param after: exclusive start of the requested range
     :param until: inclusive end of the requested range, or None for the end of
         the index; returned if the response covers the entire range
@@ -470,7 +420,6 @@ def parse_range_end(
     :raises PeerMisbehaved: the peer's sort key is malformed or outside the
         range
     """
-    through = response.get('through')
     if through is None:
         return until
     if (
@@ -483,37 +432,6 @@ def parse_range_end(
             'cursor outside the requested range'
         )
     return parse_position(through)
-
-
-def parse_count(value: object) -> int:
-    """Validate and return a number of records that a peer sent.
-
-    :raises PeerMisbehaved: the value is not a non-negative integer
-    """
-    if not fields.is_count(value):
-        raise errors.PeerMisbehaved(
-            'the peer sent a malformed count of metadata records: expected '
-            'a non-negative integer'
-        )
-    assert isinstance(value, int)
-    return value
-
-
-def parse_range_digest(message: Mapping[str, object]) -> tuple[bytes, int]:
-    """Validate a peer's summary of a range of its metadata records.
-
-    Sites compare these summaries to detect records that differ.
-
-    :returns: (combined hash of the records, number of records)
-    :raises PeerMisbehaved: either value is malformed
-    """
-    digest = message.get('digest')
-    if not isinstance(digest, bytes) or len(digest) != digests.BYTES:
-        raise errors.PeerMisbehaved(
-            'the peer sent a malformed checksum of its metadata records: '
-            f'expected {digests.BYTES} bytes'
-        )
-    return digest, parse_count(message.get('count'))
 
 
 def parse_page_trailer(

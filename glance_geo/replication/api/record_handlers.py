@@ -6,6 +6,7 @@ import logging
 from collections.abc import Iterable, Iterator
 from typing import Protocol
 
+import msgspec
 import webob
 import webob.dec
 import webob.exc
@@ -24,12 +25,15 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.placement import home
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import (
-    Document,
+    DigestRequest,
+    DigestResponse,
     Empty,
     FrameStream,
     ImageRequest,
     Notification,
     PeerEndpoint,
+    RangesRequest,
+    RangesResponse,
     RecordsRequest,
     RoundMessage,
     StatesRequest,
@@ -216,15 +220,21 @@ class RecordHandlers:
             )
         )
 
-    def _digest(self, caller: Certificate, request: Document) -> Document:
+    def _digest(
+        self, caller: Certificate, request: DigestRequest
+    ) -> DigestResponse:
         response = anti_entropy.answer(self._records, request)
-        if request.get('latest') and 'index' not in request:
-            name = response['incarnation']
-            latest = LatestWrite(name, response['vector'][name] or 0)
-            response['attested'] = self._attested.own(latest)
-        return response
+        if not request.latest or request.index is not UNSET:
+            return response
+        name = response.incarnation
+        latest = LatestWrite(name, response.vector[name] or 0)
+        return msgspec.structs.replace(
+            response, attested=self._attested.own(latest)
+        )
 
-    def _ranges(self, caller: Certificate, request: Document) -> Document:
+    def _ranges(
+        self, caller: Certificate, request: RangesRequest
+    ) -> RangesResponse:
         return anti_entropy.answer_ranges(self._digests, request)
 
     def _round(

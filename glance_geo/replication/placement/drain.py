@@ -52,6 +52,7 @@ from glance_geo.replication.placement import home
 from glance_geo.replication.placement.controller import WriteNotifier
 from glance_geo.replication.replicas.leases import DrainLeases, LeaseNeed
 from glance_geo.replication.rpc import messages
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.backoff import Backoff
@@ -926,7 +927,7 @@ class DrainController:
                 return peer.site
             try:
                 peer_vector = validation.parse_vector(
-                    peer.client.digest({}).get('vector')
+                    peer.client.digest(DigestRequest()).vector
                 )
             except errors.GeoError:
                 continue

@@ -28,7 +28,8 @@ from msgspec import UNSET, Meta, UnsetType
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import NAME_BYTES
-from glance_geo.core.records import fields
+from glance_geo.core.records import digests, fields
+from glance_geo.core.records.digest_tree import DEPTH, DIGITS, SUM_BYTES
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
@@ -43,6 +44,7 @@ Response = TypeVar('Response')
 Decoded = TypeVar('Decoded')
 
 KIB = 1024
+MAX_RANGES = 64
 MAX_PROBED_SITES = 64
 MAX_DELTA_BASES = 4
 """Maximum number of images that a chunk request offers as delta bases."""
@@ -56,6 +58,15 @@ Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Position = Annotated[bytes, Meta(max_length=KIB)]
 """A sort key in an index of the metadata backend."""
 VectorDigest = Annotated[bytes, Meta(min_length=16, max_length=16)]
+RecordDigest = Annotated[
+    bytes, Meta(min_length=digests.BYTES, max_length=digests.BYTES)
+]
+IndexName = Annotated[str, Meta(pattern=r'\A[\x00-\x7f]{1,64}\Z')]
+RangeName = Annotated[str, Meta(pattern=rf'\A[{DIGITS}]{{0,{DEPTH - 1}}}\Z')]
+_SUMS_BYTES = SUM_BYTES * len(DIGITS)
+RangeSums = Annotated[
+    bytes, Meta(min_length=_SUMS_BYTES, max_length=_SUMS_BYTES)
+]
 Unchecked = Any
 """A version vector or other part of the record model. The receiver must pass
 the value to its validator in ``core.records``.
@@ -151,6 +162,70 @@ class StatesRequest(Message, frozen=True):
     """Requests records by key."""
 
     keys: Annotated[list[str], Meta(max_length=MAX_REQUEST_CHUNKS)]
+
+
+class DigestRequest(Message, frozen=True):
+    """Requests a summary of the peer's records.
+
+    Without ``index``, the response has the peer's incarnation, version vector
+    and index names. With ``index``, it has the combined digest and the number
+    of one batch of the records in that index.
+
+    :ivar latest: send only the current incarnation's entry of the vector, and
+        a signed statement of that entry
+    :ivar after: exclusive start of the batch
+    :ivar until: inclusive end of the batch, or None for the end of the index
+    :ivar each: send the digest of each record instead
+    :ivar counts: send only the number of records, of a larger batch
+    :ivar bootstrap: the caller is reinitializing its metadata from the peer
+    """
+
+    latest: bool = False
+    index: IndexName | UnsetType = UNSET
+    after: Position = b''
+    until: Position | None = None
+    each: bool = False
+    counts: bool = False
+    bootstrap: bool = False
+
+
+class DigestResponse(Message, frozen=True):
+    """The fields that a ``DigestRequest`` selected.
+
+    :ivar records: record key -> digest
+    :ivar through: the position at which the batch ends, if that is before the
+        requested end
+    """
+
+    incarnation: str = ''
+    vector: Unchecked = None
+    attested: bytes | None = None
+    indexes: Annotated[list[IndexName], Meta(max_length=256)] = []
+    digest: RecordDigest | UnsetType = UNSET
+    count: Count = 0
+    records: Unchecked = None
+    through: Position | None = None
+
+
+class RangesRequest(Message, frozen=True):
+    """Asks which nodes of the peer's Merkle tree differ from the caller's.
+
+    :ivar ranges: prefix of the key hashes -> the concatenated checksums of
+        that node's children
+    """
+
+    ranges: Annotated[
+        dict[RangeName, RangeSums], Meta(min_length=1, max_length=MAX_RANGES)
+    ]
+
+
+class RangesResponse(Message, frozen=True):
+    """The children that differ; see ``anti_entropy.answer_ranges``.
+
+    :ivar ranges: None while the peer is still scanning its records
+    """
+
+    ranges: Unchecked
 
 
 class RoundMessage(Message, frozen=True):
@@ -360,9 +435,13 @@ RECORDS = PeerRoute(
 )
 STATES = PeerRoute('/v1/states', StatesRequest, FrameStream, _LARGE)
 DIGEST = PeerRoute(
-    '/v1/digest', Document, Document, 4 * KIB, access=Access.BOOTSTRAP
+    '/v1/digest',
+    DigestRequest,
+    DigestResponse,
+    4 * KIB,
+    access=Access.BOOTSTRAP,
 )
-RANGES = PeerRoute('/v1/ranges', Document, Document, 16 * KIB)
+RANGES = PeerRoute('/v1/ranges', RangesRequest, RangesResponse, 16 * KIB)
 ROUND = PeerRoute('/v1/round', RoundMessage, RoundMessage, _LARGE)
 CLAIM_HOME = PeerRoute('/v1/home', ImageRequest, bytes, 4 * KIB)
 SITE_RECORD = PeerRoute(

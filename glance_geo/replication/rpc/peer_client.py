@@ -37,12 +37,15 @@ from glance_geo.replication.rpc.framing import DeltaFrameReader
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import (
     ChunksRequest,
+    DigestRequest,
+    DigestResponse,
     Empty,
     FrameStream,
     ImageRequest,
     Notification,
     PartsRequest,
     PeerRoute,
+    RangesRequest,
     Request,
     Response,
     RoundMessage,
@@ -343,21 +346,9 @@ class PeerClient:
             frames.max_frames = len(keys)
             yield frames
 
-    def digest(self, message: dict[str, Any]) -> dict[str, Any]:
-        """Request a summary of the peer's records, for anti-entropy.
-
-        The caller compares the summary with its own records to find
-        differences. Records are compared in batches, in the order of one of
-        the metadata backend's indexes.
-
-        :param message: the request. Without an ``index`` key, it asks for the
-            peer's version vector and the names of its indexes. With ``index``
-            (such a name), it asks for a hash of the records between the index
-            keys ``after`` and ``until``.
-        :returns: the unvalidated response; ``anti_entropy.answer`` defines all
-            fields
-        """
-        return self.call(messages.DIGEST, message)
+    def digest(self, request: DigestRequest) -> DigestResponse:
+        """Request the peer's version vector, or a summary of its records."""
+        return self.call(messages.DIGEST, request)
 
     def ranges(self, sums: Mapping[str, bytes]) -> object:
         """Ask the peer which groups of records differ, for anti-entropy.
@@ -370,7 +361,7 @@ class PeerClient:
         :returns: the peer's unvalidated description of the child nodes that
             differ, or None if it has not scanned its records yet
         """
-        return self.call(messages.RANGES, {'ranges': dict(sums)}).get('ranges')
+        return self.call(messages.RANGES, RangesRequest(dict(sums))).ranges
 
     def round(self, local_round: Round | None) -> Round | None:
         """Send the local state of the current stability round, and return the

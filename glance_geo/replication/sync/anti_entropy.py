@@ -26,9 +26,10 @@ follow.
 
 import dataclasses
 import logging
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any
+
+from msgspec import UNSET
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
@@ -42,6 +43,13 @@ from glance_geo.core.records.digest_tree import (
 from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.record import Record
 from glance_geo.core.topology import incarnation_site
+from glance_geo.replication.rpc.messages import (
+    MAX_RANGES,
+    DigestRequest,
+    DigestResponse,
+    RangesRequest,
+    RangesResponse,
+)
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.sync.attestation import (
     ClaimVerifier,
@@ -59,9 +67,6 @@ _COUNTED = 50_000
 # merged.
 _MAX_EMPTY_BATCHES = 1000
 
-MAX_RANGES = 64
-"""Maximum number of ranges in one request."""
-_NAME = re.compile(f'[{DIGITS}]{{0,{DEPTH - 1}}}')
 # Ranges up to this size are listed record by record. The larger limit applies
 # if most neighbouring ranges differ, because descending further would save
 # little.
@@ -133,9 +138,7 @@ class FullScanAudit:
             send
         """
         if self._indexes is None:
-            peer_indexes = validation.parse_indexes(
-                self._peer.digest({}).get('indexes')
-            )
+            peer_indexes = self._peer.digest(DigestRequest()).indexes
             self._indexes = sorted(
                 {*self._records.audit.kind_indexes(), *peer_indexes}
             )
@@ -160,13 +163,15 @@ class FullScanAudit:
         local, until = self._records.audit.list_digests(
             index, self._after, None, BATCH_SIZE
         )
-        request = {'index': index, 'after': self._after, 'until': until}
+        request = DigestRequest(index=index, after=self._after, until=until)
         answer = self._peer.digest(request)
-        digest, count = validation.parse_range_digest(answer)
         # The peer may have more than one batch of records in this range.
-        until = validation.parse_range_end(answer, self._after, until)
+        until = validation.parse_range_end(answer.through, self._after, until)
         local = _up_to(local, until)
-        if digests.combine(local) != digest or len(local) != count:
+        if (
+            digests.combine(local) != answer.digest
+            or len(local) != answer.count
+        ):
             until = self._repair(index, until)
         else:
             self.done.compared += len(local)
@@ -180,15 +185,12 @@ class FullScanAudit:
         to which they were compared.
         """
         answer = self._peer.digest(
-            {
-                'index': index,
-                'after': self._after,
-                'until': until,
-                'each': True,
-            }
+            DigestRequest(
+                index=index, after=self._after, until=until, each=True
+            )
         )
-        remote = validation.parse_bucket(answer.get('records'))
-        until = validation.parse_range_end(answer, self._after, until)
+        remote = validation.parse_bucket(answer.records)
+        until = validation.parse_range_end(answer.through, self._after, until)
         # Read the local digests again, because the peer's list is newer than
         # the first read.
         local, until = self._records.audit.list_digests(
@@ -246,85 +248,62 @@ def audit(records: SiteRecords, peer: PeerClient) -> AuditResult:
     return comparison.done
 
 
-def answer(
-    records: SiteRecords, document: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Answer a peer's request for a summary of this site's records.
-
-    The peer uses the summary for anti-entropy. If the request has no
-    ``index``, the response contains this site's current writer ID
-    (``incarnation``), its version vector and the names of its record indexes.
-
-    Otherwise the response describes the records of that index between the
-    positions ``after`` and ``until``: their combined digest by default, their
-    number if ``counts`` is set, or each record's digest if ``each`` is set.
-
-    :param document: the request
-    :raises PeerMisbehaved: the request is malformed
-    """
-    if 'index' not in document:
+def answer(records: SiteRecords, request: DigestRequest) -> DigestResponse:
+    """Answer a peer's request for a summary of this site's records."""
+    if request.index is UNSET:
         # Read the incarnation first, so that the vector is at least as new.
         name, vector = (
             records.replication.incarnation,
             records.replication.vector(),
         )
-        if document.get('latest'):
+        if request.latest:
             # Keep the response small: hundreds of sites may ask after each
             # write.
-            return {'incarnation': name, 'vector': {name: vector.get(name)}}
-        return {
-            'incarnation': name,
-            'vector': vector,
-            'indexes': list(records.audit.kind_indexes()),
-        }
-    index, after, until = validation.parse_index_range(document)
+            return DigestResponse(name, {name: vector.get(name)})
+        return DigestResponse(
+            name, vector, indexes=list(records.audit.kind_indexes())
+        )
+    index, after, until = request.index, request.after, request.until
     if index not in records.audit.kind_indexes():
-        return {'digest': digests.combine(()), 'count': 0, 'records': {}}
-    if document.get('counts'):
+        return DigestResponse(digest=digests.combine(()), records={})
+    if request.counts:
         count, through = records.audit.count_records(index, after, _COUNTED)
-        return {'count': count, 'through': through}
+        return DigestResponse(count=count, through=through)
     entries, through = records.audit.list_digests(
         index, after, until, BATCH_SIZE
     )
     if through == until:
         through = None
-    if document.get('each'):
-        return {
-            'records': {entry.key: entry.digest for entry in entries},
-            'through': through,
-        }
-    return {
-        'digest': digests.combine(entries),
-        'count': len(entries),
-        'through': through,
-    }
+    if request.each:
+        return DigestResponse(
+            records={entry.key: entry.digest for entry in entries},
+            through=through,
+        )
+    return DigestResponse(
+        digest=digests.combine(entries), count=len(entries), through=through
+    )
 
 
-def total(peer: PeerClient, indexes: object) -> int:
+def total(peer: PeerClient, indexes: Sequence[str]) -> int:
     """Ask a peer how many metadata records it has.
 
     The count is used to show progress while this site copies all of the peer's
     records (a bootstrap).
 
     :param indexes: names of the peer's database indexes, whose entries are
-        counted. The list comes from the peer and is validated here.
+        counted
     """
     records = 0
-    for index in validation.parse_indexes(indexes):
+    for index in indexes:
         after: bytes | None = b''
         while after is not None:
             response = peer.digest(
-                {
-                    'bootstrap': True,
-                    'index': index,
-                    'after': after,
-                    'counts': True,
-                }
+                DigestRequest(
+                    index=index, after=after, counts=True, bootstrap=True
+                )
             )
-            after = validation.parse_range_end(
-                {'through': response.get('through')}, after, None
-            )
-            records += validation.parse_count(response.get('count'))
+            after = validation.parse_range_end(response.through, after, None)
+            records += response.count
     return records
 
 
@@ -400,9 +379,7 @@ def repair(
     result.merged += ingester.changed
 
 
-def answer_ranges(
-    own: DigestCache, document: Mapping[str, Any]
-) -> dict[str, Any]:
+def answer_ranges(own: DigestCache, request: RangesRequest) -> RangesResponse:
     """Tell a peer which groups of records differ, for anti-entropy.
 
     A group (range) is a Merkle tree node: the records whose key hash starts
@@ -412,13 +389,10 @@ def answer_ranges(
     until the first scan of the local records is complete.
 
     :param own: the local Merkle tree
-    :param document: the request, with the peer's checksums by prefix under
-        ``ranges``
-    :raises PeerMisbehaved: the request is malformed
     """
-    requested = _parse_request(document.get('ranges'))
+    requested = request.ranges
     if not own.try_prepare(BATCH_SIZE):
-        return {'ranges': None}
+        return RangesResponse(None)
     if '' in requested:
         # A new audit starts. Include the latest writes, so that they do not
         # appear as differences.
@@ -445,8 +419,8 @@ def answer_ranges(
         differing[name] = parts
         small_ranges += listed
     records = dict(zip(small_ranges, own.read(small_ranges), strict=True))
-    return {
-        'ranges': {
+    return RangesResponse(
+        {
             name: {
                 part[-1]: (
                     records[part] if part in records else own.sums(part)
@@ -455,7 +429,7 @@ def answer_ranges(
             }
             for name, parts in differing.items()
         }
-    }
+    )
 
 
 def _differing(own: DigestCache, name: str, sums: bytes) -> list[str]:
@@ -474,21 +448,6 @@ def _differing(own: DigestCache, name: str, sums: bytes) -> list[str]:
 # -- validation of peer messages ----------------------------------------------
 def _are_sums(value: object) -> bool:
     return isinstance(value, bytes) and len(value) == SUM_BYTES * len(DIGITS)
-
-
-def _parse_request(value: object) -> dict[str, bytes]:
-    if (
-        not isinstance(value, dict)
-        or not 0 < len(value) <= MAX_RANGES
-        or not all(
-            isinstance(name, str) and _NAME.fullmatch(name) for name in value
-        )
-        or not all(map(_are_sums, value.values()))
-    ):
-        raise errors.PeerMisbehaved(
-            'the "ranges" field of the anti-entropy request is malformed'
-        )
-    return value
 
 
 def _parse_response(

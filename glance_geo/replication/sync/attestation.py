@@ -34,6 +34,7 @@ from glance_geo.replication.rpc.local_messages import (
     LatestWriteResponse,
     SiteQuery,
 )
+from glance_geo.replication.rpc.messages import DigestRequest
 
 MARK = b'\xff'
 """First byte of an attestation frame, where a record frame has its format
@@ -238,14 +239,14 @@ def ask(
     if peer is None or peer.retired or peer.is_unresponsive:
         return None
     try:
-        answer = peer.client.digest({'latest': True})
-        name = answer.get('incarnation')
-        number = validation.parse_vector(answer.get('vector')).get(str(name))
-        if isinstance(signed := answer.get('attested'), bytes):
-            attested.take(signed)
+        answer = peer.client.digest(DigestRequest(latest=True))
+        name = answer.incarnation
+        number = validation.parse_vector(answer.vector).get(name)
+        if answer.attested is not None:
+            attested.take(answer.attested)
     except errors.GeoError:
         return None
-    return None if number is None else LatestWrite(str(name), number)
+    return None if number is None else LatestWrite(name, number)
 
 
 def answer(ask: LatestWriteQuery, request: SiteQuery) -> LatestWriteResponse:

@@ -28,6 +28,7 @@ from glance_geo.core.records.record import (
 )
 from glance_geo.disk import free_space
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.sync import anti_entropy
@@ -109,7 +110,7 @@ def fetch(
     :raises DiskFull: the file would use disk space that the site needs
     """
     total = anti_entropy.total(
-        peer, peer.digest({'bootstrap': True}).get('indexes')
+        peer, peer.digest(DigestRequest(bootstrap=True)).indexes
     )
     done = readable = size = 0
     progress('fetch', 0, total)

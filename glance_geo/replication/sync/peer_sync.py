@@ -26,6 +26,7 @@ from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer, PeerTable
+from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
@@ -467,7 +468,7 @@ class PeerSync:
 
     def _synchronize(self) -> None:
         if self.peer.probe_due and not (self._notify_due or self._pull_due):
-            self.peer.client.digest({'latest': True})
+            self.peer.client.digest(DigestRequest(latest=True))
         self.peer.probe_due = False
         if self._notify_due:
             self._notify_due = False
