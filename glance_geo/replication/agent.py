@@ -43,7 +43,6 @@ from glance_geo.replication.monitoring.monitor import Monitor
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.placement import home
 from glance_geo.replication.replica_service import ReplicaService
-from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.glance_backend import (
     NO_STORES,
     SiteLocalStores,
@@ -212,8 +211,8 @@ class Agent:
                     )
                 ),
                 messages.LEASES.bind(
-                    lambda caller, request: leases.handle_request(
-                        storage.leases, caller.site, request
+                    lambda caller, request: storage.leases.grant(
+                        caller.site, request
                     )
                 ),
             ],

@@ -261,7 +261,7 @@ def test_a_drain_can_be_cancelled(sites):
 
 def test_p8_leases_are_granted_in_batches(sites, monkeypatch):
     paris, rennes, nantes = sites
-    monkeypatch.setattr(leases, 'MAX_BATCH_SIZE', 7)
+    monkeypatch.setattr(leases, 'MAX_LEASES', 7)
     images = {
         str(uuid.UUID(int=number, version=4)): uploads.create(
             paris.records,

@@ -50,7 +50,8 @@ def is_healthy_at(site):
 
 
 def trim_to_shard(site):
-    freed = site.agent.storage.evictor.trim_to_shard(IMAGE)
+    (manifest,) = image_info_of(site).manifests
+    freed = site.agent.storage.evictor.trim_to_shard(IMAGE, manifest)
     # Recount before garbage collection removes the chunks.
     site.agent.chunks.inventory.verify(IMAGE)
     site.agent.chunks.collector.collect(always=False)
@@ -120,7 +121,7 @@ def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     nantes.serving.stop()
     nantes.serving = None
     with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
-        paris.agent.storage.evictor.trim_to_shard(IMAGE)
+        paris.agent.storage.evictor.trim_to_shard(IMAGE, manifest)
     nantes.serve(nantes.port)
     # The site reports a lost chunk the next time that it checks its shard.
     shard = decisions.decide(
@@ -134,7 +135,7 @@ def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
     with pytest.raises(errors.ImageDataUnavailable, match='no complete shard'):
-        paris.agent.storage.evictor.trim_to_shard(IMAGE)
+        paris.agent.storage.evictor.trim_to_shard(IMAGE, manifest)
     assert has_complete_replica(paris, manifest)
 
 

@@ -120,13 +120,11 @@ class Link:
         self.site = far.site
         self._near, self._far = near, far
 
-    def ask(self, path, request):
+    def call(self, route, request):
         if not self._near.heard:
             step()
-        response = leases.handle_request(
-            self._far.leases, self._near.site, request
-        )
-        self._near.heard.append(response['results'][0] is True)
+        response = self._far.leases.grant(self._near.site, request)
+        self._near.heard.append(response.results[0] is True)
         step()  # the response is in flight
         return response
 

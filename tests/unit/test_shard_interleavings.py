@@ -127,7 +127,7 @@ class Node:
     def free(self):
         """Trim the image to the site's shard and garbage-collect the rest."""
         with contextlib.suppress(errors.ImageDataUnavailable):
-            self.evictor.trim_to_shard(IMAGE)
+            self.evictor.trim_to_shard(IMAGE, MANIFEST)
         step()
         trimmed = self.evictor.scheduled_trims()
         step()
@@ -160,12 +160,10 @@ class Link:
         self.site = far.site
         self._near, self._far = near, far
 
-    def ask(self, path, request):
+    def call(self, route, request):
         step()
-        response = leases.handle_request(
-            self._far.leases, self._near.site, request
-        )
-        self._near.heard.append(response['results'][0] is True)
+        response = self._far.leases.grant(self._near.site, request)
+        self._near.heard.append(response.results[0] is True)
         step()  # the response is in flight
         return response
 

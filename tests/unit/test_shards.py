@@ -13,14 +13,14 @@ from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records import fields
-from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas import eviction, lookup
 from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.drain import ImageHandoff
-from glance_geo.replication.replicas import eviction, leases
+from glance_geo.replication.replicas import leases
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shard_interleavings as orders
 from tests.unit.test_eviction_interleavings import (

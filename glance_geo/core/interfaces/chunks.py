@@ -367,6 +367,9 @@ class ChunkMaintenance(Protocol):
             some chunks are needed, a predicate that selects those chunks
         """
 
+    def manifests_being_read(self) -> Collection[bytes]:
+        """Return the manifests that any process of this node is streaming."""
+
     def mark_partial(self, image: str, manifest: bytes) -> None:
         """Allow this node to keep only some of an image's chunks.
 

@@ -6,5 +6,6 @@
 - ``progress``: the state and progress of an image at a node and at a site
 - ``plan``: the actions that bring a local replica into its desired state
 - ``fetch_order``: the order and concurrency of background fetches
+- ``eviction``: the data to evict under disk pressure, in order
 - ``report_compaction``: compaction of reports into replica index pages
 """

@@ -31,15 +31,18 @@ from glance_geo.core.images.image_info import (
     find_by_manifest,
     read_image_info,
 )
-from glance_geo.core.interfaces.chunks import (
-    ChunkView,
-    LocalChunks,
-    StoredReplica,
-)
+from glance_geo.core.interfaces.chunks import ChunkView, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
-from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.placement.shards import Shard, replicas_per_chunk
+from glance_geo.core.placement.shards import Shard
+from glance_geo.core.replicas.eviction import (
+    EvictionCandidate,
+    EvictionKind,
+    check_replica_count,
+    classify_replica,
+    plan_eviction,
+    rank_candidates,
+)
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import (
     Grantor,
@@ -51,11 +54,7 @@ from glance_geo.replication.replicas.leases import (
 from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
-INCIDENTS = logs.Incidents(LOG)
 
-# A surplus replica of a multi-site image is evicted before replicas of
-# on-demand images, unless it was read within this period.
-_IN_USE_SECONDS = 86_400
 # How long unfreeable bytes are remembered. Other images that share the chunks
 # may be removed later.
 _UNFREEABLE_SECONDS = 3600.0
@@ -86,32 +85,6 @@ def _surplus(view: ChunkView, shard: Shard) -> int:
     return view.chunk_counts()[2] - view.chunk_counts(shard.has)[2]
 
 
-def check_replica_count(image_info: ImageInfo, shard_set: ReplicaSet) -> None:
-    """Check that an image split across sites has enough chunk replicas.
-
-    Each chunk must be assigned to as many sites as the image requests. There
-    can be fewer if the cluster has too few sites with free space. Sites must
-    then also keep the chunks that are not assigned to them.
-
-    :param shard_set: the sites that share the image's chunks, and the number
-        of replicas per chunk
-    :raises ImageDataUnavailable: each chunk is assigned to too few sites
-    """
-    requested = (
-        policy.parse_replica_count(image_info.properties.get('geo_replicas'))
-        or 1
-    )
-    named = {*policy.parse_list(image_info.properties.get('geo_sites'))}
-    # Sharding across two named sites means one replica of each chunk.
-    minimum = replicas_per_chunk(requested, len(named)) if named else requested
-    if shard_set.chunk_replicas < minimum:
-        raise errors.ImageDataUnavailable(
-            f'each chunk of image {image_info.image} needs replicas at '
-            f'{minimum} sites, but is assigned to only '
-            f'{shard_set.chunk_replicas}: {shard_set.reason}'
-        )
-
-
 class Evictor:
     """Evicts a node's replicas, and trims sharded ones to this site's shard.
 
@@ -119,8 +92,8 @@ class Evictor:
         best first
     :ivar on_evicted: called with the image ID of each evicted replica
     :ivar retained: image ID -> why the last run could not evict its replica
-    :ivar sharded: IDs of the images of which this site must keep only a subset
-        of the chunks
+    :ivar sharded: image ID -> manifests, for the images of which this site
+        must keep only a shard
     """
 
     def __init__(
@@ -139,6 +112,7 @@ class Evictor:
         self._leases = leases
         self._client = LeaseClient(runtime, site)
         self._order = order
+        self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         self._turn = threading.Lock()
         # The stored bytes outside a replica's shard that a trim did not free.
         self._unfreeable = cachetools.TTLCache[ReplicaKey, int](
@@ -146,7 +120,7 @@ class Evictor:
         )
         self.stats = EvictionStats()
         self.retained: dict[str, str] = {}
-        self.sharded: set[str] = set()
+        self.sharded: dict[str, Collection[bytes]] = {}
         self.on_evicted: Callable[[str], None] = lambda image: None
 
     @contextlib.contextmanager
@@ -173,118 +147,100 @@ class Evictor:
             and image_info.properties.get('geo_policy') == policy.SPREAD
             and decisions.decide(self._records, image_info, self._site).shard
         ):
-            self.sharded.add(image_info.image)
+            self.sharded[image_info.image] = image_info.manifests
         else:
-            self.sharded.discard(image_info.image)
+            self.sharded.pop(image_info.image, None)
 
     def evictable(
         self, images: Iterable[str] | None = None
-    ) -> list[StoredReplica]:
-        """Return the local replicas that may be evicted, in eviction order.
-
-        Surplus replicas of multi-site images come first, then the least
-        recently read.
+    ) -> list[EvictionCandidate]:
+        """Return the replicas that placement does not require, in the order of
+        eviction.
 
         :param images: image IDs to consider; None considers all
         """
-        before = self._clock.time() - _IN_USE_SECONDS
-        ranked = [
-            (
-                replica.used >= before
-                or image_info.properties.get('geo_policy')
-                not in policy.MULTI_SITE_POLICIES,
-                replica.used,
-                replica,
-            )
-            for image_id in ([None] if images is None else images)
-            for replica in self._store.cached_replicas(image_id)
-            if (image_info := self._evictable_image(replica)) is not None
-        ]
-        return [
-            replica
-            for *_, replica in sorted(ranked, key=lambda entry: entry[:2])
-        ]
+        return rank_candidates(self._candidates(images), self._clock.time())
 
-    def _evictable_image(
-        self, replica: StoredReplica, required: bool = False
-    ) -> ImageInfo | None:
-        """Return the image of a replica if it may be evicted, otherwise None.
-
-        :param required: select replicas that placement requires, instead of
-            those that it does not
-        """
-        # Keep data without a known image, whose record may still arrive, and
-        # data whose record is unreadable.
-        try:
-            image_info = find_by_manifest(
-                self._records.images_of(replica.image), replica.manifest
-            )
-        except (errors.RecordCorrupt, errors.RecordTooNew):
-            return None
-        if (
-            image_info is None
-            or image_info.home == self._site
-            or decisions.decide(self._records, image_info, self._site).required
-            is not required
-        ):
-            return None
-        return image_info
-
-    def _partial_replicas(
-        self, images: Collection[str]
-    ) -> list[StoredReplica]:
-        """Return the partial replicas of required images that do not fit."""
-        return [
-            replica
-            for image in list(images)
-            for replica in self._store.cached_replicas(image)
-            if self._evictable_image(replica, True) is not None
-        ]
+    def _candidates(
+        self, images: Iterable[str] | None, unfit: Collection[str] = ()
+    ) -> Iterator[EvictionCandidate]:
+        """Yield the downloaded replicas that may be evicted as a whole."""
+        for image in [None] if images is None else images:
+            for replica in self._store.cached_replicas(image):
+                # Keep data without a known image, whose record may still
+                # arrive, and data whose record is unreadable.
+                try:
+                    image_info = find_by_manifest(
+                        self._records.images_of(replica.image),
+                        replica.manifest,
+                    )
+                except (errors.RecordCorrupt, errors.RecordTooNew):
+                    continue
+                if image_info is None:
+                    continue
+                decision = decisions.decide(
+                    self._records, image_info, self._site
+                )
+                if kind := classify_replica(
+                    image_info,
+                    self._site,
+                    decision.required,
+                    replica.image in unfit,
+                ):
+                    yield EvictionCandidate(
+                        kind, replica.image, replica.manifest, replica.used
+                    )
 
     def free_space(
-        self, images: Iterable[str] | None = None, unfit: Collection[str] = ()
+        self, images: Iterable[str], unfit: Collection[str] = ()
     ) -> None:
-        """Evict replicas until the disk pressure ends or no more can be
-        evicted.
+        """Evict data until the disk pressure ends or no more can be evicted.
 
-        :param images: IDs of the images that may be evicted; None allows all
-        :param unfit: IDs of images that cannot be completed for lack of space.
-            Their partial replicas are evicted first if the store is full.
+        :param images: IDs of the images whose replicas may be evicted
+        :param unfit: IDs of images that cannot be completed for lack of space
         """
         # Serialized, because concurrent runs would each free the full amount.
         with self._taking_turns():
-            self.retained = self._free_space(images, unfit)
+            self.retained = self._free_space(images, set(unfit))
 
     def _free_space(
-        self, images: Iterable[str] | None, unfit: Collection[str]
+        self, images: Iterable[str], unfit: Collection[str]
     ) -> dict[str, str]:
-        """Evict replicas; return image ID -> reason for each failed
-        eviction.
-        """
-        retained: dict[str, str] = {}
+        """Evict data; return image ID -> reason for each replica that stays."""
         capacity = self._store.capacity()
+        if not capacity.is_under_pressure:
+            return {}
         # Use live bytes, not pack sizes: compaction reclaims the dead bytes.
-        excess = (
-            self._store.live_bytes() - capacity.target_size
-            if capacity.is_under_pressure
-            else 0
-        )
+        excess = self._store.live_bytes() - capacity.target_size
         if excess <= 0:
-            return retained
-        full = dataclasses.replace(capacity, pending=0).is_under_pressure
-        for image in sorted(self.sharded):
+            return {}
+        trims = [
+            EvictionCandidate(EvictionKind.OUTSIDE_SHARD, image, manifest)
+            for image, manifests in sorted(self.sharded.copy().items())
+            for manifest in manifests
+        ]
+        plan = plan_eviction(
+            [
+                *trims,
+                *self._candidates(dict.fromkeys([*unfit, *images]), unfit),
+            ],
+            capacity,
+            self._store.manifests_being_read(),
+            self._clock.time(),
+        )
+        retained: dict[str, str] = {}
+        for candidate in plan.evictions:
+            with self._recording_failure(candidate.image, retained):
+                if candidate.kind is EvictionKind.OUTSIDE_SHARD:
+                    excess -= self.trim_to_shard(
+                        candidate.image, candidate.manifest
+                    )
+                else:
+                    excess -= self.evict(candidate)
             if excess <= 0:
-                break
-            with self._recording_failure(image, retained):
-                excess -= self.trim_to_shard(image)
-        for replica in [
-            *self._partial_replicas(unfit if full else ()),
-            *self.evictable(images),
-        ]:
-            if excess <= 0:
-                break
-            with self._recording_failure(replica.image, retained):
-                excess -= self.evict(replica)
+                return retained
+        for candidate in plan.deferred:
+            retained[candidate.image] = 'the image is being read'
         return retained
 
     @contextlib.contextmanager
@@ -297,7 +253,7 @@ class Evictor:
         except errors.GeoError as error:
             retained[image] = str(error)
             self.stats.blocked = f'image {image}: {error}'
-            INCIDENTS.failed(_task_name(image), error)
+            self._incidents.failed(_task_name(image), error)
 
     def evict_image(self, image: str) -> int:
         """Evict the local replica of an image at an operator's request.
@@ -336,7 +292,7 @@ class Evictor:
                     'reachable and have complete replicas'
                 ) from error
 
-    def evict(self, replica: StoredReplica) -> int:
+    def evict(self, replica: EvictionCandidate) -> int:
         """Delete a local replica after enough other sites commit to keep
         theirs.
 
@@ -354,7 +310,7 @@ class Evictor:
                 self._order(replica.image, replica.manifest),
             )
             self._store.drop_replica(replica.image, replica.manifest)
-        INCIDENTS.ended(_task_name(replica.image))
+        self._incidents.ended(_task_name(replica.image))
         LOG.info(
             'Image %s: evicted the local replica of %d bytes; site %s keeps '
             'a replica',
@@ -369,7 +325,7 @@ class Evictor:
         return size
 
     def _lease_need(
-        self, replica: StoredReplica, is_complete: bool
+        self, replica: EvictionCandidate, is_complete: bool
     ) -> LeaseNeed:
         """Return the leases that the eviction of a whole replica needs.
 
@@ -407,7 +363,7 @@ class Evictor:
         return LeaseNeed(replica.image, replica.manifest, minimum)
 
     # -- shards -----------------------------------------------------------
-    def trim_to_shard(self, image: str) -> int:
+    def trim_to_shard(self, image: str, manifest: bytes) -> int:
         """Evict the chunks of an image that are not assigned to this site.
 
         Applies only to an image that is split across sites, each of which
@@ -417,43 +373,34 @@ class Evictor:
         :raises ImageDataUnavailable: another site did not commit to keep its
             shard, or chunks would have too few replicas
         """
-        freed = 0
         record = self._records.get('image', image)
-        image_info = None if record is None else read_image_info(record)
-        shard_set = (
-            None
-            if image_info is None
-            else decisions.read_shard_set(self._records, image_info)
-        )
+        if record is None:
+            return 0
+        image_info = read_image_info(record)
+        shard_set = decisions.read_shard_set(self._records, image_info)
+        stored_id = self._store.find_image_id(image_info.names, manifest)
         if (
-            image_info is None
-            or shard_set is None
+            shard_set is None
             or self._site not in shard_set.sites
+            or manifest not in image_info.manifests
+            or stored_id is None
         ):
             return 0
+        key = stored_id, manifest
         shard = Shard(self._site, shard_set.sites, shard_set.chunk_replicas)
-        for manifest in image_info.manifests:
-            stored_id = self._store.find_image_id(image_info.names, manifest)
-            view = self._store.view(image_info.names, manifest)
-            surplus = _surplus(view, shard)
-            if stored_id is None:
-                continue
-            key = stored_id, manifest
-            surplus -= self._unfreeable.get(key, 0)
-            if surplus <= 0:
-                continue
-            check_replica_count(image_info, shard_set)
-            with self._leases.evicting(key):
-                self._client.acquire(
-                    LeaseNeed.for_shards(
-                        image_info.image, manifest, shard_set, self._site
-                    ),
-                    self._order(image_info.image, manifest),
-                )
-                self._leases.schedule_trim(key, shard)
-                self._store.mark_partial(stored_id, manifest)
-            freed += surplus
-        return freed
+        view = self._store.view(image_info.names, manifest)
+        surplus = _surplus(view, shard) - self._unfreeable.get(key, 0)
+        if surplus <= 0:
+            return 0
+        check_replica_count(image_info, shard_set)
+        with self._leases.evicting(key):
+            self._client.acquire(
+                LeaseNeed.for_shards(image, manifest, shard_set, self._site),
+                self._order(image, manifest),
+            )
+            self._leases.schedule_trim(key, shard)
+            self._store.mark_partial(stored_id, manifest)
+        return surplus
 
     def scheduled_trims(self) -> dict[ReplicaKey, Shard]:
         """Return the only shard that garbage collection must keep of each

@@ -22,29 +22,32 @@ import functools
 import logging
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Annotated, Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 import cachetools
-import msgspec
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import find_by_manifest
-from glance_geo.core.images.manifest import NAME_BYTES, all_chunks
+from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard
-from glance_geo.core.records import fields
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
+from glance_geo.replication.rpc.messages import (
+    LEASES,
+    MAX_LEASES,
+    LeaseRequest,
+    LeaseResponse,
+    LeaseResult,
+    PeerRoute,
+    ShardLayout,
+)
 from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
-CALL = '/v1/leases'
-"""RPC path for requesting a batch of leases."""
-MAX_BATCH_SIZE = 128
-"""Maximum number of replicas in one request."""
 WAIT_SECONDS = 3.0
 """How long a lease request waits for the verification of its replicas."""
 
@@ -58,58 +61,6 @@ _MAX_REASON_LENGTH = 1024
 
 ReplicaKey = tuple[str, bytes]
 """(image ID under which the data is stored, manifest hash)"""
-
-LeaseResult = bool | str
-"""True if the lease was granted, False if the node is still verifying its
-replica, or the reason for a refusal.
-"""
-
-
-class ShardLayout(msgspec.Struct, frozen=True, array_like=True):
-    """The division of an image's chunks among sites.
-
-    :ivar replicas: number of sites that store each chunk
-    """
-
-    sites: Annotated[tuple[str, ...], msgspec.Meta(max_length=256)]
-    replicas: int
-
-    def __post_init__(self) -> None:
-        if not all(map(fields.is_name, self.sites)):
-            raise ValueError('a site name is invalid')
-        if not 0 < self.replicas <= len(self.sites):
-            raise ValueError('the number of replicas is out of range')
-
-
-class LeaseRequest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Asks a node to keep its replicas of some images.
-
-    :ivar replicas: (image ID, manifest hash) of each replica
-    :ivar shard: if set, the node keeps only its site's shard of each replica
-    """
-
-    replicas: Annotated[
-        tuple[
-            tuple[
-                Annotated[str, msgspec.Meta(min_length=1, max_length=64)],
-                Annotated[
-                    bytes,
-                    msgspec.Meta(min_length=NAME_BYTES, max_length=NAME_BYTES),
-                ],
-            ],
-            ...,
-        ],
-        msgspec.Meta(max_length=MAX_BATCH_SIZE),
-    ]
-    shard: ShardLayout | None = None
-
-
-class LeaseResponse(msgspec.Struct, frozen=True):
-    """The result for each replica of a ``LeaseRequest``, in the same order."""
-
-    results: Annotated[
-        tuple[LeaseResult, ...], msgspec.Meta(max_length=MAX_BATCH_SIZE)
-    ]
 
 
 # -- granting leases ----------------------------------------------------------
@@ -224,7 +175,7 @@ class LeaseManager:
             if not self._is_draining():
                 return LeaseResponse(results)
         refusal = f'site {self._site} is draining and grants no leases'
-        return LeaseResponse((refusal,) * len(request.replicas))
+        return LeaseResponse([refusal] * len(request.replicas))
 
     def _is_draining(self) -> bool:
         # Not cached, because another node may have started the drain.
@@ -232,7 +183,7 @@ class LeaseManager:
 
     def _verify_and_grant(
         self, caller: str, request: LeaseRequest
-    ) -> tuple[LeaseResult, ...]:
+    ) -> list[LeaseResult]:
         deadline = self._clock.monotonic() + WAIT_SECONDS
         shard = (
             None
@@ -278,7 +229,7 @@ class LeaseManager:
                     )
             if granted:
                 self._store.lease(granted, caller)
-        return tuple(results)
+        return results
 
     def _stored_names(self, image: str, manifest: bytes) -> frozenset[str]:
         """Return the image IDs under which an image's data may be stored."""
@@ -357,22 +308,6 @@ class LeaseManager:
         )
 
 
-def handle_request(
-    manager: LeaseManager, caller: str, message: Mapping[str, Any]
-) -> dict[str, Any]:
-    """Decode a ``LeaseRequest``, and return the encodable response.
-
-    :raises PeerMisbehaved: the request is malformed
-    """
-    try:
-        request = msgspec.convert(message, LeaseRequest, builtin_types=[bytes])
-    except msgspec.ValidationError as error:
-        raise errors.PeerMisbehaved(
-            f'the lease request is malformed: {error}'
-        ) from error
-    return msgspec.structs.asdict(manager.grant(caller, request))
-
-
 # -- requesting leases --------------------------------------------------------
 class Grantor(Protocol):
     """The RPC client of a node that can be asked for leases."""
@@ -381,8 +316,12 @@ class Grantor(Protocol):
     def site(self) -> str:
         """The name of the node's site."""
 
-    def ask(self, path: str, message: dict[str, Any]) -> dict[str, Any]:
-        """Send a request, and return the response."""
+    def call(
+        self,
+        route: PeerRoute[LeaseRequest, LeaseResponse],
+        request: LeaseRequest,
+    ) -> LeaseResponse:
+        """Send a request, and return the validated response."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -547,7 +486,7 @@ def _request_leases(
     remainder: LeaseResult = False
     for layout, batch in _split_into_requests(needs):
         request = LeaseRequest(
-            tuple((need.image, need.manifest) for need in batch), layout
+            [(need.image, need.manifest) for need in batch], layout
         )
         try:
             response = _send(node, request)
@@ -574,21 +513,18 @@ def _split_into_requests(
         )
         by_layout[layout].append(need)
     for layout, group in by_layout.items():
-        for start in range(0, len(group), MAX_BATCH_SIZE):
-            yield layout, group[start : start + MAX_BATCH_SIZE]
+        for start in range(0, len(group), MAX_LEASES):
+            yield layout, group[start : start + MAX_LEASES]
 
 
 def _send(node: Grantor, request: LeaseRequest) -> LeaseResponse:
-    answer = node.ask(
-        CALL, msgspec.to_builtins(request, builtin_types=[bytes])
-    )
-    with contextlib.suppress(msgspec.ValidationError):
-        response = msgspec.convert(answer, LeaseResponse)
-        if len(response.results) == len(request.replicas):
-            return response
-    raise errors.PeerMisbehaved(
-        f'site {node.site} sent a malformed response to a lease request'
-    )
+    response = node.call(LEASES, request)
+    if len(response.results) != len(request.replicas):
+        raise errors.PeerMisbehaved(
+            f'site {node.site} sent {len(response.results)} results for '
+            f'{len(request.replicas)} requested leases'
+        )
+    return response
 
 
 class DrainLeases:

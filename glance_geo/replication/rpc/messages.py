@@ -370,6 +370,49 @@ class SeedingLogPage(Message, frozen=True):
             bitmaps.validate_positions({part: mask}, bitmaps.PART_SIZE)
 
 
+# -- leases -------------------------------------------------------------------
+MAX_LEASES = 128
+"""Maximum number of replicas in one lease request."""
+
+LeaseResult = bool | str
+"""True if the lease was granted, False if the node is still verifying its
+replica and the caller should ask again, or the reason for a refusal.
+"""
+
+
+class ShardLayout(Message, frozen=True, array_like=True):
+    """The division of an image's chunks among sites.
+
+    :ivar replicas: number of sites that store each chunk
+    """
+
+    sites: Annotated[tuple[Name, ...], Meta(max_length=256)]
+    replicas: int
+
+    def __post_init__(self) -> None:
+        if not 0 < self.replicas <= len(self.sites):
+            raise ValueError('the number of replicas is out of range')
+
+
+class LeaseRequest(Message, frozen=True):
+    """Asks a node to keep its replicas of some images.
+
+    :ivar replicas: the image and the manifest of each replica
+    :ivar shard: if set, the node keeps only its site's shard of each replica
+    """
+
+    replicas: Annotated[
+        list[tuple[ImageId, Hash]], Meta(max_length=MAX_LEASES)
+    ]
+    shard: ShardLayout | None = None
+
+
+class LeaseResponse(Message, frozen=True):
+    """The result for each replica of a ``LeaseRequest``, in the same order."""
+
+    results: Annotated[list[LeaseResult], Meta(max_length=MAX_LEASES)]
+
+
 # -- routes -------------------------------------------------------------------
 class Access(enum.Enum):
     """The callers that may use a route. All need a valid certificate."""
@@ -451,7 +494,7 @@ JOIN = PeerRoute('/v1/join', Empty, JoinResponse, KIB, access=Access.INVITED)
 LEAVE = PeerRoute('/v1/leave', LeaveRequest, Empty, _LARGE)
 PROBE = PeerRoute('/v1/reach', ProbeRequest, ProbeResponse, 64 * KIB)
 PROGRESS = PeerRoute('/v1/progress', ProgressRequest, LiveReports, KIB)
-LEASES = PeerRoute('/v1/leases', Document, Document, 80 * KIB)
+LEASES = PeerRoute('/v1/leases', LeaseRequest, LeaseResponse, 80 * KIB)
 CHUNKS = PeerRoute(
     '/v1/chunks', ChunksRequest, FrameStream, 256 * KIB, PeerPool.DATA
 )

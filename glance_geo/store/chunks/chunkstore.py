@@ -23,6 +23,7 @@ from glance_geo.store.chunks import (
     consistency,
     gc,
     locks,
+    readers,
 )
 from glance_geo.store.chunks.directory import disk_errors
 from glance_geo.store.chunks.mark import NOTHING
@@ -321,6 +322,10 @@ class ChunkStore(StoreState):
         :raises StoreUnusable: the index is damaged or does not match the packs
         """
         return gc.collect(self, evictable, always, chunk_filters)
+
+    def manifests_being_read(self) -> set[bytes]:
+        """Return the manifests that any process of this node is streaming."""
+        return {manifest for manifest, _ in readers.locked(self)}
 
     def compact(
         self, rate: float = 0, stopped: Callable[[], bool] = lambda: False

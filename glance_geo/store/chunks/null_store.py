@@ -151,6 +151,9 @@ class NullChunkStore:
     ) -> int:
         return 0
 
+    def manifests_being_read(self) -> Collection[bytes]:
+        return ()
+
     def used_bytes(self) -> int:
         return 0
 
