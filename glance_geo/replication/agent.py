@@ -230,7 +230,7 @@ class Agent:
             exchange.index,
             exchange.location_keys,
             self.chunks,
-            storage.evictor,
+            self.chunks.evictor,
             storage.ipfs,
             storage.drain,
             exchange.liveness,

@@ -19,7 +19,6 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
-from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.glance_backend import (
     GlanceBackend,
     SiteLocalStores,
@@ -79,14 +78,6 @@ class ReplicaService:
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
         self.leases = LeaseManager(runtime, site, records, store)
-        self.evictor = Evictor(
-            runtime,
-            site,
-            records,
-            store,
-            self.leases,
-            transfers.lease_grantors,
-        )
         self.ipfs = ipfs = IPFSBackend(
             runtime,
             site,
@@ -103,7 +94,8 @@ class ReplicaService:
             records,
             store,
             fetcher,
-            self.evictor,
+            self.leases,
+            transfers,
             settings,
             ipfs,
             transfers.source_finder,
@@ -239,6 +231,6 @@ class ReplicaService:
                 'damaged': dict(self.chunks.inventory.damaged),
                 'scrub': self.chunks.scrubber.status(),
             },
-            'evicted': dataclasses.asdict(self.evictor.stats),
+            'evicted': dataclasses.asdict(self.chunks.evictor.stats),
             'ipfs': self.ipfs.status(),
         }

@@ -14,7 +14,7 @@ from glance_geo.cmd import store as commands
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.replicas.model import ReplicaState
-from glance_geo.replication.replicas import capacity, maintenance, watcher
+from glance_geo.replication.replicas import eviction, maintenance, watcher
 from glance_geo.replication.transfer import writer
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
@@ -33,7 +33,7 @@ sites = agents.sites
 def _impatient(monkeypatch):
     monkeypatch.setattr(maintenance, '_PRESSURE_SECONDS', 0.1)
     monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
-    monkeypatch.setattr(capacity, '_CHECK_SECONDS', 0.1)
+    monkeypatch.setattr(eviction, '_CHECK_SECONDS', 0.1)
 
 
 def is_complete(site, image, manifest):
@@ -73,7 +73,7 @@ def test_p8_a_pull_evicts_only_as_much_as_it_needs(sites, rng):
     big = create(paris, BIG, rng.randbytes(7 * MB), geo_policy='everywhere')
     wait(lambda: is_complete(rennes, BIG, big))
     assert is_complete(rennes, OTHER, manifests[OTHER])
-    assert rennes.agent.storage.evictor.stats.replicas == 1
+    assert rennes.agent.chunks.evictor.stats.replicas == 1
 
 
 def test_p8_a_replica_that_was_just_read_is_evicted_for_an_upload(

@@ -107,9 +107,9 @@ def test_p8_a_draining_site_grants_no_leases(sites):
     wait(lambda: rennes.records.get('image', IMAGE))
     read(rennes, manifest)
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    (replica,) = rennes.agent.storage.evictor.evictable()
+    (replica,) = rennes.agent.chunks.evictor.evictable()
     # Rennes evicts its replica under a lease from paris.
-    rennes.agent.storage.evictor.evict(replica)
+    rennes.agent.chunks.evictor.evict(replica)
     paris.agent.storage.drain.begin()
     # Paris must now hand the image off, and grants no new leases.
     wait(lambda: is_safe(paris), 60)

@@ -12,6 +12,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
+from glance_geo.store.chunks import gc
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,
@@ -41,8 +42,8 @@ def fetched(sites, **properties):
 
 
 def evict(site):
-    (replica,) = site.agent.storage.evictor.evictable()
-    return site.agent.storage.evictor.evict(replica)
+    (replica,) = site.agent.chunks.evictor.evictable()
+    return site.agent.chunks.evictor.evict(replica)
 
 
 def test_p8_a_replica_is_evicted_under_a_durable_lease(sites):
@@ -69,13 +70,13 @@ def test_p8_a_replica_is_evicted_under_a_durable_lease(sites):
 def test_p8_the_home_never_evicts(sites):
     paris = sites[0]
     fetched(sites)
-    assert paris.agent.storage.evictor.evictable() == []
+    assert paris.agent.chunks.evictor.evictable() == []
 
 
 def test_p8_a_required_replica_is_not_evicted(sites):
     fetched(sites, geo_policy='everywhere')
     for site in sites:
-        assert site.agent.storage.evictor.evictable() == []
+        assert site.agent.chunks.evictor.evictable() == []
 
 
 def test_p8_a_disconnected_site_evicts_nothing(sites):
@@ -124,7 +125,7 @@ def test_surplus_replicas_are_evicted_before_cached_ones(sites):
                 'UPDATE refs SET used = used - ? WHERE image = ?',
                 (days * 86_400 + 9, image),
             )
-    candidates = rennes.agent.storage.evictor.evictable()
+    candidates = rennes.agent.chunks.evictor.evictable()
     # A surplus replica that was read recently is evicted last.
     assert [replica.image for replica in candidates] == [
         ids[1],
@@ -188,6 +189,36 @@ def test_p8_a_partial_replica_grants_no_lease(sites):
     )
 
 
+def test_p8_no_lease_is_granted_on_chunks_that_gc_is_about_to_remove(
+    sites, monkeypatch
+):
+    """A short read registers an evicted replica again, after garbage
+    collection has listed the replicas to keep. The replica then looks complete
+    until the sweep reaches its chunks.
+    """
+    _, rennes, _ = sites
+    manifest = fetched(sites)
+    results, sweep = [], gc.sweep
+
+    def ask():
+        results.append(grant_lease(rennes.agent, 'nantes', IMAGE, manifest))
+
+    def read_and_sweep(*arguments):
+        rennes.store.add_replica(IMAGE, manifest, project)
+        rennes.store.count([IMAGE], manifest)
+        ask()
+        sweep(*arguments)
+
+    project = rennes.store.add_replica(IMAGE, manifest, '')
+    rennes.agent.chunks.maintenance.task.stop()
+    evict(rennes)
+    monkeypatch.setattr(gc, 'sweep', read_and_sweep)
+    rennes.store.collect()
+    assert not has_complete_replica(rennes, manifest)
+    ask()
+    assert len(results) == 2 and True not in results
+
+
 def test_concurrent_gc_runs_evict_no_more_than_one_run(sites):
     rennes = sites[1]
     fetched(sites)
@@ -200,7 +231,7 @@ def test_concurrent_gc_runs_evict_no_more_than_one_run(sites):
         thread.start()
     for thread in threads:
         thread.join()
-    assert rennes.agent.storage.evictor.stats.replicas == 1
+    assert rennes.agent.chunks.evictor.stats.replicas == 1
 
 
 def test_gc_evicts_only_when_the_store_exceeds_its_limit(sites):
@@ -212,7 +243,7 @@ def test_gc_evicts_only_when_the_store_exceeds_its_limit(sites):
     rennes.store.limit = 1 << 20
     rennes.agent.chunks.collector.collect()
     assert not rennes.store.replicas()
-    assert rennes.agent.storage.evictor.stats.replicas == 1
+    assert rennes.agent.chunks.evictor.stats.replicas == 1
     assert rennes.agent.status().evicted.bytes > 1_000_000
     # Unreferenced data causes no eviction, because compaction frees it.
     assert not rennes.store.used_bytes() > rennes.store.limit

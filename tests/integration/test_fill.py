@@ -150,7 +150,7 @@ def test_the_site_default_applies_to_an_image_without_geo_fill(sites):
     assert decisions == [None]
     # A filled replica can be evicted like any cached replica.
     wait(lambda: not agents.fetches_of(rennes))
-    assert rennes.agent.storage.evictor.evictable()
+    assert rennes.agent.chunks.evictor.evictable()
 
 
 def test_p9_the_reason_for_a_fill_is_reported(sites, caplog):
@@ -228,7 +228,7 @@ def test_p8_a_fill_evicts_no_replica(sites, rng):
     assert rennes.agent.status().pulls['does not fit'] == 0
     rennes.agent.chunks.collector.collect()
     assert rennes.store.find_image_id([SMALL], other)
-    assert rennes.agent.storage.evictor.stats.replicas == 0
+    assert rennes.agent.chunks.evictor.stats.replicas == 0
     rennes.store.limit = 20_000_000
     rennes.agent.chunks.controller.retry_now()
     wait(lambda: has_complete_replica(rennes, manifest))

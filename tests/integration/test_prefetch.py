@@ -68,7 +68,7 @@ def test_a_prefetched_image_stays_until_the_request_ends(sites):
     wait(lambda: has_complete_replica(rennes, manifest))
     wait(lambda: prefetch_statuses(paris)['rennes'].is_complete)
     assert not nantes.store.replicas()
-    evictor = rennes.agent.storage.evictor
+    evictor = rennes.agent.chunks.evictor
     assert not evictor.evictable()
     prefetch.cancel(paris.records)
     paris.agent.sync_service.written()

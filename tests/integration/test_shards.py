@@ -51,7 +51,7 @@ def is_healthy_at(site):
 
 def trim_to_shard(site):
     (manifest,) = image_info_of(site).manifests
-    freed = site.agent.storage.evictor.trim_to_shard(IMAGE, manifest)
+    freed = site.agent.chunks.evictor.trim_to_shard(IMAGE, manifest)
     # Recount before garbage collection removes the chunks.
     site.agent.chunks.inventory.verify(IMAGE)
     site.agent.chunks.collector.collect(always=False)
@@ -101,7 +101,7 @@ def test_a_prefetch_completes_a_shard_until_it_is_cancelled(spread):
     wait(lambda: has_complete_replica(nantes, manifest), 60)
     prefetch.cancel(paris.records, [IMAGE])
     paris.agent.sync_service.written()
-    wait(lambda: IMAGE in nantes.agent.storage.evictor.sharded, 60)
+    wait(lambda: IMAGE in nantes.agent.chunks.evictor.sharded, 60)
     assert trim_to_shard(nantes) > 1_000_000
 
 
@@ -121,7 +121,7 @@ def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     nantes.serving.stop()
     nantes.serving = None
     with pytest.raises(errors.ImageDataUnavailable, match='site nantes'):
-        paris.agent.storage.evictor.trim_to_shard(IMAGE, manifest)
+        paris.agent.chunks.evictor.trim_to_shard(IMAGE, manifest)
     nantes.serve(nantes.port)
     # The site reports a lost chunk the next time that it checks its shard.
     shard = decisions.decide(
@@ -135,7 +135,7 @@ def test_p8_trimming_needs_leases_from_the_other_sites(spread):
     with nantes.store.index.transaction() as connection:
         connection.execute('DELETE FROM chunks WHERE name = ?', (lost,))
     with pytest.raises(errors.ImageDataUnavailable, match='no complete shard'):
-        paris.agent.storage.evictor.trim_to_shard(IMAGE, manifest)
+        paris.agent.chunks.evictor.trim_to_shard(IMAGE, manifest)
     assert has_complete_replica(paris, manifest)
 
 
@@ -160,7 +160,7 @@ def test_p8_a_site_without_a_shard_can_evict_its_replica(sites):
     )
     assert read(nantes, manifest) == DATA
     nantes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    evictor = nantes.agent.storage.evictor
+    evictor = nantes.agent.chunks.evictor
     (replica,) = evictor.evictable()
     assert evictor.evict(replica) > 1_000_000
     nantes.agent.chunks.collector.collect()

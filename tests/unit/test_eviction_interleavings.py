@@ -95,10 +95,13 @@ class Node:
         runtime = InlineRuntime()
         self.leases = leases.LeaseManager(runtime, site, log, self.store)
         self.evictor = Evictor(
-            runtime, site, log, self.store, self.leases, self.others
+            runtime, site, log, self.store, self.leases, self, self
         )
 
-    def others(self, image, manifest):
+    def report_evicted(self, image):
+        pass
+
+    def lease_grantors(self, image, manifest):
         return [
             Link(self, node)
             for node in self.world.nodes.values()

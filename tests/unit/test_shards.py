@@ -92,7 +92,7 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
     )
     peers = {
         f'{link.site}/{link.site}': link
-        for link in paris.others(IMAGE, MANIFEST)
+        for link in paris.lease_grantors(IMAGE, MANIFEST)
     }
     assert 'site rennes did not grant' in held.acquire(needs, peers)[IMAGE]
     rennes.hear()

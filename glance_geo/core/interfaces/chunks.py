@@ -235,6 +235,17 @@ class ChunkWriter(ChunkReader, Protocol):
         ``ChunkSession.put``.
         """
 
+    def decompress(
+        self, name: bytes, codec: int, stored: Any, raw: int
+    ) -> bytes:
+        """Return the data of a chunk, given the result of ``compress``.
+
+        :param raw: uncompressed size in bytes
+        """
+
+    def capacity(self) -> Capacity:
+        """Return the store's used space and its limits."""
+
     def add_replica(self, image: str, manifest: bytes, project: str) -> str:
         """Register a replica that is being downloaded.
 
@@ -365,6 +376,11 @@ class ChunkMaintenance(Protocol):
             run
         :param chunk_filters: for each (image ID, manifest name) of which only
             some chunks are needed, a predicate that selects those chunks
+        """
+
+    def is_exposed_to_gc(self, image: str, manifest: bytes) -> bool:
+        """Return True if a running garbage collection may remove chunks of a
+        replica, because the replica was added after the run began.
         """
 
     def manifests_being_read(self) -> Collection[bytes]:

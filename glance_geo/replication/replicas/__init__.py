@@ -6,9 +6,9 @@
   ``fetch_queue`` runs its background fetches
 - ``chunk_backend`` manages replicas in the chunk store, ``ipfs_backend`` those
   in IPFS, and ``glance_backend`` those in Glance's site-local stores
-- ``capacity`` checks for space
 - ``sources`` selects the nodes to download from
-- ``release``, ``eviction`` and ``maintenance`` free space
+- ``eviction`` checks for space and evicts replicas; ``release`` and
+  ``maintenance`` free the space of unneeded data
 - ``leases`` grants and requests commitments to keep replicas
 - ``inventory`` counts the local chunks, ``reporter`` writes replica reports,
   and ``index_pages`` compacts them

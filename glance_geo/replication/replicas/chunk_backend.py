@@ -32,17 +32,21 @@ from glance_geo.core.replicas.plan import (
     StartFetch,
 )
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication.replicas.capacity import CapacityChecker
 from glance_geo.replication.replicas.controller import (
     ReplicaBackend,
     ReplicaController,
 )
-from glance_geo.replication.replicas.eviction import Evictor
+from glance_geo.replication.replicas.eviction import (
+    CapacityChecker,
+    Evictor,
+    GrantorFinder,
+)
 from glance_geo.replication.replicas.inventory import (
     ChunkCountCache,
     ReplicaInventory,
 )
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
+from glance_geo.replication.replicas.leases import LeaseManager
 from glance_geo.replication.replicas.maintenance import (
     BackgroundScrubber,
     ChunkGarbageCollector,
@@ -205,6 +209,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
     :ivar reads: the client reads that may trigger a fill
     :ivar capacity: tracks the images that do not fit
     :ivar inventory: reports the local replicas to other sites
+    :ivar evictor: evicts replicas under disk pressure
     :ivar collector: frees the space of unneeded data
     :ivar maintenance: schedules garbage collection and compaction
     :ivar scrubber: reads all stored data to detect damage
@@ -218,7 +223,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
         records: SiteRecords,
         store: LocalChunks,
         fetcher: BackgroundFetcher,
-        evictor: Evictor,
+        leases: LeaseManager,
+        grantors: GrantorFinder,
         settings: ReplicaSettings,
         ipfs: IPFSBackend,
         sources: SourceFinder,
@@ -244,7 +250,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._finished_reads: dict[str, tuple[bytes, bool]] = {}
         fetcher.on_stored = self._on_chunks_stored
         self.reads = ReadTracker(runtime.clock)
-        self.capacity = CapacityChecker(records, store)
+        self.capacity = CapacityChecker(runtime.clock, records, store)
         self.controller = ReplicaController(
             runtime, 'replicas', site, records, self, _BACKOFF
         )
@@ -259,15 +265,16 @@ class ChunkBackend(ImageController, ReplicaBackend):
             self._fetches,
             changed=ipfs.replica_changed,
         )
-        self._evictor = evictor
-        evictor.on_evicted = self.inventory.report_evicted
+        self.evictor = Evictor(
+            runtime, site, records, store, leases, grantors, self.inventory
+        )
         self._releaser = Releaser(
             runtime.clock, records, store, self.inventory, settings.trash_days
         )
         self.collector = ChunkGarbageCollector(
             store,
             fetcher,
-            evictor,
+            self.evictor,
             self.capacity,
             self.inventory,
             self._releaser,
@@ -328,7 +335,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
                 project = chunk_project(image_info, self._site_wide)
                 for name in image_info.names:
                     self._store.share(name, project)
-            self._evictor.track_shard(image_info)
+            self.evictor.track_shard(image_info)
             for name in image_info.names:
                 self.collector.update_evictable(name)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
@@ -531,7 +538,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
 
         :raises ReplicaRequired: the replica must be kept; the message says why
         """
-        stored = self._evictor.evict_image(request.of)
+        stored = self.evictor.evict_image(request.of)
         self.maintenance.task.wake()
         return EvictResponse(stored)
 

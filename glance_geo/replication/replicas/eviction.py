@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Evicts replicas that placement does not require, without losing an image.
+"""Checks the free space for downloads, and frees space by evicting replicas.
+
+``core.replicas.eviction`` chooses the data to evict.
 
 A replica is evicted only under leases (see ``leases``) from as many other
 sites as the image requires. A disconnected node therefore evicts nothing.
@@ -12,28 +14,25 @@ replica to its shard after all other sites have granted leases on theirs.
 import contextlib
 import dataclasses
 import logging
+import math
 import threading
-from collections.abc import (
-    Callable,
-    Collection,
-    Iterable,
-    Iterator,
-    Mapping,
-    Sequence,
-)
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Protocol
 
 import cachetools
 
 from glance_geo import logs
-from glance_geo.core import decisions, errors
+from glance_geo.core import decisions, errors, units
 from glance_geo.core.images.image_info import (
     ImageInfo,
     find_by_manifest,
     read_image_info,
 )
+from glance_geo.core.images.manifest import Coverage
 from glance_geo.core.interfaces.chunks import ChunkView, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
+from glance_geo.core.placement.capacity import Capacity, stored_size
 from glance_geo.core.placement.shards import Shard
 from glance_geo.core.replicas.eviction import (
     EvictionCandidate,
@@ -43,6 +42,7 @@ from glance_geo.core.replicas.eviction import (
     plan_eviction,
     rank_candidates,
 )
+from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import (
     Grantor,
@@ -51,10 +51,14 @@ from glance_geo.replication.replicas.leases import (
     LeaseNeed,
     ReplicaKey,
 )
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
+# Interval between estimates of reclaimable space. The evictable bytes change
+# only with garbage collection, and counting dead bytes scans all packs.
+_CHECK_SECONDS = 20.0
 # How long unfreeable bytes are remembered. Other images that share the chunks
 # may be removed later.
 _UNFREEABLE_SECONDS = 3600.0
@@ -76,6 +80,20 @@ class EvictionStats:
     blocked: str | None = None
 
 
+class GrantorFinder(Protocol):
+    """Knows the other nodes that may have an image's data."""
+
+    def lease_grantors(self, image: str, manifest: bytes) -> Sequence[Grantor]:
+        """Return the nodes to ask for a lease, best first."""
+
+
+class EvictionReporter(Protocol):
+    """Publishes the state of this node's replicas."""
+
+    def report_evicted(self, image: str) -> None:
+        """Tell other sites that the replica under an image ID is gone."""
+
+
 def _task_name(image: str) -> str:
     return f'Eviction of image {image}'
 
@@ -88,9 +106,6 @@ def _surplus(view: ChunkView, shard: Shard) -> int:
 class Evictor:
     """Evicts a node's replicas, and trims sharded ones to this site's shard.
 
-    :param order: returns the peers to ask for a lease on (image ID, manifest),
-        best first
-    :ivar on_evicted: called with the image ID of each evicted replica
     :ivar retained: image ID -> why the last run could not evict its replica
     :ivar sharded: image ID -> manifests, for the images of which this site
         must keep only a shard
@@ -103,7 +118,8 @@ class Evictor:
         records: RecordReader,
         store: LocalChunks,
         leases: LeaseManager,
-        order: Callable[[str, bytes], Sequence[Grantor]],
+        grantors: GrantorFinder,
+        reporter: EvictionReporter,
     ):
         self._clock = runtime.clock
         self._site = site
@@ -111,7 +127,8 @@ class Evictor:
         self._store = store
         self._leases = leases
         self._client = LeaseClient(runtime, site)
-        self._order = order
+        self._grantors = grantors
+        self._reporter = reporter
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         self._turn = threading.Lock()
         # The stored bytes outside a replica's shard that a trim did not free.
@@ -121,7 +138,6 @@ class Evictor:
         self.stats = EvictionStats()
         self.retained: dict[str, str] = {}
         self.sharded: dict[str, Collection[bytes]] = {}
-        self.on_evicted: Callable[[str], None] = lambda image: None
 
     @contextlib.contextmanager
     def _taking_turns(self) -> Iterator[None]:
@@ -206,7 +222,7 @@ class Evictor:
     def _free_space(
         self, images: Iterable[str], unfit: Collection[str]
     ) -> dict[str, str]:
-        """Evict data; return image ID -> reason for each replica that stays."""
+        """Evict data; return image ID -> why its replica stays."""
         capacity = self._store.capacity()
         if not capacity.is_under_pressure:
             return {}
@@ -307,7 +323,7 @@ class Evictor:
             is_complete = total > 0 and present == total
             grantors = self._client.acquire(
                 self._lease_need(replica, is_complete),
-                self._order(replica.image, replica.manifest),
+                self._grantors.lease_grantors(replica.image, replica.manifest),
             )
             self._store.drop_replica(replica.image, replica.manifest)
         self._incidents.ended(_task_name(replica.image))
@@ -321,7 +337,7 @@ class Evictor:
         self.stats.replicas += 1
         self.stats.bytes += size
         self.stats.blocked = None
-        self.on_evicted(replica.image)
+        self._reporter.report_evicted(replica.image)
         return size
 
     def _lease_need(
@@ -396,7 +412,7 @@ class Evictor:
         with self._leases.evicting(key):
             self._client.acquire(
                 LeaseNeed.for_shards(image, manifest, shard_set, self._site),
-                self._order(image, manifest),
+                self._grantors.lease_grantors(image, manifest),
             )
             self._leases.schedule_trim(key, shard)
             self._store.mark_partial(stored_id, manifest)
@@ -424,3 +440,179 @@ class Evictor:
                     self._store.view([stored_id], manifest), shard
                 )
         self._leases.finish_trims(trims)
+
+
+class CapacityChecker:
+    """Checks that images fit into the chunk store before their download.
+
+    A download that cannot fit is not started. It would fill the store, evict
+    other replicas and leave no space for uploads.
+
+    :ivar space_needed: image ID -> bytes needed, for images that do not fit
+    """
+
+    def __init__(
+        self, clock: Clock, records: RecordReader, store: LocalChunks
+    ):
+        self._clock = clock
+        self._records = records
+        self._store = store
+        self.space_needed: dict[str, int] = {}
+        self._due = -math.inf
+
+    def check(
+        self, image_info: ImageInfo, manifest: bytes, fraction: float = 1.0
+    ) -> None:
+        """Raise an error unless the store has space for an image's missing
+        chunks.
+
+        Until the manifest is stored locally, the missing size is unknown,
+        because other images may share chunks. In that case an image is
+        rejected only if it could never fit.
+
+        :param fraction: share of the image to download, from 0 to 1
+        :raises InsufficientSpace: the message gives the needed and free space
+        """
+        capacity = self._store.capacity()
+        if not capacity.limit:
+            return  # the store accepts no data and raises its own error
+        need, coverage, stored = self._needed(image_info, manifest)
+        need = int(fraction * need)
+        if not coverage.size:
+            # Never trust a reported size above the image's own size.
+            full_size = int(
+                fraction
+                * min(image_info.size or 0, stored or image_info.size or 0)
+            )
+            if (
+                capacity.free_for_replicas <= 0
+                or full_size > capacity.limit - capacity.reserve
+            ):
+                need = max(1, full_size)
+        if need <= capacity.free_for_replicas:
+            self.space_needed.pop(image_info.image, None)
+            return
+        self.space_needed[image_info.image] = need
+        raise errors.InsufficientSpace(_describe_shortage(need, capacity))
+
+    def _needed(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> tuple[int, Coverage, int | None]:
+        """Estimate the space that an image's missing chunks need.
+
+        :returns: (bytes needed, local coverage, stored size at another node or
+            None)
+        """
+        coverage = self._store.view(image_info.names, manifest).coverage()
+        stored = self._stored_elsewhere(image_info, manifest)
+        return (
+            stored_size(coverage.missing, coverage.data, stored),
+            coverage,
+            stored,
+        )
+
+    def check_free(
+        self, image_info: ImageInfo | None = None, manifest: bytes = b''
+    ) -> None:
+        """Raise an error if a download would force other replicas to be
+        evicted.
+
+        :param image_info: the image whose missing chunks must fit; None checks
+            only the data that is already stored
+        :raises InsufficientSpace: the message gives the store's usage
+        """
+        need = (
+            0 if image_info is None else self._needed(image_info, manifest)[0]
+        )
+        capacity = self._store.capacity()
+        if need > capacity.free:
+            raise errors.InsufficientSpace(
+                'not enough free space without evicting other replicas: '
+                f'{_describe_usage(capacity)}'
+            )
+
+    def _stored_elsewhere(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> int | None:
+        """Return the stored bytes of a reported complete replica, or None."""
+        sites = sorted(
+            self._records.list('site'),
+            key=lambda record: record.id != image_info.home,
+        )
+        return next(
+            (
+                int(timed.report.stored_bytes)
+                for timed in read_reports(
+                    self._records, image_info, membership.nodes_at(sites)
+                )
+                if timed.report.manifest == manifest.hex()
+                and timed.report.is_complete
+            ),
+            None,
+        )
+
+    def find_fitting(self) -> list[str]:
+        """Return the IDs of previously rejected images that now fit.
+
+        Also asks the store to free space for the smallest image that would fit
+        after eviction.
+        """
+        if not self.space_needed:
+            self._store.awaited = 0
+            return []
+        free, needed = (
+            self._store.capacity().free_for_replicas,
+            dict(self.space_needed),
+        )
+        if self._clock.monotonic() >= self._due:
+            self._due = self._clock.monotonic() + _CHECK_SECONDS
+            reclaimable = self._reclaimable_bytes()
+            self._store.awaited = min(
+                (
+                    need
+                    for need in needed.values()
+                    if free < need <= reclaimable
+                ),
+                default=0,
+            )
+        return [image for image, need in needed.items() if need <= free]
+
+    def _reclaimable_bytes(self) -> int:
+        """Return the bytes available for replicas after all possible
+        evictions.
+        """
+        capacity = self._store.capacity()
+        return int(
+            capacity.limit
+            - capacity.reserve
+            - self._store.live_bytes()
+            + self._store.statistics().get('evictable_bytes', 0)
+        )
+
+    def may_fit(self, image: str) -> bool:
+        """Return True if a rejected image would fit after evicting other
+        replicas.
+        """
+        return (
+            self.space_needed.get(image, math.inf) <= self._reclaimable_bytes()
+        )
+
+    def discard(self, image: str) -> None:
+        """Stop tracking an image that is complete or no longer required."""
+        self.space_needed.pop(image, None)
+
+
+def _describe_shortage(need: int, capacity: Capacity) -> str:
+    return (
+        f'the image needs {units.size(need)} more, but only '
+        f'{units.size(max(0, capacity.free_for_replicas))} is free for '
+        f'replicas: {_describe_usage(capacity)}'
+    )
+
+
+def _describe_usage(capacity: Capacity) -> str:
+    return (
+        f'the chunk store uses {units.size(capacity.used)} of '
+        f'{units.size(capacity.limit)}, of which '
+        f'{units.size(capacity.reserve)} is reserved for uploads'
+    )

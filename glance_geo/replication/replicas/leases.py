@@ -208,7 +208,10 @@ class LeaseManager:
                 request.replicas, subjects, verifications, strict=True
             ):
                 stored_id = self._store.find_image_id(subject.names, manifest)
-                if not verification.finished.is_set():
+                if not verification.finished.is_set() or (
+                    stored_id is not None
+                    and self._store.is_exposed_to_gc(stored_id, manifest)
+                ):
                     results.append(False)
                 elif self._is_evicting(subject):
                     results.append(

@@ -21,8 +21,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.replicas.capacity import CapacityChecker
-from glance_geo.replication.replicas.eviction import Evictor
+from glance_geo.replication.replicas.eviction import CapacityChecker, Evictor
 from glance_geo.replication.replicas.inventory import ReplicaInventory
 from glance_geo.replication.replicas.release import Releaser
 from glance_geo.replication.replicas.watcher import ImageController

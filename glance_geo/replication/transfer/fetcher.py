@@ -20,6 +20,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.core.images import chunker
 from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, ReadPosition
@@ -61,11 +62,16 @@ _ATTEMPTS = 3
 # read is retried.
 _POLL_SECONDS = 0.25
 _IDLE_DOWNLOAD_SECONDS = 60.0
+# How long a read waits for requested chunks after the store became full.
+_IN_FLIGHT_SECONDS, _IN_FLIGHT_POLL_SECONDS = 2.0, 0.01
 # For a large image, only about this many chunks are scheduled at a time.
 _MAX_PLANNED_CHUNKS = 16384
 # Size of the cache for pass-through reads. Other readers of the image are
 # rarely far behind.
 _MEMORY_BYTES = 32 * 1024 * 1024
+# The free space required for each chunk of the read-ahead target. A scan can
+# schedule nearly twice its target, and chunks vary in size.
+_READ_AHEAD_BYTES_PER_CHUNK = 4 * chunker.AVERAGE
 
 
 @dataclasses.dataclass(frozen=True)
@@ -225,9 +231,13 @@ class Fetcher:
                     return
                 continue
             download = self._download_to_store(image_id, manifest)
-            absent = self._absent(download, missing)
             try:
+                absent = self._absent(download, missing)
                 self._fetch_absent(download, view, absent, priority, reading)
+            except errors.StoreFull:
+                if reading is not None:
+                    self._wait_for_chunks_in_flight(download)
+                raise
             except errors.ImageDataUnavailable:
                 current = self._existing_download(image_id, manifest)
                 # Retry if the download was replaced or has new sources.
@@ -470,6 +480,18 @@ class Fetcher:
                         error.plain,
                     ) from error
 
+    def _wait_for_chunks_in_flight(self, download: Download) -> None:
+        """Let the open requests of a download into a full store finish, so
+        that the pass-through read does not request their chunks again.
+        """
+        deadline = self._clock.monotonic() + _IN_FLIGHT_SECONDS
+        while self._clock.monotonic() < deadline:
+            with self._lock:
+                requests = download.schedule.count_requests()
+            if not requests and not self._writer.is_busy:
+                return
+            self._clock.sleep(_IN_FLIGHT_POLL_SECONDS)
+
     def _fetch_to_memory(
         self,
         download: Download,
@@ -707,11 +729,24 @@ class Fetcher:
         """
         with self._lock:
             ahead = download.read_ahead_due(reading.reader, reading.start)
-        if not ahead:
+        if ahead:
+            # Chunks in flight that do not fit would be downloaded again by the
+            # pass-through read that follows.
+            free = self._store.capacity().free_for_replicas
+            ahead = min(ahead, free // _READ_AHEAD_BYTES_PER_CHUNK)
+        if ahead <= 0:
             return
 
+        image, manifest, _ = download.key
+
         def absent(names: Collection[bytes]) -> Collection[bytes]:
-            missing = view.missing(names)
+            # A reader keeps the chunks that it was given while the store was
+            # full.
+            missing = [
+                name
+                for name in view.missing(names)
+                if self._memory.get((image, manifest, name)) is None
+            ]
             return self._absent(download, missing) if missing else ()
 
         positions, until = scan_read_ahead(
@@ -781,7 +816,19 @@ class Fetcher:
     def _on_batch_failed(
         self, chunks: Sequence[ReceivedChunk], error: Exception
     ) -> None:
-        """Fail the downloads whose chunks could not be stored."""
+        """Fail the downloads whose chunks could not be stored.
+
+        Their readers continue with a pass-through read, which finds these
+        chunks in memory.
+        """
+        for chunk in chunks:
+            key = chunk.owner[0]
+            self._memory.put(
+                (key.image, key.manifest, chunk.name),
+                self._store.decompress(
+                    chunk.name, chunk.codec, chunk.stored, chunk.raw
+                ),
+            )
         with self._lock:
             for key in {chunk.owner[0] for chunk in chunks}:
                 download = self._dispatcher.downloads.pop(

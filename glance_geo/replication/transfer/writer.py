@@ -86,6 +86,11 @@ class ChunkBatchWriter:
         self._sessions_lock = threading.Lock()
         self._sessions: dict[str, _OpenSession] = {}
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether any queued chunk has not been stored or failed yet."""
+        return self._is_writing
+
     def put(self, name: bytes, data: bytes, project: str, owner: Any) -> None:
         """Compress a verified chunk and queue it for writing; block if the
         queue is full.

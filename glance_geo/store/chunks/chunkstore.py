@@ -323,6 +323,13 @@ class ChunkStore(StoreState):
         """
         return gc.collect(self, evictable, always, chunk_filters)
 
+    def is_exposed_to_gc(self, image: str, manifest: bytes) -> bool:
+        """Return True if a running garbage collection may remove chunks of a
+        replica, because the replica was added after the run began.
+        """
+        roots = self.sweep_roots
+        return roots is not None and (image, manifest) not in roots
+
     def manifests_being_read(self) -> set[bytes]:
         """Return the manifests that any process of this node is streaming."""
         return {manifest for manifest, _ in readers.locked(self)}
@@ -357,6 +364,14 @@ class ChunkStore(StoreState):
         The data stays uncompressed if compression saves too little.
         """
         return compression.compress(data)
+
+    @staticmethod
+    def decompress(name: bytes, codec: int, stored: Data, raw: int) -> bytes:
+        """Return the data of a chunk, given the result of ``compress``.
+
+        :param raw: uncompressed size in bytes
+        """
+        return compression.unpack(name, codec, bytes(stored), raw)
 
     def session(
         self, project: str = '', is_replica: bool = False

@@ -27,6 +27,7 @@ from glance_geo.store.chunks.locks import (
 from glance_geo.store.chunks.mark import NOTHING, GCRoot, UnreadableManifests
 from glance_geo.store.chunks.shared_state import StoreState
 from glance_geo.store.chunks.sweep import SweepCounts, sweep
+from glance_geo.store.chunks.view import LocalChunkView
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
@@ -108,10 +109,10 @@ def collect(
         result.ran = True
         _check_index(store)
         consistency.reconcile(store, thorough=True)
-        start = _begin(store)
-        counts = SweepCounts(store, start.refs)
         work = f'Garbage collection in chunk store {store.path}'
         try:
+            start = _begin(store)
+            counts = SweepCounts(store, start.refs)
             roots = [*start.refs, *start.downloads]
             sweep(store, roots, start.before, evictable, kept, counts)
         except UnreadableManifests as error:
@@ -130,6 +131,8 @@ def collect(
             # crash could bring back rows whose packs have been removed.
             counts.save(store, start.garbage)
             _remove_packs(store, start, result)
+        finally:
+            _end_sweep(store)
         result.chunks = counts.removed
         result.stored_bytes = counts.removed_bytes
         for session in start.dead:
@@ -183,6 +186,8 @@ def _begin(store: StoreState) -> _GCSnapshot:
                 (COPY,),
             )
         ]
+        # Set in this transaction, so that no reference can be added unnoticed.
+        store.sweep_roots = {(ref.image, ref.manifest) for ref in refs}
         # Recreate the counters if they were lost. The unlocked packs are
         # listed in this transaction: only a locked pack can still gain rows.
         connection.execute(
@@ -208,6 +213,28 @@ def _begin(store: StoreState) -> _GCSnapshot:
             unlocked_packs(store),
             dead,
         )
+
+
+def _end_sweep(store: StoreState) -> None:
+    """Correct the cached counts of the replicas that were added meanwhile.
+
+    A replica that is read again just after its eviction looks complete until
+    the sweep has removed the chunks that the read did not use.
+    """
+    roots = store.sweep_roots
+    if roots is None:
+        return
+    try:
+        for ref in store.refs.all():
+            key = ref.image, ref.manifest
+            if key in roots or not store.refs.cached_count(*key):
+                continue
+            view = LocalChunkView(store, [ref.image], ref.manifest)
+            present, total, _ = view.chunk_counts()
+            if not present == total > 0:
+                store.refs.mark_partial(*key)
+    finally:
+        store.sweep_roots = None
 
 
 def _remove_packs(

@@ -93,6 +93,11 @@ class NullChunkStore:
     def compress(self, data: bytes) -> NoReturn:
         _raise_no_store()
 
+    def decompress(
+        self, name: bytes, codec: int, stored: Any, raw: int
+    ) -> NoReturn:
+        _raise_no_store()
+
     def add_replica(
         self, image: str, manifest: bytes, project: str
     ) -> NoReturn:
@@ -150,6 +155,9 @@ class NullChunkStore:
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
         return 0
+
+    def is_exposed_to_gc(self, image: str, manifest: bytes) -> bool:
+        return False
 
     def manifests_being_read(self) -> Collection[bytes]:
         return ()

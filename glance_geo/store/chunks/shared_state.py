@@ -9,7 +9,7 @@ import fcntl
 import os
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
@@ -76,6 +76,8 @@ class StoreState:
         yet
     :ivar request_space: called when an upload does not fit; returns True if
         space was freed
+    :ivar sweep_roots: while this process collects garbage, the (image id,
+        manifest hash) of the images whose chunks the run keeps; else None
     """
 
     def __init__(
@@ -91,6 +93,7 @@ class StoreState:
         self.limit = limit
         self.awaited = 0
         self.request_space: Callable[[], bool] = lambda: False
+        self.sweep_roots: Container[tuple[str, bytes]] | None = None
         self._upload_share = upload_share
         is_rebuilding = index != self.directory.index.name
         self.index = ChunkIndex(
