@@ -48,7 +48,6 @@ def test_p5_a_nearly_full_store_downloads_an_image_once(
             rennes.store.compact()
     assert received == data
     _, chunks, _ = paris.store.view([BIG], manifest).chunk_counts()
-    print('RES', (paris.agent.chunk_handlers.sent - sent_before) / chunks)
     assert paris.agent.chunk_handlers.sent - sent_before <= 1.08 * chunks
 
 

@@ -8,6 +8,7 @@ The method is that of ``test_eviction_interleavings``.
 import contextlib
 import functools
 
+import pytest
 from geolab import uploads
 
 from glance_geo.core import decisions, errors
@@ -263,3 +264,14 @@ def test_p8_nothing_is_lost_while_the_decision_changes():
     assert any(
         not world.nodes['rennes'].store.chunks for world in every_order(begin)
     )
+
+
+def test_lease_granted_before_a_trim_is_collected_is_detected(monkeypatch):
+    """A self-check: a trim must count as an eviction until it is done."""
+    monkeypatch.setattr(
+        leases.LeaseManager,
+        '_is_evicting',
+        lambda self, subject: bool(self._evictions),
+    )
+    with pytest.raises(AssertionError):
+        test_p8_nothing_is_lost_while_the_decision_changes()

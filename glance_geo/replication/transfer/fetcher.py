@@ -712,9 +712,20 @@ class Fetcher:
             download.add_waiter(waiter)
         # Some chunks may have arrived before the waiter was registered.
         missing = view.missing(positions)
+        # Others arrived while the store was full, and are still in memory.
+        image, manifest, _ = download.key
+        held = {
+            name: data
+            for name in missing
+            if (data := self._memory.get((image, manifest, name)))
+        }
         with self._lock:
             waiter.mark_stored(positions.keys() - set(missing))
+            for name in held:
+                download.mark_received(name)
             self._dispatcher.schedule_waiter(download, waiter)
+        for name, data in held.items():
+            self._on_chunk(download, None, name, data)
         return waiter
 
     def _read_ahead(
@@ -740,13 +751,19 @@ class Fetcher:
         image, manifest, _ = download.key
 
         def absent(names: Collection[bytes]) -> Collection[bytes]:
-            # A reader keeps the chunks that it was given while the store was
+            missing = view.missing(names)
+            # A reader keeps the chunks that it requested while the store was
             # full.
-            missing = [
-                name
-                for name in view.missing(names)
-                if self._memory.get((image, manifest, name)) is None
-            ]
+            with self._lock:
+                unstored = self._dispatcher.downloads.get(
+                    (image, manifest, True)
+                )
+                missing = [
+                    name
+                    for name in missing
+                    if not (unstored and unstored.is_pending(name))
+                    and self._memory.get((image, manifest, name)) is None
+                ]
             return self._absent(download, missing) if missing else ()
 
         positions, until = scan_read_ahead(
@@ -781,7 +798,7 @@ class Fetcher:
 
     # -- received chunks --------------------------------------------------
     def _on_chunk(
-        self, download: Download, source: str, name: bytes, data: bytes
+        self, download: Download, source: str | None, name: bytes, data: bytes
     ) -> None:
         """Pass a verified chunk to the destination of its download."""
         key = download.key
@@ -799,7 +816,7 @@ class Fetcher:
         """
         names = [chunk.name for chunk in chunks]
         self.chunks_received += len(names)
-        sizes_by_source: dict[tuple[DownloadKey, str], list[int]] = {}
+        sizes_by_source: dict[tuple[DownloadKey, str | None], list[int]] = {}
         for chunk in chunks:
             sizes_by_source.setdefault(chunk.owner, []).append(
                 len(chunk.stored)
@@ -830,6 +847,7 @@ class Fetcher:
                 ),
             )
         with self._lock:
+            self.chunks_passed_through += len(chunks)
             for key in {chunk.owner[0] for chunk in chunks}:
                 download = self._dispatcher.downloads.pop(
                     (key.image, key.manifest, False), None
