@@ -27,6 +27,7 @@ from glance_geo.core.replicas.model import (
     ReportUrgency,
     change_urgency,
 )
+from glance_geo.core.replicas.plan import StartFetch
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
@@ -606,6 +607,27 @@ def test_p9_a_paused_pull_is_shown_as_paused_and_raises_no_alert(
     assert 'glance-geo transfer resume' in status['pulling'][IMAGE]['error']
     traffic.resume(ResumeRequest())
     wait(lambda: state_at(paris) is ReplicaState.COMPLETE)
+
+
+def test_p8_a_cancelled_pull_finishes_only_if_all_chunks_are_present(
+    sites, monkeypatch
+):
+    """The last step of a pull protects the chunks that it did not download."""
+    paris, rennes, _ = sites
+    manifest = paris.create(data_of(100_000))
+    wait(lambda: rennes.records.get('image', IMAGE))
+    image_info = read_image_info(rennes.records.get('image', IMAGE))
+    stops = []
+    for site in (paris, rennes):
+        monkeypatch.setattr(
+            site.agent.transfers.fetcher,
+            'pull',
+            lambda image, name, stopped, *others: stops.append(stopped()),
+        )
+        site.agent.chunks.fetch(
+            image_info, StartFetch(manifest, 100_000), lambda: True
+        )
+    assert stops == [False, True]
 
 
 def test_p9_a_failed_pull_ends_with_its_image(half):

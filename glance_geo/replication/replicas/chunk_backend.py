@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
 from glance_geo import logs
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
     chunk_project,
@@ -232,6 +232,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         default_fill: str,
     ):
         self._clock = runtime.clock
+        self._site = site
         self._node = node
         self._records = records
         self._store = store
@@ -390,11 +391,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
             errors.TransferPaused,
         ) as error:
             return self._explain(image_info, request, error)
-        present, total, _ = self._counts.count(
-            image_info.names, _manifest_of(request)
-        )
-        # The controller can cancel a fetch just after its last chunk arrived.
-        if 0 < total == present or (request.shard and not is_cancelled()):
+        self._counts.count(image_info.names, _manifest_of(request))
+        if self._is_fetched(image_info, request):
             self._log_completion(image_info, request)
         return None
 
@@ -431,7 +429,10 @@ class ChunkBackend(ImageController, ReplicaBackend):
             if is_fill and self._clock.monotonic() >= next_check:
                 next_check = self._clock.monotonic() + FILL_CHECK_SECONDS
                 self.capacity.check_free()
-            return is_cancelled()
+            # The controller cancels a fetch once all chunks are present. Its
+            # last step must still run, to protect the chunks that it shares
+            # with deleted images from garbage collection.
+            return is_cancelled() and not self._is_fetched(image_info, request)
 
         name = image_info.location_image_id
         try:
@@ -451,6 +452,18 @@ class ChunkBackend(ImageController, ReplicaBackend):
             raise
         finally:
             self._traffic.incoming.end_replica_download(name)
+
+    def _is_fetched(self, image_info: ImageInfo, request: StartFetch) -> bool:
+        """Return True if all chunks that a fetch requests are present."""
+        manifest = _manifest_of(request)
+        if self._counts.is_complete(image_info.names, manifest):
+            return True
+        return (
+            request.shard is not None
+            and request.shard
+            == decisions.decide(self._records, image_info, self._site).shard
+            and self.inventory.has_complete_shard(image_info, manifest)
+        )
 
     def _log_completion(
         self, image_info: ImageInfo, request: StartFetch
