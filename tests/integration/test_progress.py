@@ -551,7 +551,7 @@ def test_p9_all_sites_show_a_failed_pull_alike(half, monkeypatch):
         answer(images.ImageList, nantes, monkeypatch, '-f', 'json')
     )
     assert (row['complete_at'], row['missing_at']) == ('paris', 'rennes')
-    assert 'the link is cut' in status['pulling'][IMAGE]['error']
+    assert 'the link is cut' in status.pulling[IMAGE]['error']
     for site in half[0]:
         rows = {
             row['site']: row
@@ -602,9 +602,9 @@ def test_p9_a_paused_pull_is_shown_as_paused_and_raises_no_alert(
         wait(lambda s=site: state_at(s) not in (None, 'waiting', 'pulling'))
         assert state_at(site) == 'paused'
     status = rennes.agent.status()
-    assert (status['pulls']['paused'], status['pulls']['failed']) == (1, 0)
-    assert not status['pulls_failing']
-    assert 'glance-geo transfer resume' in status['pulling'][IMAGE]['error']
+    assert (status.pulls['paused'], status.pulls['failed']) == (1, 0)
+    assert not status.pulls_failing
+    assert 'glance-geo transfer resume' in status.pulling[IMAGE]['error']
     traffic.resume(ResumeRequest())
     wait(lambda: state_at(paris) is ReplicaState.COMPLETE)
 
@@ -636,8 +636,8 @@ def test_p9_a_failed_pull_ends_with_its_image(half):
     deletion = {'deletion': {'status': 'deleted', 'deleted': True}}
     paris.records.update('image', IMAGE, lambda present: deletion)
     paris.agent.sync_service.written()
-    wait(lambda: not any(rennes.agent.status()['pulls'].values()))
-    assert not rennes.agent.status()['pulling']
+    wait(lambda: not any(rennes.agent.status().pulls.values()))
+    assert not rennes.agent.status().pulling
 
     def is_reported():
         record = rennes.records.get('holding', f'{IMAGE}.rennes/rennes')
