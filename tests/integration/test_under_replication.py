@@ -3,8 +3,6 @@
 automatically, and the under-replication is reported (P8, P9).
 """
 
-from types import SimpleNamespace
-
 import pytest
 from geolab import uploads
 
@@ -14,6 +12,7 @@ from glance_geo.operations import images as operations
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.placement import health as placement_health
+from glance_geo.replication.rpc.local_messages import ImageQuery
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.packs import flip_data
@@ -97,7 +96,7 @@ def test_p8_a_chosen_site_that_never_downloads_is_excluded(start):
     wait(lambda: chosen(paris) and 'lyon' in chosen(paris).sites)
     wait(lambda: 'lyon: waiting' in under_replication_reason(paris))
     entry = under_replicated(paris).oldest[IMAGE]
-    assert (entry['healthy_replicas'], entry['required_replicas']) == (1, 2)
+    assert (entry.healthy_replicas, entry.required_replicas) == (1, 2)
     paris.agent.peer_table.dead_after = DEAD_AFTER_SECONDS
     wait(lambda: len(holders(sites, manifest)) == 2)
     assert 'lyon' not in chosen(paris).sites
@@ -143,13 +142,9 @@ def test_p9_under_replication_is_visible_at_every_site(start, monkeypatch):
         wait(lambda s=site: s.records.get('image', IMAGE))
         collect = site.agent.storage.cluster_progress.collect_progress
         wait(
-            lambda a=collect: (
-                '1 of 2' in (a({'image': IMAGE})['missing'] or '')
-            )
+            lambda a=collect: '1 of 2' in (a(ImageQuery(IMAGE)).missing or '')
         )
-        agent = SimpleNamespace(
-            call=lambda path, request, a=collect: a(request)
-        )
+        agent = agents.Commands(site)
         found = operations.find_status(
             site.records, agent, IMAGE, site.name, ()
         )
