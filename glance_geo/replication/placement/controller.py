@@ -191,9 +191,11 @@ class _ExclusionList:
 
     def for_image(self, image: str) -> frozenset[str]:
         """Return the sites that are currently excluded for an image."""
+        if not (sites := self._by_image.get(image)):
+            return frozenset()
         return frozenset(
             site
-            for site, exclusion in self._by_image.get(image, {}).items()
+            for site, exclusion in sites.items()
             if exclusion.expires_at > self._clock.monotonic()
         )
 
@@ -694,38 +696,43 @@ class PlacementController(ImageController):
 
         :returns: the state of each image, and the readable images by ID
         """
-        keys = [
-            f'{kind}/{image}'
-            for image in summaries
-            for kind in ('image', 'placement')
-        ]
-        entries = {entry.key: entry for entry in self._records.states(keys)}
-        now = self._clock.monotonic()
-        images, infos = [], {}
-        for image, summary in summaries.items():
-            record = entries.get(f'image/{image}')
-            entry = entries.get(f'placement/{image}')
-            placement = entry if isinstance(entry, Record) else None
-            spec, is_deleted = None, False
-            if isinstance(record, Record):
-                infos[image] = image_info = read_image_info(record)
-                is_deleted = record.is_marker or image_info.deleted
-                # The policy of a sealed record cannot be read.
-                spec = None if record.sealed else _image_spec(image_info)
-            images.append(
-                plan.ImageState(
-                    image,
-                    spec,
-                    is_deleted,
-                    is_orphan=record is None and summary.is_orphan(now),
-                    replica_set=decisions.replica_set_of(placement),
-                    prefetch_requests=decisions.prefetch_requests(placement)
-                    if summary.prefetch_expires_at is not None
-                    else {},
-                    excluded_sites=self._exclusions.for_image(image),
-                )
+        placements = {
+            record.id: record
+            for record in self._records.states(
+                [f'placement/{image}' for image in summaries]
             )
-        return images, infos
+            if isinstance(record, Record)
+        }
+        # Large image records are released as soon as they are decoded.
+        infos, sealed, deleted, present = {}, set(), set(), set()
+        for record in self._records.states(
+            [f'image/{image}' for image in summaries]
+        ):
+            present.add(record.key)
+            if isinstance(record, Record):
+                infos[record.id] = read_image_info(record)
+                if record.sealed:
+                    sealed.add(record.id)  # Its policy cannot be read.
+                if record.is_marker or infos[record.id].deleted:
+                    deleted.add(record.id)
+        now = self._clock.monotonic()
+        return [
+            plan.ImageState(
+                image,
+                _image_spec(infos[image])
+                if image in infos and image not in sealed
+                else None,
+                is_deleted=image in deleted,
+                is_orphan=summary.is_orphan(now)
+                and f'image/{image}' not in present,
+                replica_set=decisions.replica_set_of(placements.get(image)),
+                prefetch_requests={}
+                if summary.prefetch_expires_at is None
+                else decisions.prefetch_requests(placements.get(image)),
+                excluded_sites=self._exclusions.for_image(image),
+            )
+            for image, summary in summaries.items()
+        ], infos
 
     def _complete_replicas(
         self, image_info: ImageInfo, nodes: Sequence[str]
