@@ -14,6 +14,8 @@ from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.status import AgentStatus
 
 _MIN_FREE_BYTES = 64 * 1024 * 1024
+# The tasks without which a node neither downloads nor reports replicas.
+_REPLICA_TASKS = ('watcher', 'replicas', 'replicas-poll')
 
 EXPIRY_DAYS = 30
 """Certificates that expire within this many days are reported."""
@@ -154,7 +156,7 @@ def _check_nodes(status: AgentStatus) -> Iterator[HealthFinding]:
         if worker.name == 'nodes' and worker.error:
             # Another agent is running under this node's or this site's name.
             yield HealthFinding(Level.CRITICAL, worker.error, disables=True)
-        if worker.name == 'watcher' and worker.error:
+        if worker.name in _REPLICA_TASKS and worker.error:
             yield HealthFinding(
                 Level.WARNING,
                 'the agent cannot keep its replicas up to date: '

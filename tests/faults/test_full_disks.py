@@ -16,7 +16,7 @@ from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
 from glance_geo.operations import record_files
-from glance_geo.replication.replicas import watcher
+from glance_geo.replication.replicas import chunk_backend, watcher
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from tests.support import agents, disks
@@ -145,7 +145,8 @@ def test_p1_bootstrap_starts_only_with_enough_space(disk, rng):
 def test_p8_full_disk_triggers_eviction_without_a_limit(
     disk, tmp_path, authority, rng, monkeypatch
 ):
-    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
     chunks = disk('rennes/chunks', 160)
     sites = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
     for site in sites:

@@ -176,7 +176,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
     lab.kill('paris', 'ipfs')
     for answer in (paris.read(image), paris.upload(other, b'x', **SWARM)):
         assert answer.status_code == 503, answer.text
-        assert 'does not answer' in answer.text, answer.text
+        assert 'is not responding' in answer.text, answer.text
         assert '/tcp/' not in answer.text
     # A pooled connection may be interrupted first.
     assert re.search(

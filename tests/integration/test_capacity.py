@@ -14,7 +14,12 @@ from glance_geo.cmd import store as commands
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.replicas.model import ReplicaState
-from glance_geo.replication.replicas import eviction, maintenance, watcher
+from glance_geo.replication.replicas import (
+    chunk_backend,
+    eviction,
+    maintenance,
+    watcher,
+)
 from glance_geo.replication.transfer import writer
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import agents
@@ -32,7 +37,8 @@ sites = agents.sites
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
     monkeypatch.setattr(maintenance, '_PRESSURE_SECONDS', 0.1)
-    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
     monkeypatch.setattr(eviction, '_CHECK_SECONDS', 0.1)
 
 

@@ -85,15 +85,21 @@ def test_p9_a_damage_alert_ends_with_its_cause(sites, end):
     wait(lambda: not damaged(paris), 10)
 
 
-def test_p9_a_failing_watcher_degrades_the_agent(sites, monkeypatch):
+@pytest.mark.parametrize('part', ['watcher', 'controller'])
+def test_p9_a_failing_replica_task_degrades_the_agent(
+    sites, monkeypatch, part
+):
     paris = sites[0]
     wait(lambda: not problems(paris))
 
-    def fail(record):
+    def fail(image):
         raise errors.StoreUnusable('input/output error')
 
     with monkeypatch.context() as patch:
-        patch.setattr(paris.agent.storage.watcher, '_notify', fail)
+        if part == 'watcher':
+            patch.setattr(paris.agent.storage.watcher, '_notify', fail)
+        else:
+            patch.setattr(paris.agent.chunks, 'release', fail)
         paris.create(DATA)
         wait(lambda: paris.agent.status().health == 'degraded', 10)
         assert 'input/output error' in problems(paris)[0]

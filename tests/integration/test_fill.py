@@ -39,7 +39,8 @@ SIZE = 6_000_000
 
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
-    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
     monkeypatch.setattr(chunk_backend, '_QUIET_SECONDS', 0.3)
     monkeypatch.setattr(plan, 'FILL_CHECK_SECONDS', 0.05)
     # Otherwise read-ahead would fetch the whole image for an aborted read.

@@ -17,8 +17,8 @@ from glance_geo.core.transfer import rates
 from glance_geo.core.transfer.stats import TransferStats
 from glance_geo.operations import images as operations
 from glance_geo.operations.images import ImageReplicationStatus
+from glance_geo.replication.replicas import chunk_backend, watcher
 from glance_geo.replication.replicas import remote_progress as asking
-from glance_geo.replication.replicas import watcher
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
 from glance_geo.replication.rpc import messages
 from tests.support import agents
@@ -156,7 +156,8 @@ def test_each_frame_replaces_the_previous_one(monkeypatch):
 @pytest.fixture
 def slow(sites, monkeypatch):
     """Make rennes pull an image from paris over a slow link."""
-    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
     paris, rennes, _ = sites
     rennes.agent.transfers.traffic.set_limits(rates.parse(['2M']), {})
     paris.create(data_of(12_000_000), geo_policy='sites', geo_sites='rennes')

@@ -403,7 +403,8 @@ def test_sizes_and_spans_are_short():
 # -- over real agents -----------------------------------------------------
 @pytest.fixture(autouse=True)
 def _short_intervals(monkeypatch):
-    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
     monkeypatch.setattr(chunk_backend, '_BACKOFF', Backoff(0.2, 3600))
 
 

@@ -372,7 +372,8 @@ def test_a_pause_applies_to_all_nodes_of_the_site(make):
 
 
 def test_p5_only_one_node_fills_a_partly_read_image(make, monkeypatch):
-    monkeypatch.setattr(watcher, '_DUE_SECONDS', 0.1)
+    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
+    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
     monkeypatch.setattr(chunk_backend, '_QUIET_SECONDS', 0.3)
     monkeypatch.setattr(plan, 'FILL_CHECK_SECONDS', 0.1)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')

@@ -67,12 +67,11 @@ def test_p9_the_metrics_of_a_retired_site_end():
 def test_a_site_that_joins_again_has_no_earlier_reachability(runtime):
     peers = {'lyon': SimpleNamespace(reachable=False)}
     events = Events(runtime.clock, peers)
-    ((_, check_links),) = events.due()
-    check_links()
+    events.caught_up()
     del peers['lyon']
-    check_links()
+    events.caught_up()
     peers['lyon'] = SimpleNamespace(reachable=True)
-    check_links()
+    events.caught_up()
     response = events.answer({'after': 0, 'of': None, 'limit': 9})
     assert [event['type'] for event in response['events']] == [
         'site.unreachable'

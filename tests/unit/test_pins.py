@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9, P8: progress and capacity checks for IPFS files pinned at a site."""
 
+import contextlib
+
 import pytest
+from geolab import uploads
 from geolab.uploads import KEY
 
 from glance_geo.core import errors
@@ -17,6 +20,7 @@ from glance_geo.replication.replicas.ipfs_backend import (
     IPFSBackend,
     IPFSStores,
 )
+from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE
 from tests.support.chunks import OTHER
@@ -200,3 +204,68 @@ def test_capacity_check_collects_garbage_and_reserves_space():
     PinReferences(Node(900, 500), 'swarm').check_space(400)
     with pytest.raises(errors.StoreFull, match='reserved for uploads'):
         PinReferences(Node(500, 0), 'swarm').check_space(470)
+
+
+def test_p8_repair_does_not_undo_a_concurrent_unpin():
+    class UnpinningNode:
+        references = [f'{CID}.{IMAGE}.copy']
+
+        def entries(self, directory):
+            return self.references
+
+        def pins(self):
+            self.references = []
+            return {}
+
+        def pin(self, cid, name):
+            pytest.fail('the released file was pinned again')
+
+    assert PinReferences(UnpinningNode(), 'swarm').repair() == []
+
+
+class Publisher:
+    """A fake IPFS node for the chunks of a geo store."""
+
+    def __init__(self):
+        self.images, self.is_full = set(), True
+
+    def published(self):
+        return set(self.images)
+
+    def publish(self, image, manifest, view, stopped):
+        if self.is_full:
+            raise errors.StoreFull('the repository is full')
+        self.images.add((image, manifest))
+
+    def withdraw(self, image, manifest):
+        self.images.discard((image, manifest))
+
+    def repair(self):
+        pass
+
+
+@pytest.mark.parametrize('is_freed', [False, True])
+def test_p9_the_state_of_a_publication_ends_with_its_image(
+    runtime, simulation, tmp_path, is_freed
+):
+    records, node = RecordStore(MemoryBackend(), 'paris'), Publisher()
+    with contextlib.closing(ChunkStore(tmp_path)) as store:
+        uploads.create(records, store, 'paris', IMAGE, b'data')
+        stores = IPFSStores(publisher=node)
+        backend = IPFSBackend(
+            runtime, 'paris', 'paris/paris', records, store, stores, 0
+        )
+        watch(runtime, records, backend).start()
+        simulation.run(3)
+        assert backend.status() == {
+            'published': 0,
+            'unpublished': {IMAGE: 'the repository is full'},
+        }
+        node.is_full = not is_freed
+        simulation.run(60)
+        assert backend.status()['published'] == len(node.images) == is_freed
+        deletion = {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
+        records.update('image', IMAGE, lambda _: {'deletion': deletion})
+        simulation.run(3)
+    assert backend.status() == {'published': 0, 'unpublished': {}}
+    assert not node.images

@@ -3,8 +3,8 @@
 
 import collections
 import itertools
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Mapping
+from typing import NamedTuple
 
 import cachetools
 
@@ -60,6 +60,7 @@ class Events(ImageController):
 
     def caught_up(self) -> None:
         self._is_live = True
+        self._check_links()
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         if not self._is_live:
@@ -87,9 +88,6 @@ class Events(ImageController):
             self._add(
                 f'replica.{state.name.lower()}', report.image, report.site
             )
-
-    def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        return [('Checking which sites are reachable', self._check_links)]
 
     def _check_links(self) -> None:
         self._unreachable.intersection_update(self._peers)

@@ -9,8 +9,8 @@ import contextlib
 import dataclasses
 import logging
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import Protocol
 
 from glance_geo import logs
 from glance_geo.core import decisions, errors
@@ -75,6 +75,8 @@ LOG = logging.getLogger(__name__)
 _BACKOFF = Backoff(5.0, 3600.0)
 # A read is considered finished or aborted after this long without a request.
 _QUIET_SECONDS = 10.0
+# Interval for checking the state that sends no notification when it changes.
+_POLL_SECONDS = 2.0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -245,6 +247,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._counts = ChunkCountCache(runtime.clock, store)
         self._is_checked = False
+        self._poller = runtime.task('replicas-poll', self._poll)
         self._seen_pauses = traffic.pauses.state()
         # Image ID -> (manifest, is full read), until the image is reconciled
         # or its fill ends.
@@ -297,6 +300,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
     def workers(self) -> Sequence[PeriodicTask]:
         return [
             *self.controller.tasks,
+            self._poller,
             self.maintenance.task,
             *self.scrubber.tasks,
         ]
@@ -605,11 +609,18 @@ class ChunkBackend(ImageController, ReplicaBackend):
             self._seen_pauses = pauses
             self._fetches.resume()
 
-    def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        if not self._is_checked:
-            self._is_checked = True
+    def begin(self) -> None:
+        try:
             self.collector.check_consistency()
-        return [
+        finally:
+            self._is_checked = True
+            self._poller.wake()
+
+    def _poll(self) -> float | None:
+        # No replica may be reported before the store has been checked.
+        if not self._is_checked:
+            return None
+        for step, work in (
             ('Closing idle packs', self._fetcher.close_idle_sessions),
             ('Reporting local replicas', self.inventory.report_touched),
             (
@@ -619,4 +630,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
             ('Retrying pulls that lacked space', self._check_space),
             ('Resuming paused downloads', self._check_pauses),
             ('Scheduling fills of partially read images', self._check_reads),
-        ]
+        ):
+            self._poller.attempt(step, work)
+        return _POLL_SECONDS

@@ -59,6 +59,8 @@ LOG = logging.getLogger(__name__)
 _PROBE_SECONDS = 10.0
 _PIN_BACKOFF = Backoff(5.0)
 _PUBLISH_BACKOFF = Backoff(20.0)
+# Interval for publishing the replica reports that the rate limit deferred.
+_FLUSH_SECONDS = 2.0
 # Maximum age of the cached list of pins.
 _RELOAD_SECONDS = 1.0
 # Replica reports count a file in blocks of this size instead of chunks.
@@ -157,6 +159,7 @@ class PinBackend(ReplicaBackend):
 
     :param trash_days: days for which the data of an image in the trash is kept
     :ivar sweeper: runs ``sweep`` at the start, and whenever it is woken
+    :ivar tasks: all background tasks of the backend
     """
 
     def __init__(
@@ -184,13 +187,18 @@ class PinBackend(ReplicaBackend):
         self._lost: set[str] = set()
         # Image ID -> bytes that its unfinished pin has received.
         self._received: dict[str, int] = {}
-        self.reporter = ReplicaReporter(
+        self._reporter = ReplicaReporter(
             runtime.clock, records, node, IPFS_SUFFIX
         )
         self.controller = ReplicaController(
             runtime, 'pinner', site, records, self, _PIN_BACKOFF, 1
         )
         self.sweeper = runtime.task('pinner-sweep', self.sweep)
+        self.tasks = [
+            *self.controller.tasks,
+            self.sweeper,
+            runtime.task('pinner-reports', self._flush_reports),
+        ]
 
     def image_changed(self, image_info: ImageInfo) -> None:
         """Queue an image, unless it has no file in this store."""
@@ -254,7 +262,7 @@ class PinBackend(ReplicaBackend):
             self.controller.fetches.record_progress(request.data)
             # Reconciling the image instead would list all pins each time.
             if report := self._progress_report(image_info):
-                self.reporter.publish(report)
+                self._reporter.publish(report)
 
         self._pins.check_space(request.size)
         try:
@@ -394,16 +402,20 @@ class PinBackend(ReplicaBackend):
             if listing.references_to(file) and file.cid not in self._lost
         ]
         if complete:
-            self.reporter.publish(
+            self._reporter.publish(
                 self._complete_report(image_info, complete[-1])
             )
         elif report := self._progress_report(image_info):
-            self.reporter.publish(report)
+            self._reporter.publish(report)
         # An image in the trash keeps its pin, and a restore needs the report.
         elif not image_info.deleted or not any(
             map(listing.references_to, self._in_this_store(image_info.removed))
         ):
-            self.reporter.withdraw(image_info.image)
+            self._reporter.withdraw(image_info.image)
+
+    def _flush_reports(self) -> float:
+        self._reporter.flush()
+        return _FLUSH_SECONDS
 
     def _complete_report(
         self, image_info: ImageInfo, file: IPFSLocation
@@ -604,7 +616,7 @@ class IPFSBackend(ImageController):
                 stores.pins,
                 trash_days,
             )
-            self._tasks += [*self._pins.controller.tasks, self._pins.sweeper]
+            self._tasks += self._pins.tasks
         if stores.publisher is not None:
             self._publisher = ReplicaPublisher(
                 runtime, records, chunk_store, stores.publisher
@@ -619,11 +631,6 @@ class IPFSBackend(ImageController):
         """Abort a running pin, and wait for it."""
         if self._pins is not None:
             self._pins.controller.stop()
-
-    def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        if self._pins is None:
-            return ()
-        return [('Reporting IPFS pins', self._pins.reporter.flush)]
 
     # -- change notifications ---------------------------------------------
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:

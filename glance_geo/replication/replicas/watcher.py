@@ -5,11 +5,12 @@ Controllers derive all their state from records and stores. After a restart the
 watcher replays every record, which rebuilds that state.
 """
 
-import functools
+import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Protocol
+from collections.abc import Sequence
+from typing import Protocol
 
+from glance_geo import logs
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
@@ -19,7 +20,10 @@ from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 
-_DUE_SECONDS = 2.0
+LOG = logging.getLogger(__name__)
+
+# Interval between passes if no notification of a change arrives.
+_POLL_SECONDS = 2.0
 # Debounce period: consecutive writes are handled in one pass.
 _DEBOUNCE_SECONDS = 0.05
 
@@ -39,14 +43,14 @@ class ImageController(ABC):
 
     @abstractmethod
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
-        """Handle a new or changed image record, directly or through a worker.
+        """Handle a new or changed image record, directly or through a queue.
 
         Must be idempotent, and must not raise an error that concerns only this
         image.
         """
 
     def begin(self) -> None:  # noqa: B027
-        """Queue any initial work. Called once, before the workers start."""
+        """Prepare for the first record. Called once, and may block."""
 
     def caught_up(self) -> None:  # noqa: B027
         """Note that all records have been passed to the controller at least
@@ -65,15 +69,6 @@ class ImageController(ABC):
 
         A placement record is followed by ``image_changed`` for its image.
         """
-
-    def due(self) -> Iterable[tuple[str, Callable[[], Any]]]:
-        """Return the periodic tasks to run now, as (name for the log,
-        function).
-
-        The watcher calls this at least every two seconds, before it processes
-        changed records.
-        """
-        return ()
 
 
 class RecordIndex(Protocol):
@@ -103,6 +98,8 @@ class ImageWatcher:
         self._controllers = controllers
         self._compactor = compactor
         self._index = index
+        self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
+        self._has_begun = False
         self._cursor: Context = {}
         self._task = runtime.task(
             'watcher', self._work, debounce=_DEBOUNCE_SECONDS
@@ -125,11 +122,7 @@ class ImageWatcher:
         ]
 
     def start(self) -> None:
-        """Initialize the controllers, then start their workers and the
-        watcher.
-        """
-        for controller in self._controllers:
-            controller.begin()
+        """Start the controllers' tasks and the watcher."""
         for worker in self.workers:
             worker.start()
 
@@ -145,15 +138,16 @@ class ImageWatcher:
         self._task.wake()
 
     def _work(self) -> float:
-        for controller in self._controllers:
-            for name, work in controller.due():
-                self._task.attempt(name, work)
+        if not self._has_begun:
+            self._has_begun = True
+            for controller in self._controllers:
+                controller.begin()
         self._task.attempt('Processing changed image records', self.run_once)
         self._task.attempt(
             'Compacting replica reports',
             lambda: self._compactor.compact(self._cursor),
         )
-        return _DUE_SECONDS
+        return _POLL_SECONDS
 
     def run_once(self) -> int:
         """Notify the registered components of newly changed records.
@@ -169,10 +163,9 @@ class ImageWatcher:
         for record in self._records.replication.newer(self._cursor):
             if not isinstance(record, Record):
                 continue
-            self._task.attempt(
-                'Processing a changed record',
-                functools.partial(self._index.note, record),
-            )
+            # Only logged: the step is not retried, so an alert would not end.
+            with self._incidents.attempt('Indexing a changed record'):
+                self._index.note(record)
             if record.kind == 'holding':
                 for report in self._compactor.process_record(record):
                     for controller in self._controllers:
