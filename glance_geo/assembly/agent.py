@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from glance_geo.replication.pki.tls import Credentials
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
     from glance_geo.replication.rpc.limits import Limits
-    from glance_geo.replication.rpc.local_client import retired_path
     from glance_geo.replication.rpc.peer_client import PeerClient
     from glance_geo.replication.rpc.transport import Transport
     from glance_geo.replication.settings import AgentSettings
@@ -292,6 +291,7 @@ def _host() -> str:
 
 
 def _settings(conf: cfg.ConfigOpts) -> AgentSettings:
+    from glance_geo.replication.rpc.local_client import retired_path
     from glance_geo.replication.settings import AgentSettings
     from glance_geo.replication.sync.peer_sync import Intervals
 
