@@ -67,7 +67,6 @@ def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
     member, and ``SiteRetired`` if the site was retired.
     """
     from glance_geo.replication.cluster.trust import Admission
-    from glance_geo.replication.runtime.clock import SystemClock
 
     return Admission(
         SystemClock(),
