@@ -21,7 +21,8 @@ from glance_geo.operations import images
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import remote_progress
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
-from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.rpc import messages
+from glance_geo.replication.sync import anti_entropy
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support.agents import IMAGE, data_of, post, read
@@ -134,6 +135,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),
             by_name,
+            lambda: anti_entropy.audit(paris.records, sync.peer.client),
             lambda: client.acquire(
                 LeaseNeed(IMAGE, manifest), [sync.peer.client]
             ),
@@ -151,13 +153,15 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
                 call()
 
     assert exchange(sync)
-    # Audit by record first, because nantes has no cached digests, and then by
-    # range.
-    for name in 'yz':
+    # Audit by record and by range, each with a record that differs.
+    for name, audit in (
+        ('y', lambda: anti_entropy.audit(paris.records, sync.peer.client)),
+        ('z', sync.maintenance.audit),
+    ):
         nantes.records.update(
             'image', IMAGE, lambda present, name=name: {'name': name}
         )
-        sync.maintenance.audit()
+        audit()
         nantes.agent.sync_service.digests.prepare()
     ask()
     cases = [
@@ -172,10 +176,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
     }  # members do not read the responses to join and leave
     for number, (path, _, make) in enumerate(sample(rng, cases, share * 2)):
         body = make()
-        nantes.lies = {
-            '/v1/ranges': lambda honest: framing.pack({'ranges': None}),
-            path: lambda honest, body=body: body,
-        }
+        nantes.lies = {path: lambda honest, body=body: body}
         ask()
         if not exchange(sync):
             status = json.loads(ordinary.run_maintenance(paris.agent))

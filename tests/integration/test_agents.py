@@ -15,6 +15,8 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc.local_messages import LOCAL_ROUTES
+from glance_geo.replication.rpc.messages import PEER_ROUTES
 from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import agents
@@ -230,6 +232,12 @@ def test_p7_malformed_requests_are_refused(sites, path, body):
     response = post(rennes.agent.peers['paris'], path, body)
     assert 400 <= response.status_code < 500, response.text
     assert 'Traceback' not in response.text
+
+
+def test_every_declared_route_has_a_handler(sites):
+    agent = sites[0].agent
+    assert agent.peer_server._calls.keys() == PEER_ROUTES.keys()
+    assert agent.local_server._endpoints.keys() == LOCAL_ROUTES.keys()
 
 
 def test_p2_wrong_bytes_from_a_peer_are_never_stored(sites, monkeypatch):

@@ -53,7 +53,7 @@ for filters in ({}, {'deleted': False}):
     assert len(turns) >= 5, len(turns)
 """
 THE_AGENT_CAN_BE_ASKED = """
-from glance_geo.replication.rpc.local import LocalAgent
+from glance_geo.replication.rpc.local_client import LocalAgent
 import httpcore
 assert not LocalAgent(f'{folder}/none.sock').runs()
 """

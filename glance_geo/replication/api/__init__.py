@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's HTTP servers, for peers and for local processes.
+"""The agent's request handlers, for peers and for local processes.
 
 - ``peer_server``: authorizes and dispatches requests from other nodes
 - ``record_handlers``, ``chunk_handlers``: serve records and image data

@@ -470,7 +470,6 @@ class PeerEndpoint(NamedTuple):
 
 
 _LARGE = framing.REQUEST_MAXIMUM
-Document = dict[str, Any]
 
 NOTIFY = PeerRoute('/v1/hint', Notification, type(None), KIB)
 RECORDS = PeerRoute(

@@ -408,17 +408,6 @@ class PeerClient:
             body, route.response, f"the peer's response to {route.path}"
         )
 
-    def ask(self, path: str, message: dict[str, Any]) -> dict[str, Any]:
-        """Send a request to a path on the peer, and return the response as a
-        dictionary.
-
-        :raises PeerMisbehaved: the response is not a MessagePack map
-        """
-        response: dict[str, Any] = self.call(
-            messages.PEER_ROUTES[path], message
-        )
-        return response
-
     @contextmanager
     def chunks(
         self,
