@@ -8,14 +8,13 @@ chunks, and maintains the replicas that the placement policies require.
 import dataclasses
 import functools
 import logging
-import time
 from collections.abc import Callable, Mapping
 
 from glance_geo.core import health
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.status import AgentStatus, from_document
+from glance_geo.core.status import AgentStatus, EvictionStatus, TombstoneStatus
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
 from glance_geo.replication.api.chunk_handlers import ChunkHandlers
@@ -98,7 +97,7 @@ class Agent:
         self._records = records
         self._store = store
         self._intervals = intervals
-        self._started_at = time.monotonic()
+        self._started_at = runtime.clock.monotonic()
         ipfs = ipfs or IPFSStores()
         self.sync_service = MetadataSyncService(
             runtime,
@@ -420,28 +419,56 @@ class Agent:
         """Return the agent's status report, as shown by ``glance-geo
         status``.
         """
-        credentials = self._credentials
-        report = {
-            'site': self.site,
-            'node': self.node,
-            'uptime_seconds': int(time.monotonic() - self._started_at),
-            'certificate': None
-            if credentials is None
-            else credentials.status(),
-            **status.metadata_status(self._records),
-            **self.contacts.status(),
-            **self.sync_service.status(),
-            **self.transfers.status(),
-            **self.storage.status(),
-            **self.monitor.status(),
-            'rejected_requests': self.peer_server.rejections.state(),
-            'chunks_sent': self.chunk_handlers.sent,
-            'servers': {
+        credentials, contacts = self._credentials, self.contacts
+        sync, storage = self.sync_service, self.storage
+        fetcher, chunks = self.transfers.fetcher, self.chunks
+        catalogue = self.monitor.catalogue
+        pulls = storage.local_progress.status()
+        agent_status = dataclasses.replace(
+            status.metadata_status(self.site, self._records),
+            node=self.node,
+            release=contacts.publisher.release,
+            uptime_seconds=int(
+                self.runtime.clock.monotonic() - self._started_at
+            ),
+            certificate=None if credentials is None else credentials.status(),
+            nodes=contacts.node_statuses(),
+            workers=[worker.status() for worker in self.workers],
+            servers={
                 name: serving.state()
                 for name, serving in list(self._servers.items())
             },
-            'workers': [worker.status() for worker in self.workers],
-        }
-        agent_status = from_document(report, AgentStatus)
+            rejected_requests=self.peer_server.rejections.state(),
+            sites=contacts.peers.sites(),
+            trusted_sites=dict(contacts.admission.sites()),
+            peers=[peer.status() for _, peer in sorted(self.syncs.items())],
+            conflicts=len(catalogue.conflicts()),
+            invalid_records=catalogue.invalid(),
+            tombstones=TombstoneStatus(**dataclasses.asdict(sync.tombstones)),
+            index=sync.index.status(),
+            location_keys=sync.location_keys.status(),
+            sql=dict(self.monitor.sql_events),
+            pulls=pulls.counts,
+            pulls_failing=pulls.failing,
+            prefetches_late=pulls.late_prefetches,
+            pulling=pulls.oldest,
+            under_replicated=storage.health.status(),
+            drain=storage.drain.status(),
+            transfers=self.transfers.traffic.state(),
+            reads=fetcher.tracker.read_state(),
+            chunks_sent=self.chunk_handlers.sent,
+            chunks_received=fetcher.chunks_received,
+            chunks_passed_through=fetcher.chunks_passed_through,
+            store=dataclasses.replace(
+                status.chunk_store_status(self._store),
+                error=chunks.collector.error,
+                damaged=dict(chunks.inventory.damaged),
+                scrub=chunks.scrubber.status(),
+            ),
+            evicted=EvictionStatus(**dataclasses.asdict(chunks.evictor.stats)),
+            not_freed=storage.glance.failed_deletions(),
+            not_materialized=storage.glance.failed_copies(),
+            ipfs=storage.ipfs.status(),
+        )
         state = health.readiness(health.find_problems(agent_status))
         return dataclasses.replace(agent_status, health=state.value)

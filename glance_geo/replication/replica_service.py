@@ -1,15 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Assembles the agent's components that store, place and serve image data."""
 
-import dataclasses
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.replication import status
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
@@ -73,7 +70,6 @@ class ReplicaService:
         local_stores: SiteLocalStores,
         index: RecordIndex,
     ):
-        self._store = store
         self._fetcher = transfers.fetcher
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
@@ -212,25 +208,3 @@ class ReplicaService:
     def workers(self) -> Sequence[PeriodicTask]:
         """All background workers of the service, for status reporting."""
         return [*self.watcher.workers, self.drain.task]
-
-    def status(self) -> dict[str, Any]:
-        """Return the agent status of downloads, replicas, drain, store and
-        IPFS.
-        """
-        return {
-            **self.local_progress.status(),
-            'under_replicated': self.health.status(),
-            'drain': self.drain.status(),
-            'not_freed': self.glance.failed_deletions(),
-            'not_materialized': self.glance.failed_copies(),
-            'chunks_passed_through': self._fetcher.chunks_passed_through,
-            'reads': self._fetcher.tracker.read_state(),
-            'store': {
-                **status.chunk_store_status(self._store),
-                'error': self.chunks.collector.error,
-                'damaged': dict(self.chunks.inventory.damaged),
-                'scrub': self.chunks.scrubber.status(),
-            },
-            'evicted': dataclasses.asdict(self.chunks.evictor.stats),
-            'ipfs': self.ipfs.status(),
-        }

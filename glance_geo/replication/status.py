@@ -1,65 +1,72 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Builds the metadata, node and chunk store sections of the agent's status."""
+"""Builds the metadata and chunk store parts of the agent's status."""
 
-from typing import Any
+import dataclasses
 
 from glance_geo.core import decisions
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.status import (
+    AgentStatus,
+    QuarantinedRecord,
+    StoreStatus,
+    from_document,
+)
 from glance_geo.replication.cluster import membership
 
 # Maximum number of entries reported for each long list.
 _MAX_LISTED = 100
 
 
-def metadata_status(records: SiteRecords) -> dict[str, Any]:
-    """Return the metadata section of the agent's status report.
+def metadata_status(site: str, records: SiteRecords) -> AgentStatus:
+    """Return a status that has only the fields from the record store.
 
     It contains the version vector, site membership, zones and releases, and up
     to 100 each of the unreadable, oversized and quarantined records.
     """
     sites = list(records.list('site'))
-    return {
-        'incarnation': records.replication.incarnation,
-        'stale_reason': records.replication.stale_reason or None,
-        'metadata_free_bytes': records.free_bytes,
-        'vector': vectors.without_seals(records.replication.vector()),
-        'retired': sorted(membership.retired_sites(sites)),
-        'leaving': sorted(
+    return AgentStatus(
+        site=site,
+        incarnation=records.replication.incarnation,
+        stale_reason=records.replication.stale_reason or None,
+        metadata_free_bytes=records.free_bytes,
+        vector=vectors.without_seals(records.replication.vector()),
+        retired=sorted(membership.retired_sites(sites)),
+        leaving=sorted(
             record.id for record in sites if membership.leaving(record)
         ),
-        'zones': decisions.member_zones(sites),
-        'releases': {
+        zones=decisions.member_zones(sites),
+        releases={
             record.id: release
             for record in sites
             if (release := SiteInfo.from_record(record).release)
         },
-        'unreadable': dict(sorted(records.unreadable.items())[:_MAX_LISTED]),
-        'large_records': sorted(records.large)[:_MAX_LISTED],
-        'quarantined': [
-            {
-                'id': entry.id,
-                'kind': entry.kind,
-                'peer': entry.peer,
-                'key': entry.key,
-                'reason': entry.reason,
-            }
+        unreadable=dict(sorted(records.unreadable.items())[:_MAX_LISTED]),
+        large_records=sorted(records.large)[:_MAX_LISTED],
+        quarantined=[
+            QuarantinedRecord(
+                id=entry.id,
+                kind=entry.kind,
+                peer=entry.peer,
+                key=entry.key,
+                reason=entry.reason,
+            )
             for entry in records.quarantine.pending(_MAX_LISTED)
         ],
-    }
+    )
 
 
-def chunk_store_status(store: LocalChunks) -> dict[str, Any]:
+def chunk_store_status(store: LocalChunks) -> StoreStatus:
     """Return the disk usage, limits (in bytes) and statistics of a chunk
     store.
     """
     capacity = store.capacity()
-    return {
-        'used_bytes': capacity.used,
-        'limit_bytes': store.limit,
-        'free_bytes': capacity.free_for_uploads,
-        'reserve_bytes': capacity.reserve,
-        **store.statistics(),
-    }
+    return dataclasses.replace(
+        from_document(store.statistics(), StoreStatus),
+        used_bytes=capacity.used,
+        limit_bytes=store.limit,
+        free_bytes=capacity.free_for_uploads,
+        reserve_bytes=capacity.reserve,
+    )

@@ -1,14 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Assembles and runs the components that replicate a site's metadata."""
 
-import dataclasses
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
 
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
-from glance_geo.core.status import PeerStatus, from_document
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import (
     membership,
@@ -305,28 +302,9 @@ class MetadataSyncService:
         local_vector = (
             self._records.replication.vector() if request.backlog else None
         )
-        peers = [
-            {
-                **sync.status(),
-                **({} if local_vector is None else sync.backlog(local_vector)),
-            }
-            for _, sync in sorted(self.syncs.items())
-        ]
-        return Links(from_document(peers, list[PeerStatus]))
-
-    def status(self) -> dict[str, Any]:
-        """Return the metadata replication part of ``glance-geo status``.
-
-        :returns: ``sites`` (the names of all known sites), ``peers`` (the
-            state of the link to each peer), ``tombstones`` (garbage collection
-            counts), ``index`` (results of checking the image search index) and
-            ``location_keys`` (the state of the keys that sign image location
-            URLs)
-        """
-        return {
-            'sites': self.contacts.peers.sites(),
-            'peers': [sync.status() for _, sync in sorted(self.syncs.items())],
-            'tombstones': dataclasses.asdict(self.tombstones),
-            'index': self.index.status(),
-            'location_keys': self.location_keys.status(),
-        }
+        return Links(
+            [
+                sync.status(local_vector)
+                for _, sync in sorted(self.syncs.items())
+            ]
+        )

@@ -5,7 +5,6 @@ fetcher.
 
 import logging
 from collections.abc import Sequence
-from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
@@ -157,13 +156,3 @@ class TransferService:
             for peer in self.sources.order(image, manifest)
             if peer.site in members
         ]
-
-    # -- status -----------------------------------------------------------
-    def status(self) -> dict[str, Any]:
-        """Return the chunk count and the traffic statistics for ``glance-geo
-        status``.
-        """
-        return {
-            'chunks_received': self.fetcher.chunks_received,
-            'transfers': self.traffic.state(),
-        }

@@ -33,7 +33,7 @@ class Site(agents.Site):
         disconnected.
         """
         return {
-            rejection['reason']
-            for rejection in self.serving.state()['rejected']
-            if rejection['client'] == client
+            rejection.reason
+            for rejection in self.serving.state().rejected
+            if rejection.client == client
         }

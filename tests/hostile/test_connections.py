@@ -133,7 +133,7 @@ def test_p6_honest_sites_progress_during_an_attack(
     assert_progress(victim, honest, data, manifest, 2)
     # The sites made progress while the attack was still running.
     assert any(map(malicious_clients.is_connected, attackers))
-    assert victim.serving.state()['connections'] < 100
+    assert victim.serving.state().connections < 100
 
 
 @pytest.mark.parametrize(
@@ -160,13 +160,13 @@ def test_stalled_connection_is_closed(make, opened, name, drips, who, why):
     wait(lambda: not malicious_clients.is_connected(connected))
     if dripper:
         dripper.stop()
-    wait(lambda: victim.serving.state()['connections'] == 0)
+    wait(lambda: victim.serving.state().connections == 0)
     # The handler thread may not have noticed yet.
     wait(
         lambda: (
             not any(
-                pool['running'] + pool['waiting']
-                for pool in victim.serving.state()['thread_pools'].values()
+                pool.running + pool.waiting
+                for pool in victim.serving.state().thread_pools.values()
             )
         )
     )
@@ -223,16 +223,16 @@ def test_p9_client_that_disconnects_is_not_reported(make):
     attack = attack_of('bits', victim)
     victim.store.view = after_it_left
     connected = attack(other, victim.port)
-    wait(lambda: victim.serving.state()['thread_pools']['data']['running'])
+    wait(lambda: victim.serving.state().thread_pools['data'].running)
     connected.close()
-    wait(lambda: victim.serving.state()['connections'] == 0)
+    wait(lambda: victim.serving.state().connections == 0)
     left.set()
-    wait(lambda: not victim.serving.state()['thread_pools']['data']['running'])
+    wait(lambda: not victim.serving.state().thread_pools['data'].running)
     # A slow reader that follows is the first recorded rejection.
     slow = attack(other, victim.port)
     wait(lambda: not malicious_clients.is_connected(slow))
-    (rejection,) = victim.serving.state()['rejected']
-    assert rejection['count'] == 1
+    (rejection,) = victim.serving.state().rejected
+    assert rejection.count == 1
     slow.close()
 
 
@@ -249,8 +249,8 @@ def test_connections_per_site_are_limited(make, opened):
     # All four connections are busy, so the fifth is rejected.
     wait(
         lambda: (
-            victim.serving.state()['thread_pools'] is not None
-            and victim.serving.state()['connections'] == 4
+            victim.serving.state().thread_pools is not None
+            and victim.serving.state().connections == 4
         )
     )
     opened(malicious_clients.body(hostile, victim.port))

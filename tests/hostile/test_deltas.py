@@ -51,6 +51,6 @@ def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
 
     monkeypatch.setattr(honest, 'frames', later)
     update.rest(rennes)
-    failures = rennes.agent.transfers.traffic.incoming.state()['failures']
+    failures = rennes.agent.transfers.traffic.incoming.state().failures
     assert asked and set(failures['paris']) == {'invalid'}
     assert 'nantes' not in failures

@@ -70,7 +70,7 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
     assert set(paths) == {'/v1/ranges', '/v1/states'}
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.rejections.state()
-    assert not paris.serving.state()['rejected']
+    assert not paris.serving.state().rejected
 
 
 def test_p4_agents_compare_all_records_for_a_shared_backend(pair, monkeypatch):

@@ -72,7 +72,7 @@ def test_p6_a_transfer_obeys_the_link_limit(sites, seen, end):
         (rennes.agent.transfers.traffic.incoming, 'paris'),
         (paris.agent.transfers.traffic.outgoing, 'rennes'),
     ):
-        moved = limiter.state()['bytes'][site]
+        moved = limiter.state().bytes[site]
         assert moved.keys() == {'read'}
         assert SIZE <= moved['read'] < 1.02 * SIZE
 
@@ -81,7 +81,7 @@ def test_p6_range_reads_and_placement_are_counted_separately(sites, seen):
     paris, rennes, _ = sites
     manifest, data = seen
     assert read(rennes, manifest, start=10, length=5) == data[10:15]
-    assert paris.agent.transfers.traffic.outgoing.state()['bytes'][
+    assert paris.agent.transfers.traffic.outgoing.state().bytes[
         'rennes'
     ].keys() == {'boot'}
     rennes.agent.transfers.fetcher.pull(IMAGE, manifest)
@@ -89,7 +89,7 @@ def test_p6_range_reads_and_placement_are_counted_separately(sites, seen):
         (rennes.agent.transfers.traffic.incoming, 'paris'),
         (paris.agent.transfers.traffic.outgoing, 'rennes'),
     ):
-        assert limiter.state()['bytes'][site].keys() == {'boot', 'placement'}
+        assert limiter.state().bytes[site].keys() == {'boot', 'placement'}
 
 
 def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
@@ -121,14 +121,12 @@ def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
         threading.Thread(target=ask, args=(start,), daemon=True).start()
     wait(
         lambda: (
-            paris.agent.transfers.traffic.outgoing.state()['waiting'].get(
-                'read'
-            )
+            paris.agent.transfers.traffic.outgoing.state().waiting.get('read')
             == 10
         )
     )
     # Each request uses a worker only briefly, when it is granted bandwidth.
-    wait(lambda: paris.serving.state()['thread_pools']['data']['running'] == 0)
+    wait(lambda: paris.serving.state().thread_pools['data'].running == 0)
     assert read(nantes, manifest) == data
     peer.close()
 
@@ -160,9 +158,7 @@ def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
     assert read(rennes, manifest) == data
     # The slow link alone would need 180 seconds.
     assert time.monotonic() - began < 30
-    from_paris = rennes.agent.transfers.traffic.incoming.state()['bytes'][
-        'paris'
-    ]
+    from_paris = rennes.agent.transfers.traffic.incoming.state().bytes['paris']
     assert sum(from_paris.values()) < SIZE / 4
 
 

@@ -182,7 +182,7 @@ def test_p7_ca_rotation_never_disconnects_sites(pair, tmp_path, authority):
     each_in_turn(renew)
     ca.remove_replaced_ca(new)
     each_in_turn(lambda site: copy(new, site, 'ca.crt'))
-    assert len(paris.credentials.status()['trusted_cas']) == 1
+    assert len(paris.credentials.status().trusted_cas) == 1
 
 
 def test_p7_a_removed_ca_is_no_longer_trusted(pair, tmp_path, authority):
@@ -263,7 +263,7 @@ def test_p9_both_ends_report_whose_certificate_has_expired(pair, caplog):
 
 
 def rejection_reasons(site):
-    return [entry['reason'] for entry in site.serving.state()['rejected']]
+    return [entry.reason for entry in site.serving.state().rejected]
 
 
 def test_p7_a_connection_outlives_no_certificate(pair, monkeypatch):

@@ -25,7 +25,7 @@ def slow(monkeypatch):
 
 
 def failures(site):
-    return site.agent.transfers.traffic.incoming.state()['failures']
+    return site.agent.transfers.traffic.incoming.state().failures
 
 
 def test_p5_an_updated_image_is_transferred_as_deltas(sites, slow):

@@ -113,11 +113,10 @@ def test_a_site_that_advertises_no_address_is_not_contacted(make):
     rennes = make('rennes', paris)
     vouch(paris, 'rennes', 'old')
     wait(lambda: rennes.records.get('site', 'old'))
-    runs = rennes.agent.sync_service.discovery.task.status()['runs']
+    runs = rennes.agent.sync_service.discovery.task.status().runs
     wait(
         lambda: (
-            rennes.agent.sync_service.discovery.task.status()['runs']
-            > runs + 1
+            rennes.agent.sync_service.discovery.task.status().runs > runs + 1
         )
     )
     assert (

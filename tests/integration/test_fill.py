@@ -91,7 +91,7 @@ def slow(site, rate=500_000):
 
 
 def filled_bytes(site):
-    by_site = site.agent.transfers.traffic.incoming.state()['bytes']
+    by_site = site.agent.transfers.traffic.incoming.state().bytes
     return by_site.get('paris', {}).get('prefetch', 0)
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
+from glance_geo.core.status import to_document
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import drain, join, sites
@@ -55,7 +56,7 @@ class Member(Site):
         if path == '/status':
             return {
                 'site': self.name,
-                'certificate': self.credentials.status(),
+                'certificate': to_document(self.credentials.status()),
             }
         return self.agent.local_server._dispatch(path, message)
 

@@ -205,7 +205,7 @@ def test_p9_every_site_shows_a_running_transfer(slow, monkeypatch):
         )
         row = rows(site, monkeypatch)['rennes']
         # The value is bounded by the bytes that the rate limiter has counted.
-        counted = rennes.agent.transfers.traffic.incoming.state()['bytes']
+        counted = rennes.agent.transfers.traffic.incoming.state().bytes
         assert (
             12_000_000
             <= row['transferred_bytes']

@@ -220,7 +220,7 @@ def test_p9_a_clock_skew_of_a_year_is_reported(cut, monkeypatch):
     )
 
     def told():
-        return rennes.agent.syncs['paris'].status()['clock_ahead_seconds']
+        return rennes.agent.syncs['paris'].status().clock_ahead_seconds
 
     wait(lambda: (told() or 0) < -31_000_000)
     monkeypatch.setattr(

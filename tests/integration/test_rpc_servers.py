@@ -53,7 +53,7 @@ def test_the_oldest_unauthenticated_connection_per_address_is_closed():
         None,
         None,
     ]
-    assert limiter.state()['without_certificate'] == 3
+    assert limiter.state().without_certificate == 3
 
 
 def test_the_oldest_unauthenticated_connection_overall_is_closed():
@@ -109,7 +109,7 @@ def test_total_connections_are_limited():
     assert limiter.admit_authenticated(more)
     assert idle.why == TOO_MANY_CONNECTIONS
     assert not limiter.admit_authenticated(refused)
-    assert limiter.state()['connections'] == 2
+    assert limiter.state().connections == 2
 
 
 def test_p5_a_short_response_is_sent_in_one_write():
@@ -176,7 +176,7 @@ def test_p9_rejections_are_logged_when_they_begin_and_end(caplog):
     assert '192.0.2.1' in begin and 'no TLS handshake' in begin
     assert '100' in end and '99 s' in end
     (reported,) = rejections.state()
-    assert reported['count'] == 100 and not reported['ongoing']
+    assert reported.count == 100 and not reported.ongoing
 
 
 def test_refusals_of_many_addresses_stay_bounded(caplog):
@@ -185,8 +185,7 @@ def test_refusals_of_many_addresses_stay_bounded(caplog):
         rejections.note(f'192.0.{number // 256}.{number % 256}', 'silent')
     reported = rejections.state()
     assert (
-        len(reported) <= 257
-        and sum(item['count'] for item in reported) == 10_000
+        len(reported) <= 257 and sum(item.count for item in reported) == 10_000
     )
     assert len(caplog.records) <= 257
 
@@ -197,7 +196,7 @@ def test_p7_rejections_with_many_reasons_stay_bounded():
         rejections.note('nantes', f'item {number} is malformed')
     reported = rejections.state()
     assert len(reported) < 300
-    assert sum(item['count'] for item in reported) == 10_000
+    assert sum(item.count for item in reported) == 10_000
 
 
 @pytest.fixture
@@ -261,7 +260,7 @@ def test_p9_metrics_are_served_beside_silent_connections():
         'glance_geo_server_rejections_total{client="nantes",'
         'reason="too slow",server="peers",site="paris"} 7.0'
     ) in text
-    assert serving.state()['connections'] < 50
+    assert serving.state().connections < 50
     for item in silent:
         item.close()
     serving.stop()
@@ -302,13 +301,11 @@ def test_without_file_descriptors_the_server_waits_and_goes_on(
         resource.setrlimit(resource.RLIMIT_NOFILE, (free.fileno(), hard))
         try:
             client.connect(('127.0.0.1', site.port))
-            wait(lambda: site.serving.state()['rejected'])
+            wait(lambda: site.serving.state().rejected)
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    (reported,) = site.serving.state()['rejected']
-    assert (
-        'file descriptors' in reported['reason'] and reported['count'] < 1000
-    )
+    (reported,) = site.serving.state().rejected
+    assert 'file descriptors' in reported.reason and reported.count < 1000
     with site.context(ssl.Purpose.SERVER_AUTH).wrap_socket(
         client, server_hostname='127.0.0.1'
     ) as connected:

@@ -302,7 +302,7 @@ def test_p6_a_read_does_not_wait_for_a_background_pull(sites, monkeypatch):
     assert asked.wait(30)
     assert read(rennes, manifest) == data
     # The pull is still waiting and has not timed out.
-    assert not rennes.agent.transfers.traffic.incoming.state()['failures']
+    assert not rennes.agent.transfers.traffic.incoming.state().failures
     release.set()
     pull.join()
 

@@ -160,5 +160,5 @@ def test_a_site_without_space_for_an_image_is_not_excluded():
     node.peers.dead_after = MINUTE
     node.follow(5 * MINUTE)
     assert [*records.local_state.get('stalled_sites')] == ['nantes']
-    (entry,) = node.health.status()['oldest'].values()
-    assert 'rennes: does not fit (x)' in entry['reason']
+    (entry,) = node.health.status().oldest.values()
+    assert 'rennes: does not fit (x)' in entry.reason

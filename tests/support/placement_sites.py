@@ -54,10 +54,10 @@ def chosen(site, image=IMAGE):
 def plan_all(site):
     """Make a site plan all its images again, and wait until it has."""
     placement = site.agent.storage.placement
-    runs = placement.task.status()['runs']
+    runs = placement.task.status().runs
     # A run that is in progress may have passed the sweep already.
     placement._sweep_at = 0.0
-    wait(lambda: placement.task.status()['runs'] >= runs + 2)
+    wait(lambda: placement.task.status().runs >= runs + 2)
 
 
 def holders(sites, manifest):

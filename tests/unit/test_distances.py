@@ -74,8 +74,8 @@ def test_p9_distance_of_an_unreached_site_is_estimated(log, peers, due):
     far = peers[UNMEASURED]
     assert far.client.rtt is None
     assert far.distance == far.estimated_rtt == pytest.approx(0.092, rel=0.1)
-    assert far.status()['rtt_ms'] is None
-    assert far.status()['estimated_rtt_ms'] == pytest.approx(92, rel=0.1)
+    assert far.status().rtt_ms is None
+    assert far.status().estimated_rtt_ms == pytest.approx(92, rel=0.1)
     assert peers['s1'].distance == 0.012  # as measured
     # An accurate position is not written again.
     vector = log.replication.vector()

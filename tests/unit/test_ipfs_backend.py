@@ -5,7 +5,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.status import AgentStatus, from_document
+from glance_geo.core.status import AgentStatus
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.replicas.ipfs_backend import (
     IPFSBackend,
@@ -57,12 +57,12 @@ def test_p9_unreachable_node_appears_in_status_and_metrics(
         task.start()
     simulation.run(1)
     ipfs_status = ipfs.status()
-    assert ipfs_status['traffic'] == 'unmetered'
-    assert ipfs_status['nodes']['geo']['reachable']
-    assert not ipfs_status['nodes']['swarm']['reachable']
-    assert 'refused' in ipfs_status['nodes']['swarm']['error']
-    assert 'RepoSize' in ipfs_status['nodes']['odd']['error']
-    status = from_document({'site': 'paris', 'ipfs': ipfs_status}, AgentStatus)
+    assert ipfs_status.traffic == 'unmetered'
+    assert ipfs_status.nodes['geo'].reachable
+    assert not ipfs_status.nodes['swarm'].reachable
+    assert 'refused' in ipfs_status.nodes['swarm'].error
+    assert 'RepoSize' in ipfs_status.nodes['odd'].error
+    status = AgentStatus('paris', ipfs=ipfs_status)
     samples = {
         (sample.name, sample.labels.get('store')): sample.value
         for metric in StatusCollector(lambda: status).collect()

@@ -17,6 +17,7 @@ from glance_geo.cmd import location_keys as command
 from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.images import location
+from glance_geo.core.status import to_document
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, site_record
@@ -219,7 +220,7 @@ def test_p9_status_lists_sites_with_different_keys():
         'site', 'gone', lambda present: {'retired': {'by': 'paris', 'at': 1}}
     )
     assert membership.retired(records.get('site', 'gone'))
-    assert own.status() == {
+    assert to_document(own.status()) == {
         'accepted': ['k2', 'k1'],
         'error': None,
         'mismatches': {

@@ -132,7 +132,7 @@ def test_files_of_a_purged_image_are_removed(
         UNKNOWN,
         'cache.db',
     ]
-    assert task.status()['runs'] == 2
+    assert task.status().runs == 2
 
 
 def test_the_cache_lists_no_image_that_another_site_deleted(sites):

@@ -122,7 +122,7 @@ def test_p9_progress_is_reported_in_bytes_until_complete(site, simulation):
     simulation.run(6)
     assert reported_progress(records).state is ReplicaState.COMPLETE
     assert not backend.attempts()
-    assert backend.status()['pins']['pinned'] == 1
+    assert backend.status().pins.pinned == 1
 
 
 @pytest.mark.parametrize(

@@ -363,11 +363,11 @@ def test_p9_state_ends_with_the_image_and_the_site(world, other_zone):
         Replica(image, 'lyon', 'lyon/lyon', '', pull=pull)
     )
     placer.follow(3 * MINUTE)
-    assert placer.health.status()['images'] == 1
+    assert placer.health.status().images == 1
     world.change_site('lyon', retired={'by': 'paris', 'at': 1})
     world.delete(image)
     placer.watch()
-    assert placer.health.status()['images'] == 0
+    assert placer.health.status().images == 0
     placer.follow(2 * MINUTE)
     state = placer.controller
     assert not (state._summaries or state._queue or placer.health._queue)
@@ -381,7 +381,7 @@ def test_p9_substitute_stops_reporting_when_the_home_is_back(world):
     site = replica_set.coordinator_site(image, 'paris', NAMES, {'paris'})
     substitute = world.decider(site, {'paris'})
     substitute.follow(2 * MINUTE)
-    assert substitute.health.status()['images'] == 1
+    assert substitute.health.status().images == 1
     substitute.peers['paris'].reachable = True
     substitute.follow(2 * MINUTE)
-    assert substitute.health.status()['images'] == 0
+    assert substitute.health.status().images == 0

@@ -61,7 +61,7 @@ def test_stop_waits_for_the_current_run(simulation, runtime):
     task, _ = recording_task(simulation, runtime, 1, duration=5)
     simulation.run(1)
     task.stop()
-    assert task.status()['runs'] == 1
+    assert task.status().runs == 1
 
 
 def test_p9_a_task_reports_an_error_until_it_succeeds(simulation, runtime):
@@ -74,9 +74,9 @@ def test_p9_a_task_reports_an_error_until_it_succeeds(simulation, runtime):
     task = runtime.task('gc', run_once)
     task.start()
     simulation.run(9)
-    assert task.status()['error'] == 'gc: disk full'
+    assert task.status().error == 'gc: disk full'
     simulation.run(2)
-    assert task.status()['error'] is None
+    assert task.status().error is None
 
 
 def test_p3_blocked_tasks_delay_only_tasks_under_their_limit(
@@ -159,13 +159,13 @@ def test_p9_a_failed_key_backs_off_and_leaves_no_state(simulation, runtime):
     assert len(starts) == 7
     queue.add('b')
     simulation.run(0)
-    assert queue.tasks[0].status()['error'] == 'queue, a: disk full'
+    assert queue.tasks[0].status().error == 'queue, a: disk full'
     failing.clear()
     queue.retry_failed()
     simulation.run(10)
     assert not queue.failures()
     assert 'a' not in queue
-    assert queue.tasks[0].status()['error'] is None
+    assert queue.tasks[0].status().error is None
 
 
 def test_a_key_is_processed_in_the_caller_unless_it_is_in_progress(

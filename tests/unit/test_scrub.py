@@ -110,7 +110,7 @@ def test_p2_damage_is_reported_and_the_rate_limit_is_kept(
     (task,) = background.tasks
     task.start()
     simulation.run(60)
-    assert background.status()['finished']
+    assert background.status().finished
     assert notifications == [1]
-    assert background.status()['damaged_chunks'] == 1
+    assert background.status().damaged_chunks == 1
     assert not BackgroundScrubber(runtime, two, 0, repair).tasks

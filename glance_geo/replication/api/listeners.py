@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.core.status import ServerStatus
 from glance_geo.disk import ownership
 from glance_geo.replication.cluster.trust import Admission
 from glance_geo.replication.pki.tls import TLS
@@ -57,15 +58,15 @@ class RunningServer:
         """The socket address on which the server listens."""
         return self._server.address
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> ServerStatus:
         """Return connection, rejection and thread pool statistics for the
         status report.
         """
-        return {
-            **self._server.state(),
-            'thread_pools': {pool.name: pool.state() for pool in self._pools},
-            'congestion_control': self._congestion_control,
-        }
+        return dataclasses.replace(
+            self._server.state(),
+            thread_pools={pool.name: pool.state() for pool in self._pools},
+            congestion_control=self._congestion_control,
+        )
 
     def receive_notifications(
         self,

@@ -17,7 +17,6 @@ from glance_geo import logs
 from glance_geo.core import errors, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ChunkSource
-from glance_geo.core.status import DrainStatus, from_document
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.site_record import SiteKeys
@@ -230,10 +229,7 @@ class LocalActions:
 
     def _drain_status(self, request: Empty) -> DrainState:
         progress = self._drain_controller.status()
-        return DrainState(
-            self._drain_controller.is_draining,
-            None if progress is None else from_document(progress, DrainStatus),
-        )
+        return DrainState(self._drain_controller.is_draining, progress)
 
     def _cancel_drain(self, request: Empty) -> Empty:
         self._drain_controller.cancel()

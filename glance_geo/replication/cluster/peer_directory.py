@@ -4,10 +4,10 @@ and the other nodes of its site.
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.status import NodeStatus
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster.leader import (
     DuplicateSiteDetector,
@@ -122,26 +122,12 @@ class PeerDirectory:
     def workers(self) -> Sequence[PeriodicTask]:
         return [self.heartbeat.task, self.nodes.task]
 
-    def status(self) -> dict[str, Any]:
-        """Return the nodes, software release and trusted sites for
-        ``glance-geo status``.
-        """
+    def node_statuses(self) -> dict[str, NodeStatus]:
+        """Return the state and address of each node of this site, by name."""
         return {
-            'nodes': _nodes_status(self._own_nodes()),
-            'release': self.publisher.release,
-            'trusted_sites': dict(self.admission.sites()),
+            name: NodeStatus(
+                'leader' if node.is_leader else _STATES[node.runs],
+                None if node.address is None else str(node.address),
+            )
+            for name, node in self._own_nodes().items()
         }
-
-
-def _nodes_status(nodes: Mapping[NodeName, Node]) -> dict[str, Any]:
-    """Return the state and address of each node of this site, by node name.
-
-    The state is ``leader``, ``running``, ``down`` or ``unknown``.
-    """
-    return {
-        name: {
-            'state': 'leader' if node.is_leader else _STATES[node.runs],
-            'address': None if node.address is None else str(node.address),
-        }
-        for name, node in nodes.items()
-    }

@@ -16,11 +16,12 @@ from collections.abc import (
     Mapping,
     ValuesView,
 )
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.failure_detector import DowntimeTracker, FailureDetector
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.status import PeerStatus
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import Clock
@@ -217,7 +218,7 @@ class Peer:
             self.error, self.reachable = repr(error), False
         self.tried = now
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> PeerStatus:
         """Return the state of the link for the agent's status report.
 
         The report lists a dead site as ``down``.
@@ -225,29 +226,25 @@ class Peer:
         client, state = self.client, self.state
         if state is LivenessState.DEAD:
             state = LivenessState.DOWN
-        return {
-            'site': self.site,
-            'address': client.address,
-            'gossip_peer': self.is_gossip_peer,
-            'reachable': self.reachable,
-            'state': None if state is None else state.value,
-            'reached_by': (
-                self.indirect_liveness().reached_by
-                if self.reachable is False
-                else None
-            ),
-            'error': self.error or client.last_error,
-            'rtt_ms': _ms(client.rtt),
-            'estimated_rtt_ms': _ms(self.estimated_rtt),
-            'bytes_per_s': None if client.rate is None else round(client.rate),
-            'clock_ahead_seconds': client.clock_ahead,
-            'certificate_days_left': client.certificate_days_left,
-            'certificate_expiry_timestamp': (
-                client.certificate_expiry_timestamp
-            ),
-            'bytes_received': client.bytes_received,
-            'retired': self.retired,
-        }
+        return PeerStatus(
+            site=self.site,
+            address=client.address,
+            gossip_peer=self.is_gossip_peer,
+            reachable=self.reachable,
+            state=None if state is None else state.value,
+            reached_by=self.indirect_liveness().reached_by
+            if self.reachable is False
+            else None,
+            error=self.error or client.last_error,
+            rtt_ms=_ms(client.rtt),
+            estimated_rtt_ms=_ms(self.estimated_rtt),
+            bytes_per_s=None if client.rate is None else round(client.rate),
+            clock_ahead_seconds=client.clock_ahead,
+            certificate_days_left=client.certificate_days_left,
+            certificate_expiry_timestamp=client.certificate_expiry_timestamp,
+            bytes_received=client.bytes_received,
+            retired=self.retired,
+        )
 
 
 def _ms(seconds: float | None) -> float | None:

@@ -20,6 +20,7 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.status import LocationKeysStatus
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import membership, trust
 
@@ -237,25 +238,20 @@ class SiteKeys:
                 ),
             )
 
-    def status(self) -> dict[str, Any]:
-        """Return the status of the keys that sign image location URLs.
-
-        :returns: ``accepted`` (the IDs of this site's keys), ``error`` (from
-            reading the key file, or None) and ``mismatches`` (the differences,
-            for each site that has other keys)
-        """
+    def status(self) -> LocationKeysStatus:
+        """Return the status of the keys that sign image location URLs."""
         own, error = self._keys()
         differences = {
             record.id: difference(own, resolved_values(record).get(KEYS_FIELD))
             for record in self._records.list('site')
             if record.id != self._site and not membership.retired(record)
         }
-        return {
-            'accepted': list(own),
-            'error': error,
-            'mismatches': {
+        return LocationKeysStatus(
+            accepted=list(own),
+            error=error,
+            mismatches={
                 site: mismatch
                 for site, mismatch in sorted(differences.items())
                 if mismatch
             },
-        }
+        )

@@ -27,6 +27,7 @@ class Monitor:
     :param catalogue: the index to which the record watcher passes every
         changed record
     :param status: returns the agent's status
+    :ivar sql_events: the number of each kind of SQL problem, by name
     """
 
     def __init__(
@@ -47,7 +48,7 @@ class Monitor:
             PageModel(runtime, records, catalogue, self._probe, local_reports),
         )
         self._notifier: health.SystemdNotifier | None = None
-        self._sql = dict.fromkeys(_SQL_EVENTS.values(), 0)
+        self.sql_events = dict.fromkeys(_SQL_EVENTS.values(), 0)
 
     def metrics(self) -> Any:
         """Return the WSGI application for Prometheus metrics and
@@ -105,15 +106,5 @@ class Monitor:
         """
         if datagram not in _SQL_EVENTS:
             return False
-        self._sql[_SQL_EVENTS[datagram]] += 1
+        self.sql_events[_SQL_EVENTS[datagram]] += 1
         return True
-
-    def status(self) -> dict[str, Any]:
-        """Return conflicts, invalid records and SQL counters for the agent
-        status.
-        """
-        return {
-            'conflicts': len(self.catalogue.conflicts()),
-            'invalid_records': self.catalogue.invalid(),
-            'sql': dict(self._sql),
-        }

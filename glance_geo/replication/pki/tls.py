@@ -17,6 +17,7 @@ from typing import Any, NamedTuple, Protocol
 from cryptography import x509
 
 from glance_geo.core import errors
+from glance_geo.core.status import CertificateStatus
 from glance_geo.replication.pki import certificates, signing
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signer
@@ -179,19 +180,18 @@ class Credentials:
         """
         return self._state.addresses
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> CertificateStatus:
         """Return the certificate's expiry, issuer and trusted CAs for the
         status report.
         """
         certificate = self.certificate
-        return {
-            'days_left': certificate.days_left(self._clock.time_us()),
-            'expires_at': certificates.date(certificate.expires_at),
-            'expiry_timestamp': certificate.expires_at
-            // certificates.SECOND_US,
-            'signed_by': certificate.authority,
-            'trusted_cas': self._state.trusted,
-        }
+        return CertificateStatus(
+            days_left=certificate.days_left(self._clock.time_us()),
+            expires_at=certificates.date(certificate.expires_at),
+            expiry_timestamp=certificate.expires_at // certificates.SECOND_US,
+            signed_by=certificate.authority,
+            trusted_cas=self._state.trusted,
+        )
 
     def reload(self, immediately: bool = False) -> bool:
         """Reload the certificate, key and CA files if they changed and are

@@ -27,7 +27,7 @@ from collections.abc import (
     Sequence,
     Set,
 )
-from typing import Any, NoReturn, Protocol
+from typing import NoReturn, Protocol
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement, read_shard_set
@@ -45,6 +45,7 @@ from glance_geo.core.records.resolution import (
 from glance_geo.core.replicas import progress
 from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.status import DrainStatus
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.peers import Peer, PeerTable
@@ -197,31 +198,31 @@ class DrainProgress:
             f'; and {_count(more, "other reason")}' if more > 0 else ''
         )
 
-    def status(self, rate: int) -> dict[str, Any]:
-        """Return the drain progress as a JSON-compatible dictionary.
+    def status(self, rate: int) -> DrainStatus:
+        """Return the drain progress for the agent status.
 
         :param rate: bytes per second that reach other sites; 0 if idle or
             unknown
         """
         transferred = self.transferred_bytes
         active_rate = rate if rate and transferred < self.size else None
-        return {
-            'images': self.images,
-            'done': self.images - len(self.remaining),
-            'bytes': self.size,
-            'bytes_done': transferred,
-            'bytes_per_second': active_rate,
-            'seconds_left': active_rate
+        return DrainStatus(
+            images=self.images,
+            done=self.images - len(self.remaining),
+            bytes=self.size,
+            bytes_done=transferred,
+            bytes_per_second=active_rate,
+            seconds_left=active_rate
             and round((self.size - transferred) / active_rate),
-            'pending': _first(self.pending),
-            'stuck': _first(self.stuck),
-            'waiting': len(self.pending),
-            'metadata_synced_to': self.metadata_synced_to,
-            'scanned': self.scanned,
-            'safe': self.safe,
-            'blocked_reason': self.blocked_reason(),
-            'error': self.error,
-        }
+            pending=_first(self.pending),
+            stuck=_first(self.stuck),
+            waiting=len(self.pending),
+            metadata_synced_to=self.metadata_synced_to,
+            scanned=self.scanned,
+            safe=self.safe,
+            blocked_reason=self.blocked_reason(),
+            error=self.error,
+        )
 
 
 class HandoffBlocked(Exception):
@@ -725,7 +726,7 @@ class DrainController:
         """
         return membership.leaving(self._records.get('site', self._site))
 
-    def status(self) -> dict[str, Any] | None:
+    def status(self) -> DrainStatus | None:
         """Return the drain progress for the agent status, or None if not
         draining.
         """

@@ -12,7 +12,7 @@ import collections
 import dataclasses
 import itertools
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from glance_geo.core import errors, units
 from glance_geo.core.decisions import Placement
@@ -27,6 +27,7 @@ from glance_geo.core.replicas.model import (
     ReplicaState,
     representative,
 )
+from glance_geo.core.status import UnderReplicatedImage, UnderReplicationStatus
 from glance_geo.core.topology import NodeName
 from glance_geo.core.user_messages import shorten
 from glance_geo.replication.cluster import membership
@@ -72,14 +73,14 @@ class UnderReplication:
             f'{units.moment(self.since)}: {self.reason}'
         )
 
-    def as_fields(self) -> dict[str, Any]:
-        """Return the replica counts, start time and reason for JSON output."""
-        return {
-            'healthy_replicas': self.healthy,
-            'required_replicas': self.required,
-            'since': units.moment(self.since),
-            'reason': self.reason,
-        }
+    def to_status(self) -> UnderReplicatedImage:
+        """Return the replica counts, start time and reason for the status."""
+        return UnderReplicatedImage(
+            healthy_replicas=self.healthy,
+            required_replicas=self.required,
+            since=units.moment(self.since),
+            reason=self.reason,
+        )
 
 
 class _Tracked(NamedTuple):
@@ -257,12 +258,9 @@ class ReplicaHealthMonitor:
         )
         return None if shortfall is None else shortfall.text()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> UnderReplicationStatus:
         """Return counts of under-replicated images, and details of the oldest
         100.
-
-        ``overdue`` counts images that have been under-replicated for over an
-        hour, and ``unavailable`` those among them with no healthy replica.
         """
         shortfalls = {
             image: tracked.shortfall
@@ -275,15 +273,15 @@ class ReplicaHealthMonitor:
         oldest = sorted(
             shortfalls, key=lambda image: (shortfalls[image].since, image)
         )
-        return {
-            'images': len(shortfalls),
-            'overdue': len(overdue),
-            'unavailable': sum(not each.healthy for each in overdue),
-            'oldest': {
-                image: shortfalls[image].as_fields()
+        return UnderReplicationStatus(
+            images=len(shortfalls),
+            overdue=len(overdue),
+            unavailable=sum(not each.healthy for each in overdue),
+            oldest={
+                image: shortfalls[image].to_status()
                 for image in oldest[:_MAX_LISTED]
             },
-        }
+        )
 
 
 def needs_several_sites(image_info: ImageInfo) -> bool:

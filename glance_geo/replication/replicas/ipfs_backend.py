@@ -38,6 +38,7 @@ from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.replicas.lookup import read_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.replicas.plan import LocalReplica, StartFetch
+from glance_geo.core.status import IPFSNodeStatus, IPFSStatus, PinsStatus
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.cluster import membership
@@ -468,18 +469,18 @@ class PinBackend(ReplicaBackend):
             if status
         }
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> PinsStatus:
         """Return the numbers of pins, and the state of each unfinished one."""
         listing = self._listing
-        return {
-            'store': self._store,
-            'pinned': sum(map(len, listing.references.values())),
-            'unpin_requested': sum(map(len, listing.unpin_requests.values())),
-            'pinning': {
+        return PinsStatus(
+            store=self._store,
+            pinned=sum(map(len, listing.references.values())),
+            unpin_requested=sum(map(len, listing.unpin_requests.values())),
+            pinning={
                 image: status.error or str(status.state)
                 for image, status in self.attempts().items()
             },
-        }
+        )
 
 
 class ReplicaPublisher:
@@ -559,23 +560,21 @@ class ReplicaPublisher:
                 views[manifest] = view
         return views
 
-    def status(self) -> dict[str, Any]:
-        """Return the number of publications under ``published``, and image ID
-        -> error message under ``unpublished``.
-        """
+    def status(self) -> IPFSStatus:
+        """Return the number of publications, and the failed ones."""
         if self._published is None:
-            return {'published': 0, 'unpublished': {}}
+            return IPFSStatus(published=0, unpublished={})
         failures = self.queue.failures()
         failures.pop(_ALL_IMAGES, None)
         # The failure of a published image concerns its withdrawal.
         for image, _ in list(self._published) if failures else ():
             failures.pop(image, None)
-        return {
-            'published': len(self._published),
-            'unpublished': {
+        return IPFSStatus(
+            published=len(self._published),
+            unpublished={
                 image: failure.message for image, failure in failures.items()
             },
-        }
+        )
 
 
 class IPFSBackend(ImageController):
@@ -600,7 +599,7 @@ class IPFSBackend(ImageController):
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self.has_chunks = stores.chunks is not None
         self._probes = stores.probes
-        self._nodes: dict[str, dict[str, Any]] = {}
+        self._nodes: dict[str, IPFSNodeStatus] = {}
         self._tasks: list[PeriodicTask] = []
         self._pins: PinBackend | None = None
         self._publisher: ReplicaPublisher | None = None
@@ -672,23 +671,20 @@ class IPFSBackend(ImageController):
         for store, probe in self._probes.items():
             before = self._nodes.get(store)
             after = self._nodes[store] = self._probe(store, probe)
-            if before and not before['reachable'] and after['reachable']:
+            if before and not before.reachable and after.reachable:
                 self.retry_now()
         return _PROBE_SECONDS
 
-    def _probe(self, store: str, probe: Probe) -> dict[str, Any]:
+    def _probe(self, store: str, probe: Probe) -> IPFSNodeStatus:
         operation = f'Health check of the IPFS node of store {store}'
         try:
-            node_status = {'reachable': True, 'error': None, **probe()}
+            node_status = IPFSNodeStatus(True, **probe())
         except Exception as error:
             # No error may prevent the other nodes from being probed.
             self._incidents.failed(operation, error)
-            return {
-                'reachable': False,
-                'error': str(error) or type(error).__name__,
-            }
+            return IPFSNodeStatus(False, str(error) or type(error).__name__)
         self._incidents.succeeded(operation)
-        return {**node_status, 'probed': int(self._clock.time())}
+        return dataclasses.replace(node_status, probed=int(self._clock.time()))
 
     def attempts(self) -> dict[str, FetchStatus]:
         """Return image ID -> state of its unfinished pin."""
@@ -698,16 +694,15 @@ class IPFSBackend(ImageController):
         """Return the live report of an image's unfinished pin, if any."""
         return [] if self._pins is None else self._pins.current_reports(image)
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> IPFSStatus:
         """Return the IPFS section of the agent status: nodes, pins and
         publications.
         """
-        fields: dict[str, Any] = {}
-        if self._probes:
-            fields['traffic'] = 'unmetered'
-            fields['nodes'] = dict(self._nodes)
-        if self._pins is not None:
-            fields['pins'] = self._pins.status()
-        if self._publisher is not None:
-            fields.update(self._publisher.status())
-        return fields
+        return dataclasses.replace(
+            self._publisher.status()
+            if self._publisher is not None
+            else IPFSStatus(),
+            traffic='unmetered' if self._probes else None,
+            nodes=dict(self._nodes) if self._probes else None,
+            pins=None if self._pins is None else self._pins.status(),
+        )

@@ -21,6 +21,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.status import ScrubStatus
 from glance_geo.replication.replicas.eviction import CapacityChecker, Evictor
 from glance_geo.replication.replicas.inventory import ReplicaInventory
 from glance_geo.replication.replicas.release import Releaser
@@ -411,20 +412,20 @@ class BackgroundScrubber:
             return _SCRUB_IDLE_SECONDS
         return float((done.bytes - before.bytes) / self._rate)
 
-    def status(self) -> dict[str, Any] | None:
+    def status(self) -> ScrubStatus | None:
         """Return the progress of the scrub pass, or None if none has run
         yet.
         """
         done = self._done
-        return done and {
-            'read_bytes': done.bytes,
-            'damaged_chunks': done.damaged,
-            'started_at': units.moment(done.began * 1_000_000),
-            'finished': done.is_over,
-            'last_finished_at': (
-                units.moment(done.ended * 1_000_000) if done.ended else None
-            ),
-        }
+        return done and ScrubStatus(
+            read_bytes=done.bytes,
+            damaged_chunks=done.damaged,
+            started_at=units.moment(done.began * 1000000),
+            finished=done.is_over,
+            last_finished_at=units.moment(done.ended * 1000000)
+            if done.ended
+            else None,
+        )
 
 
 def _is_uuid(text: str) -> bool:

@@ -7,7 +7,7 @@ import collections
 import dataclasses
 import heapq
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from glance_geo.core import decisions
 from glance_geo.core.images.image_info import read_image_info
@@ -38,6 +38,21 @@ from glance_geo.replication.transfer.stats import TransferTracker
 _MAX_LISTED = 100
 # A shorter failure may be just a brief link outage.
 _LONG_SECONDS = 900
+
+
+class PullSummary(NamedTuple):
+    """The downloads of this node.
+
+    :ivar counts: pull state -> number of required images in that state
+    :ivar failing: required images that have been failing for 15 minutes
+    :ivar late_prefetches: images that are expected to miss their deadline
+    :ivar oldest: image ID -> progress, for up to 100 unfinished downloads
+    """
+
+    counts: dict[str, int]
+    failing: int
+    late_prefetches: int
+    oldest: dict[str, Any]
 
 
 class LocalProgress:
@@ -79,13 +94,11 @@ class LocalProgress:
         stats = self._tracker.get_stats(bytes.fromhex(report.manifest))
         return dataclasses.replace(report, stats=stats or TransferStats())
 
-    def status(self) -> dict[str, Any]:
-        """Return the download section of the agent status.
+    def status(self) -> PullSummary:
+        """Summarize the downloads for the agent status.
 
-        It counts required images by download state, those failing for over 15
-        minutes, and prefetches that will be late. It also lists up to 100
-        unfinished downloads. Optional background fills are listed but not
-        counted, so that they raise no alerts.
+        Optional background fills are listed but not counted, so that they
+        raise no alerts.
         """
         pulls = list(self._ipfs.attempts().values())
         untried = 0
@@ -97,15 +110,15 @@ class LocalProgress:
         states = collections.Counter(status.state for status in pulls)
         states[ReplicaState.WAITING] += untried
         before = self._clock.time_us() - _LONG_SECONDS * 1_000_000
-        return {
-            'pulls': {str(state): states[state] for state in PULL_STATES},
-            'pulls_failing': sum(
+        return PullSummary(
+            {str(state): states[state] for state in PULL_STATES},
+            sum(
                 status.state is ReplicaState.FAILED and status.since < before
                 for status in pulls
             ),
-            'prefetches_late': self._count_late(),
-            'pulling': self._describe_oldest(self._attempts(failed=False)),
-        }
+            self._count_late(),
+            self._describe_oldest(self._attempts(failed=False)),
+        )
 
     def _attempts(self, failed: bool) -> dict[str, FetchStatus]:
         attempts = self._ipfs.attempts() | {

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
+from glance_geo.core.status import PoolStatus
 from glance_geo.replication.runtime.pool import ThreadPool
 
 # Longer than the interval of gossip, so that an idle link reuses one thread.
@@ -71,16 +72,16 @@ class FairThreadPool:
             self._waiting.clear()
         self._pool.stop()
 
-    def state(self) -> dict[str, int]:
+    def state(self) -> PoolStatus:
         """Return the thread limit and the numbers of running and waiting
         jobs.
         """
         with self._lock:
-            return {
-                'threads': self._threads,
-                'running': self._running.total(),
-                'waiting': sum(map(len, self._waiting.values())),
-            }
+            return PoolStatus(
+                threads=self._threads,
+                running=self._running.total(),
+                waiting=sum(map(len, self._waiting.values())),
+            )
 
     def _start_next(self) -> None:
         """Start the next job whose owner is below its limit, if a thread is

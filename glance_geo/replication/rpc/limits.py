@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from glance_geo import logs
+from glance_geo.core.status import Rejections, ServerStatus
 
 
 @dataclasses.dataclass(frozen=True)
@@ -162,14 +163,14 @@ class ConnectionLimiter:
         self._by_client: dict[str, dict[LimitedConnection, None]] = {}
         self._count = 0
 
-    def state(self) -> dict[str, int]:
+    def state(self) -> ServerStatus:
         """Return the number of open connections, in total and
         unauthenticated.
         """
-        return {
-            'connections': self._count + len(self._unauthenticated),
-            'without_certificate': len(self._unauthenticated),
-        }
+        return ServerStatus(
+            connections=self._count + len(self._unauthenticated),
+            without_certificate=len(self._unauthenticated),
+        )
 
     def add_unauthenticated(self, connection: LimitedConnection) -> None:
         """Register a new connection that has not yet presented a certificate.
@@ -321,24 +322,21 @@ class RejectionCounters:
         for client in recovered:
             self._incidents.succeeded(self._activity_name(client))
 
-    def state(self) -> list[dict[str, Any]]:
-        """Return the rejection counts by client and reason, most recent first.
-
-        ``since`` and ``last`` are in seconds since 1970.
-        """
+    def state(self) -> list[Rejections]:
+        """Return the rejections by client and reason, most recent first."""
         now = self._clock()
         with self._lock:
             entry = sorted(
                 self._entries.items(), key=lambda item: -item[1].last
             )
             return [
-                {
-                    'client': client,
-                    'reason': reason,
-                    'count': entry.count,
-                    'since': int(entry.began),
-                    'last': int(entry.last),
-                    'ongoing': entry.is_ongoing(now),
-                }
+                Rejections(
+                    client=client,
+                    reason=reason,
+                    count=entry.count,
+                    since=int(entry.began),
+                    last=int(entry.last),
+                    ongoing=entry.is_ongoing(now),
+                )
                 for (client, reason), entry in entry
             ]

@@ -9,6 +9,7 @@ other request.
 
 import asyncio
 import contextlib
+import dataclasses
 import errno
 import socket
 import threading
@@ -19,6 +20,7 @@ from typing import Any, NamedTuple, Protocol
 
 from tornado import http1connection, iostream
 
+from glance_geo.core.status import ServerStatus
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import TLS
 from glance_geo.replication.rpc.connection import (
@@ -123,9 +125,11 @@ class HTTPServer:
         self._thread.start()
         self._ready.wait()
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> ServerStatus:
         """Return the connection counts and the list of rejected clients."""
-        return {**self.limiter.state(), 'rejected': self.rejections.state()}
+        return dataclasses.replace(
+            self.limiter.state(), rejected=self.rejections.state()
+        )
 
     def stop(self) -> None:
         """Close the listener and all connections, waiting up to 5 seconds for

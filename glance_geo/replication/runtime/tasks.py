@@ -9,9 +9,9 @@ import functools
 import logging
 import threading
 from collections.abc import Callable
-from typing import Any
 
 from glance_geo import logs
+from glance_geo.core.status import TaskStatus
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.pool import (
     ConcurrencyLimit,
@@ -144,25 +144,23 @@ class PeriodicTask:
         self._incidents.succeeded(step)
         return True
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> TaskStatus:
         """Return the task's run count, last run and error."""
-        return {
-            'name': self.name,
-            'runs': self._runs,
-            'last_run_seconds_ago': (
-                None
-                if self._ended is None
-                else round(self._clock.monotonic() - self._ended, 1)
-            ),
-            'took_seconds': round(self._seconds, 3),
-            'error': next(
+        return TaskStatus(
+            name=self.name,
+            runs=self._runs,
+            last_run_seconds_ago=None
+            if self._ended is None
+            else round(self._clock.monotonic() - self._ended, 1),
+            took_seconds=round(self._seconds, 3),
+            error=next(
                 (
                     f'{step}: {reason}'
                     for step, reason in dict(self.errors).items()
                 ),
                 None,
             ),
-        }
+        )
 
     def _schedule(self, delay: float) -> None:
         """Schedule a run, unless one is due earlier. Requires the lock."""

@@ -4,11 +4,11 @@ the anti-entropy interval.
 """
 
 from collections.abc import Callable
-from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.status import IndexStatus
 from glance_geo.replication.runtime.runtime import Runtime
 
 # Maximum number of keys per list in the status.
@@ -74,19 +74,17 @@ class PeriodicIndexCheck:
         self.task.attempt('Checking the search index', self.check)
         return self._interval or None
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> IndexStatus:
         """Return the results of the index checks for the agent status."""
         last = self._last or IndexCheckResult()
-        return {
-            'checked_seconds_ago': (
-                None
-                if self._last is None
-                else round(self._clock.monotonic() - self._at, 1)
-            ),
-            'entries': last.entries,
-            'repaired': self._repaired,
-            'missing_entries': last.missing_entries[:_MAX_LISTED],
-            'orphans': last.orphans[:_MAX_LISTED],
-            'lost_records': sorted(self._lost)[:_MAX_LISTED],
-            'error': self._error,
-        }
+        return IndexStatus(
+            checked_seconds_ago=None
+            if self._last is None
+            else round(self._clock.monotonic() - self._at, 1),
+            entries=last.entries,
+            repaired=self._repaired,
+            missing_entries=last.missing_entries[:_MAX_LISTED],
+            orphans=last.orphans[:_MAX_LISTED],
+            lost_records=sorted(self._lost)[:_MAX_LISTED],
+            error=self._error,
+        )

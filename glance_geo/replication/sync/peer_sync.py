@@ -14,7 +14,6 @@ import functools
 import logging
 import math
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
@@ -23,6 +22,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.core.records.stability_rounds import Round
+from glance_geo.core.status import PeerStatus
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer, PeerTable
@@ -614,43 +614,48 @@ class PeerSync:
             return None
         return max(0.0, self._due - self._clock.monotonic())
 
-    def backlog(self, local_vector: Context) -> dict[str, int]:
+    def _backlog(self, local_vector: Context) -> tuple[int | None, int | None]:
         """Count the writes not yet replicated to and from the peer.
 
         :param local_vector: this site's version vector, which is compared with
             the peer's last known one
-        :returns: the counts ``writes_to_send`` and ``writes_to_receive``;
-            empty if the peer's vector is unknown or not refreshed regularly,
-            or if the metadata backend does its own replication
+        :returns: the numbers of writes to send and to receive; None if the
+            peer's vector is unknown or not refreshed regularly, or if the
+            metadata backend does its own replication
         """
         if self._records.replicates or not (
             self.peer.is_gossip_peer or self.peer.is_unresponsive
         ):
-            return {}
+            return None, None
         if self.peer.client.vector is None and self.shown is None:
-            return {}
+            return None, None
         peer_vector = join(self.peer.client.vector or {}, self.shown or {})
-        return {
-            'writes_to_send': vectors.count_writes_ahead(
-                local_vector, peer_vector
-            ),
-            'writes_to_receive': vectors.count_writes_ahead(
-                peer_vector, local_vector
-            ),
-        }
+        return (
+            vectors.count_writes_ahead(local_vector, peer_vector),
+            vectors.count_writes_ahead(peer_vector, local_vector),
+        )
 
-    def status(self) -> dict[str, Any]:
-        """Return the peer's link state and replication counters for the agent
-        status.
+    def status(self, local_vector: Context | None = None) -> PeerStatus:
+        """Return the peer's link state and replication counters.
+
+        :param local_vector: this site's version vector, to also count the
+            writes that are not yet replicated to and from the peer
         """
-        return {
-            **self.peer.status(),
-            'last_sync_seconds_ago': (
+        to_send, to_receive = (
+            (None, None)
+            if local_vector is None
+            else self._backlog(local_vector)
+        )
+        return dataclasses.replace(
+            self.peer.status(),
+            last_sync_seconds_ago=(
                 None
                 if self._pulled == -math.inf
                 else round(self._clock.monotonic() - self._pulled, 1)
             ),
-            'records_received': self.records_received,
-            'audits': self.maintenance.audits,
-            'audit_repaired': self.maintenance.repaired,
-        }
+            records_received=self.records_received,
+            audits=self.maintenance.audits,
+            audit_repaired=self.maintenance.repaired,
+            writes_to_send=to_send,
+            writes_to_receive=to_receive,
+        )

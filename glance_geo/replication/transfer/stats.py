@@ -10,11 +10,11 @@ import logging
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import cachetools
 
 from glance_geo.core.rates import RateMeter
+from glance_geo.core.status import ReadsStatus
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.stats import TransferStats, decode_read_report
 from glance_geo.replication.runtime.clock import Clock
@@ -244,7 +244,7 @@ class TransferTracker:
             self._missing_chunks += missing
         return True
 
-    def read_state(self) -> dict[str, Any]:
+    def read_state(self) -> ReadsStatus:
         """Return the read statistics for the status report.
 
         They comprise the number of reads that are waiting now, and totals
@@ -252,19 +252,19 @@ class TransferTracker:
         and the numbers of local and missing chunks.
         """
         with self._lock:
-            return {
-                'waiting': self._waiting_reads,
-                'waits': {
+            return ReadsStatus(
+                waiting=self._waiting_reads,
+                waits={
                     priority.label: count
                     for priority, count in self._read_waits.items()
                 },
-                'waited_seconds': {
+                waited_seconds={
                     priority.label: round(self._read_wait_seconds[priority], 3)
                     for priority in self._read_waits
                 },
-                'chunks_local': self._local_chunks,
-                'chunks_missing': self._missing_chunks,
-            }
+                chunks_local=self._local_chunks,
+                chunks_missing=self._missing_chunks,
+            )
 
     # -- logging ----------------------------------------------------------
     def _begin(self, image: str, label: str) -> _Fetch:

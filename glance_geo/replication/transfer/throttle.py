@@ -27,7 +27,11 @@ from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
 from glance_geo.core.interfaces.records import LocalState
 from glance_geo.core.interfaces.sources import ChunkProvider
-from glance_geo.core.status import TransfersStatus, from_document
+from glance_geo.core.status import (
+    TrafficStatus,
+    TransferPause,
+    TransfersStatus,
+)
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
@@ -161,14 +165,10 @@ class Pauses:
         with self._lock:
             self._load(self._local_state.change(STATE_KEY, change))
 
-    def state(self) -> list[dict[str, Any]]:
-        """List the pauses, each with ``kind``, ``name`` and ``since``.
-
-        ``kind`` is ``site`` or ``image``, and ``since`` is in microseconds
-        since 1970.
-        """
+    def state(self) -> list[TransferPause]:
+        """List the pauses, ordered by kind and name."""
         return [
-            {'kind': kind, 'name': name, 'since': entry['since']}
+            TransferPause(kind=kind, name=name, since=entry['since'])
             for kind, entries in sorted(self._pauses.items())
             for name, entry in sorted(entries.items())
         ]
@@ -383,7 +383,7 @@ class RateLimiter:
         """Abort all current and future waits for bandwidth, at shutdown."""
         self._stopped.set()
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> TrafficStatus:
         """Return the current limits and the traffic counters for the status
         report.
 
@@ -395,22 +395,22 @@ class RateLimiter:
             waiting = Counter(
                 ticket.priority.label for ticket in self._buckets.waiting
             )
-            return {
-                'rate_limits': dict(self._current_limits),
-                'bytes': _by_site(
+            return TrafficStatus(
+                rate_limits=dict(self._current_limits),
+                bytes=_by_site(
                     {
                         (site, priority.label): size
                         for (site, priority), size in self._transferred.items()
                     }
                 ),
-                'failures': _by_site(self._failures),
-                'waiting': dict(waiting),
-                'waited_seconds': {
+                failures=_by_site(self._failures),
+                waiting=dict(waiting),
+                waited_seconds={
                     priority.label: round(seconds, 1)
                     for priority, seconds in self._waited.items()
                     if seconds
                 },
-            }
+            )
 
 
 def _by_site(
@@ -761,9 +761,6 @@ class Traffic:
         """Return the paused transfers, and the limits and counters of each
         direction.
         """
-        sections = {
-            'paused': self.pauses.state(),
-            'received': self.incoming.state(),
-            'sent': self.outgoing.state(),
-        }
-        return from_document(sections, TransfersStatus)
+        return TransfersStatus(
+            self.pauses.state(), self.incoming.state(), self.outgoing.state()
+        )
