@@ -241,7 +241,7 @@ def agent(monkeypatch):
         def call(self, path, body):
             if not response:
                 raise errors.Unreachable('glance-geo-agent does not answer')
-            return response
+            return response['probes'] if path == '/reach' else response
 
     monkeypatch.setattr(check.local, 'local_agent', lambda conf: Agent())
     monkeypatch.setattr(check.references, 'unmatched', lambda *_: ())
@@ -278,8 +278,10 @@ def test_site_list_shows_state_and_vouching_site(agent, monkeypatch):
                 peer('metz', estimated_rtt_ms=12.5, error='timed out'),
             ],
             # The results of the agent's on-demand probes.
-            rennes={'state': 'alive', 'reached_by': None},
-            metz={'state': 'suspect', 'reached_by': 'rennes'},
+            probes={
+                'rennes': {'state': 'alive', 'reached_by': None},
+                'metz': {'state': 'suspect', 'reached_by': 'rennes'},
+            },
         )
     )
     _, text = run(sites.SiteList, '-f', 'json')

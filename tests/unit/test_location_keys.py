@@ -322,7 +322,7 @@ def test_p9_at_a_site_the_command_says_the_next_step(
 
     class Agent:
         def call(self, call, body):
-            return {'location_keys': complete}
+            return {'site': 'paris', 'location_keys': complete}
 
     monkeypatch.setattr(command.local, 'local_agent', lambda conf: Agent())
     shown = parse_output(run(command.KeysRotate, '-f', 'json'))

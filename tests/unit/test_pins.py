@@ -263,7 +263,7 @@ def test_p9_the_state_of_a_publication_ends_with_its_image(
         }
         node.is_full = not is_freed
         simulation.run(60)
-        assert backend.status()['published'] == len(node.images) == is_freed
+        assert backend.status().published == len(node.images) == is_freed
         deletion = {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
         records.update('image', IMAGE, lambda _: {'deletion': deletion})
         simulation.run(3)
