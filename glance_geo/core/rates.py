@@ -14,6 +14,8 @@ _WINDOW_SECONDS = 10.0
 _SAMPLES = 50
 # The first data is the manifest, which says little about the later rate.
 _STEADY_SECONDS = 2.0
+# The factor by which each request reduces the weight of the earlier ones.
+_DECAY = 0.7
 # Shorter durations are below the resolution of the measurement.
 _MIN_SECONDS = 1e-3
 
@@ -96,13 +98,10 @@ class SmoothedRate:
     it reads data that the kernel had buffered, or spends most of its time on
     the round trip.
 
-    :param decay: the factor by which each request reduces the weight of the
-        earlier ones
     :ivar value: the estimate in units per second; 0 before the first request
     """
 
-    def __init__(self, decay: float = 0.5) -> None:
-        self._decay = decay
+    def __init__(self) -> None:
         self._weight = 0.0
         self.value = 0.0
 
@@ -110,6 +109,6 @@ class SmoothedRate:
         """Record a request that moved ``size`` units in ``seconds``."""
         seconds = max(seconds, _MIN_SECONDS)
         # With local variables, concurrent calls can at worst lose a request.
-        value, weight = self.value, self._decay * self._weight + seconds
+        value, weight = self.value, _DECAY * self._weight + seconds
         self.value = value + (size - value * seconds) / weight
         self._weight = weight

@@ -32,6 +32,8 @@ def test_p5_an_origin_sends_each_chunk_to_a_swarm_about_once(seed):
     assert sum(paris.sent.values()) <= 1.05 * 1500
     assert seconds <= 1.3 * single_reader_seconds(1500)
     assert max(swarm.came.values()) <= 1.02 * 1500
+    # Two requests to the origin and one to each member, each in a thread.
+    assert max(node.peak_requests for node in swarm.nodes.values()) <= 11
     assert swarm.failures == []
 
 

@@ -89,8 +89,8 @@ def open_all(connections, provider):
 
 def test_stalled_providers_leave_requests_for_other_providers():
     connections = Connections()
-    counts = [open_all(connections, f'site{n}') for n in range(8)]
-    assert counts == [8, 8, 4, 1, 1, 1, 1, 0]
+    counts = [open_all(connections, f'site{n}') for n in range(11)]
+    assert counts == [8] * 6 + [1] * 4 + [0]
     assert sum(counts) == MAX_REQUESTS
 
 

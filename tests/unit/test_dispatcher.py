@@ -15,6 +15,7 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.transfer.download import (
+    MAX_SWARM_REQUESTS,
     Dispatcher,
     Download,
     DownloadKey,
@@ -112,7 +113,24 @@ def test_downloads_from_ten_sites_use_a_bounded_number_of_threads(
     ]
     simulation.run(60)
     assert not any(waiter.remaining for waiter in waiters)
-    assert 16 < node.peak_requests <= MAX_REQUESTS
+    assert node.peak_requests > MAX_SWARM_REQUESTS
+    assert node.peak_requests <= MAX_REQUESTS
+
+
+def test_several_swarms_of_ten_sites_share_one_limit(runtime, simulation):
+    node, waiters = Node(runtime, 0.01), []
+    for image in range(5):
+        download = node.add(f'image{image}')
+        providers = download.schedule.providers
+        for member in (f'site{site}/node' for site in range(9)):
+            download.add_candidates([Candidate(member, node, None)])
+            providers.register(member, SourceRank.PARTIAL)
+            for position in PLACES.values():
+                providers.record_announced(member, *position)
+        waiters.append(node.request(download, 500))
+    simulation.run(60)
+    assert not any(waiter.remaining for waiter in waiters)
+    assert node.peak_requests == MAX_SWARM_REQUESTS
 
 
 def test_abandoned_read_ahead_does_not_keep_a_download(runtime, simulation):

@@ -26,12 +26,12 @@ def test_a_short_request_barely_changes_a_smoothed_rate():
     rate = SmoothedRate()
     rate.add(100, 4.0)
     rate.add(10, 0.0)
-    assert rate.value < 31
+    assert rate.value < 30
 
 
 def test_a_smoothed_rate_follows_a_lasting_change():
     rate = SmoothedRate()
     rate.add(4000, 4.0)
-    for _ in range(12):
+    for _ in range(25):
         rate.add(100, 4.0)
     assert rate.value == pytest.approx(25, rel=0.01)

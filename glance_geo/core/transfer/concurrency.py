@@ -35,9 +35,9 @@ _DROP_INTERVAL_SECONDS = 5.0
 # Factor by which twice as many connections must raise the throughput.
 _GAIN = 1.2
 
-MAX_REQUESTS = 24
-"""The maximum number of open requests to all providers together, unless more
-connections were measured to raise the throughput."""
+MAX_REQUESTS = 52
+"""The maximum number of open requests to all providers together. A lossy link
+needs almost all of them."""
 # Of these, some are reserved for providers that have no open request, so that
 # stalled or throttled providers cannot block the others.
 _RESERVED_REQUESTS = 4
@@ -64,15 +64,6 @@ class ConcurrencyControl:
         self._trial_started_at = self._next_trial_at = 0.0
         self._bytes = self._first_half_bytes = 0
         self._previous_trial: tuple[int, float] | None = None
-
-    @property
-    def proven_connections(self) -> int:
-        """The allowed connections beyond the initial 8, if doubling those has
-        raised the throughput; otherwise 0.
-        """
-        if self.connections <= 2 * _CONNECTIONS:
-            return 0
-        return self.connections - _CONNECTIONS
 
     def request_size(self, is_sole: bool) -> int:
         """Return the number of chunks to ask for in the next request.
@@ -168,9 +159,7 @@ class ConcurrencyControl:
 class Connections:
     """Counts and limits a node's open chunk requests, for all images together.
 
-    Each open request occupies a thread. There are at most ``MAX_REQUESTS``.
-    Only on links where packet loss limits each connection, and where more
-    connections have proved faster, does the limit rise, to at most 52.
+    Each open request occupies a thread.
     """
 
     def __init__(self) -> None:
@@ -190,17 +179,12 @@ class Connections:
 
     def may_open(self, provider: str) -> bool:
         """Return True if another request to the named provider may start."""
-        if self._open[provider] >= self.control(provider).connections:
-            return False
-        proven = sum(
-            self._controls[name].proven_connections for name in self._open
+        count = self._open[provider]
+        limit = MAX_REQUESTS - (_RESERVED_REQUESTS if count else 0)
+        return (
+            count < self.control(provider).connections
+            and self._open.total() < limit
         )
-        limit = min(
-            MAX_REQUESTS - _RESERVED_REQUESTS + proven, _MAX_CONNECTIONS
-        )
-        if not self._open[provider]:
-            limit += _RESERVED_REQUESTS
-        return self._open.total() < limit
 
     def open(self, provider: str) -> None:
         """Record the start of a request that ``may_open`` has allowed."""

@@ -18,7 +18,8 @@ class TransferStats(NamedTuple):
 
     The field names are also keys in the replica reports that nodes exchange.
 
-    :ivar moved: bytes received over the network since the agent started
+    :ivar moved: bytes received over the network; the count restarts after an
+        hour without a request
     :ivar speed: current rate in bytes of uncompressed image data per second; 0
         if idle or not known yet
     :ivar sources: network bytes per second from each currently active source

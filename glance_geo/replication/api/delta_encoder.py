@@ -28,7 +28,7 @@ from glance_geo.replication.transfer.manifest_index import (
 LOG = logging.getLogger(__name__)
 
 # Maximum number of indexes, and of chunks in each (about 12 MB). An index that
-# has been idle for a while can be replaced by a new one.
+# has been idle for a while is freed.
 _INDEXES = 4
 _CHUNKS = 32768
 _IDLE_SECONDS = 60.0
@@ -46,6 +46,8 @@ _MARKS = 1 << 22
 
 _Position = tuple[bytes, int, int]
 """(manifest, table number, index in the table)"""
+_IndexKey = tuple[bytes, frozenset[bytes]]
+"""(manifest of the requested image, manifests of the bases)"""
 
 
 class _Index:
@@ -131,7 +133,7 @@ class DeltaEncoder:
         self._clock = runtime.clock
         self._scheduler = runtime.scheduler
         self._lock = threading.Lock()
-        self._indexes: dict[tuple[bytes, frozenset[bytes]], _Index] = {}
+        self._indexes: dict[_IndexKey, _Index] = {}
 
     def frames(
         self,
@@ -186,21 +188,30 @@ class DeltaEncoder:
             if index is not None:
                 index.last_used = now
                 return index
-            for cached_key, cached in list(self._indexes.items()):
-                # Never evict an unfinished index: each build uses a thread and
-                # reads up to a gigabyte.
-                if (
-                    cached.built.is_set()
-                    and now - cached.last_used > _IDLE_SECONDS
-                ):
-                    del self._indexes[cached_key]
             if not bases or len(self._indexes) >= _INDEXES:
                 return None
             index = self._indexes[key] = _Index(now)
         self._scheduler.spawn(
             'delta-index', lambda: _fill(index, target, bases)
         )
+        self._discard_when_idle(key)
         return index
+
+    def _discard_when_idle(self, key: _IndexKey) -> None:
+        """Free an index if it is unused, and otherwise check again later."""
+        with self._lock:
+            index = self._indexes[key]
+            remaining = (
+                index.last_used + _IDLE_SECONDS - self._clock.monotonic()
+            )
+            # Never discard an unfinished index: each build uses a thread and
+            # reads up to a gigabyte.
+            if remaining <= 0 and index.built.is_set():
+                del self._indexes[key]
+                return
+        self._scheduler.call_later(
+            max(remaining, 1.0), lambda: self._discard_when_idle(key)
+        )
 
 
 def _fill(

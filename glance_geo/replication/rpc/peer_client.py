@@ -80,8 +80,6 @@ _ERRORS_BY_STATUS: dict[int, type[errors.PeerRefused]] = {
     409: errors.VectorNotCached,
     410: errors.SiteRetired,
 }
-# Factor by which each new rate sample reduces the weight of earlier ones.
-_RATE_DECAY = 0.7
 _DEFAULT_PACE = MinimumRatePolicy()
 # Smaller transfers (in bytes) are too short to measure the link's rate.
 _MEASURABLE = 256 * 1024
@@ -202,7 +200,7 @@ class PeerClient:
         self._clock = clock
         self._directory = directory
         self._rtt_samples: tuple[float, ...] = ()
-        self._rate = SmoothedRate(_RATE_DECAY)
+        self._rate = SmoothedRate()
         self._failed_at = 0.0
         self._peer_vector = PeerVectorCache()
 

@@ -3,8 +3,8 @@
 
 All readers of an image and its background fetch share one ``Download``. The
 ``Dispatcher`` runs the chunk requests of all downloads, each in a thread of
-the agent's pool. ``core.transfer.concurrency.Connections`` limits their
-number.
+the agent's pool. At most 24 requests are open for images that other nodes
+download at the same time (a swarm), and at most 52 in all.
 """
 
 import functools
@@ -57,6 +57,11 @@ _MAX_READERS = 256
 # Limit on swarm members that are not known candidates. Beyond it, referrals
 # are switched off, and providers send all chunks themselves.
 _MAX_UNKNOWN_NODES = 256
+
+MAX_SWARM_REQUESTS = 24
+"""The maximum number of open requests of all downloads that are part of a
+swarm. With ten sites, one image uses 11: two to its origin, and one to each
+other member."""
 
 ChunkPositions = Mapping[bytes, ChunkPosition]
 """Maps chunk names to their positions in the manifest."""
@@ -324,9 +329,10 @@ class Download:
             )
         else:
             self.schedule.demand.plan(needed, waiter.priority)
-        if not self._registered:
-            self._register_candidates()
-        if self.schedule.unobtainable_chunks(self._clock.monotonic()):
+        if not self._registered and not self._register_candidates():
+            # No request will end and report the failure.
+            self._fail_waiters(needed)
+        elif self.schedule.unobtainable_chunks(self._clock.monotonic()):
             # Providers that failed or lacked the chunks may have them by now.
             self.schedule.providers.reset_failures()
             self._causes.clear()
@@ -711,6 +717,10 @@ class Dispatcher:
         if (
             not self._connections.may_open(node)
             or schedule.count_requests(node) >= allowed
+            or (
+                schedule.providers.shared
+                and self._count_swarm_requests() >= MAX_SWARM_REQUESTS
+            )
         ):
             return None
         scheduled = download.next_request(
@@ -720,6 +730,13 @@ class Dispatcher:
             return None
         self._connections.open(node)
         return _Assignment(download, *scheduled)
+
+    def _count_swarm_requests(self) -> int:
+        return sum(
+            download.schedule.count_requests()
+            for download in self.downloads.values()
+            if download.schedule.providers.shared
+        )
 
     def _spawn(self, assignment: _Assignment) -> None:
         self._scheduler.spawn(
