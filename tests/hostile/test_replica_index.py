@@ -94,7 +94,7 @@ def test_p6_endless_pages_do_not_block_images(met, monkeypatch):
     paris, rennes, nantes = met
     drop, looked_for = paris.records.gc.drop_compacted_reports, []
     monkeypatch.setattr(
-        paris.records,
+        paris.records.gc,
         'drop_compacted_reports',
         lambda page: looked_for.extend(page.compacted_images) or drop(page),
     )
