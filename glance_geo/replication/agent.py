@@ -39,6 +39,7 @@ from glance_geo.replication.cluster.certificate_expiry import (
 )
 from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.monitoring.monitor import Monitor
+from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.placement import home
 from glance_geo.replication.replica_service import ReplicaService
@@ -313,10 +314,7 @@ class Agent:
         self._servers['local'] = serve_local(
             self.local_server, agent_socket, limits
         )
-        self.contacts.join(credentials.certificate)
-        self.sync_service.leader_tasks.announce()
-        self.transfers.traffic.reload_pauses()
-        self.storage.drain.start()
+        self.join_site(credentials.certificate)
         self._servers['peers'] = serve_peers(
             self.peer_server,
             listen,
@@ -341,24 +339,44 @@ class Agent:
                 or self.monitor.count_sql_event(datagram)
             ),
         )
-        self.contacts.publisher.mark()
         self._credentials = credentials
         self._expiry = CertificateMonitor(
             self.runtime, credentials, self.peer_table
         )
         self._expiry.task.start()
-        self.contacts.start()
-        self.storage.start()
-        self._estimate()  # gossip peers are chosen by distance
-        self.sync_service.start()
-        self._maintenance_task.start()
-        self._pauses_task.start()
+        self.start_tasks()
         LOG.info(
             'Agent of node %s is listening on %s:%d; peers: %s',
             self.node,
             *listen,
             ', '.join(self.peers) or 'none',
         )
+
+    def join_site(self, certificate: Certificate) -> None:
+        """Register this node with its site, and load the stored state that
+        must apply before the first request from a peer.
+
+        :raises ConfigurationInvalid: the certificate belongs to another node,
+            or another agent runs under the same name
+        """
+        self.contacts.join(certificate)
+        self.sync_service.leader_tasks.announce()
+        self.transfers.traffic.reload_pauses()
+        self.storage.drain.start()
+
+    def start_tasks(self) -> None:
+        """Start all background tasks.
+
+        A simulation calls ``join_site`` and this method instead of ``start``,
+        and delivers requests to ``peer_server`` without sockets.
+        """
+        self.contacts.publisher.mark()
+        self.contacts.start()
+        self.storage.start()
+        self._estimate()  # gossip peers are chosen by distance
+        self.sync_service.start()
+        self._maintenance_task.start()
+        self._pauses_task.start()
 
     def renew_certificates(self) -> None:
         """Reload the TLS certificate, key and CA files without a restart."""

@@ -79,6 +79,21 @@ def test_p9_a_task_reports_an_error_until_it_succeeds(simulation, runtime):
     assert task.status().error is None
 
 
+def test_p9_a_failed_step_does_not_prevent_the_next_one(simulation, runtime):
+    steps = []
+
+    def run_once():
+        task.attempt('Dividing', lambda: 1 / 0)
+        task.attempt('Counting', lambda: steps.append(1))
+        return 10
+
+    task = runtime.task('task', run_once)
+    task.start()
+    simulation.run(25)
+    assert len(steps) == 3
+    assert task.errors == {'Dividing': 'division by zero'}
+
+
 def test_p3_blocked_tasks_delay_only_tasks_under_their_limit(
     simulation, runtime
 ):
