@@ -1,0 +1,294 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A cloud of complete agents on a simulated clock and network.
+
+Each site has a real ``Agent``, built by the same constructor as in production,
+with a real record store and a chunk store on disk. Only time, the network and
+signatures are simulated, so a seed determines the whole history.
+"""
+
+import dataclasses
+import io
+import random
+import uuid
+from concurrent.futures import Executor, Future
+
+from geolab import uploads
+from studylib.clock import Clock, Process
+from studylib.network import Network, SimulatedTransport
+from studylib.sites import SimulatedSigner
+
+from glance_geo.core import errors
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.images.manifest import all_chunks
+from glance_geo.core.placement import policy
+from glance_geo.core.topology import Address, node_name
+from glance_geo.db.backends.memory import MemoryBackend
+from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.agent import Agent
+from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
+from glance_geo.replication.settings import AgentSettings
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.download import ImageReader
+from glance_geo.store.upload import upload
+
+ZONES = {'paris': 'west', 'rennes': 'west', 'nantes': 'east', 'brest': 'east'}
+"""The zone of each site."""
+
+_PLACES = {
+    'paris': (0.5, 0.5),
+    'rennes': (0.2, 0.5),
+    'nantes': (0.25, 0.2),
+    'brest': (0.0, 0.55),
+}
+_PORT = 9494
+
+
+class InlineExecutor(Executor):
+    """Replaces the threads of an ``ImageReader``, which cannot wait in
+    simulated time."""
+
+    def __init__(self, *arguments, **options):
+        pass
+
+    def submit(self, function, /, *arguments):
+        future = Future()
+        try:
+            future.set_result(function(*arguments))
+        except errors.GeoError as error:
+            future.set_exception(error)
+        return future
+
+
+@dataclasses.dataclass
+class Image:
+    """An image whose upload was acknowledged.
+
+    :ivar is_deleted: whether any site has acknowledged a deletion
+    :ivar allowed: the sites that any placement of the image has allowed
+    """
+
+    id: str
+    data: bytes = dataclasses.field(repr=False)
+    manifest: bytes = dataclasses.field(repr=False)
+    chunks: list[bytes] = dataclasses.field(repr=False)
+    creator: str
+    is_deleted: bool = False
+    allowed: set[str] = dataclasses.field(default_factory=set)
+
+    def allow(self, properties):
+        self.allowed |= {
+            site
+            for site, zone in ZONES.items()
+            if policy.decide(
+                properties, self.creator, site, ZONES, zone
+            ).allowed
+        }
+
+
+class Site:
+    """A site with one node. Its stores survive restarts of the agent."""
+
+    def __init__(self, cloud, name, directory):
+        self._cloud = cloud
+        self.name = name
+        self.records = RecordStore(MemoryBackend(), name)
+        self.store = ChunkStore(directory / name)
+        self.agent = self.process = None
+
+    def __repr__(self):
+        return self.name
+
+    # -- the agent's process ----------------------------------------------
+    def start(self, **settings):
+        """Start a new agent, with the given fields of ``AgentSettings``."""
+        clock, network = self._cloud.clock, self._cloud.network
+        self.process = Process(clock)
+        self.agent = Agent(
+            AgentSettings(
+                self.name,
+                node_name(self.name),
+                ZONES[self.name],
+                replicas=ReplicaSettings(gc_interval=60, trash_days=0),
+                **settings,
+            ),
+            self.records,
+            self.store,
+            {
+                name: Address(name, _PORT)
+                for name in ZONES
+                if name != self.name
+            },
+            lambda: SimulatedTransport(network, self.name),
+            keys=SimulatedSigner(self.name),
+            runtime=clock.runtime(self.process),
+        )
+        self.agent.join_site(Certificate(self.name, self.name, 1, 1 << 60))
+        network.servers[self.name] = self.agent.peer_server
+        self.agent.start_tasks()
+
+    def stop(self):
+        """Stop the agent as SIGTERM does."""
+        self.resume()
+        self._cloud.network.servers.pop(self.name, None)
+        self.agent.stop()
+
+    def suspend(self):
+        """Suspend the agent as SIGSTOP does."""
+        self._cloud.network.servers.pop(self.name, None)
+        self.process.stall()
+
+    def resume(self):
+        if self.process.stands:
+            self.process.go_on()
+            self._cloud.network.servers[self.name] = self.agent.peer_server
+
+    @property
+    def is_running(self):
+        return self.name in self._cloud.network.servers
+
+    # -- what glance-api does ---------------------------------------------
+    def create(self, size, **properties):
+        rng = self._cloud.rng
+        id = str(uuid.UUID(int=rng.getrandbits(128)))
+        data = rng.randbytes(size)
+        manifest = upload(
+            self.store, id, '0' * 16, io.BytesIO(data), size, 'sha512'
+        ).manifest
+        view = self.store.view([id], manifest)
+        chunks = [name for names, _ in view.walk(all_chunks) for name in names]
+        image = Image(id, data, manifest, chunks, self.name)
+        image.allow(properties)
+        uploads.record(
+            self.records, self.name, id, manifest, size, **properties
+        )
+        self._cloud.images.append(image)
+        self.agent.sync_service.written()
+        return image
+
+    def place(self, image, **properties):
+        """Replace the placement properties of an image."""
+        image.allow(properties)
+        names = {**self.info(image).properties, **properties}
+        self._update(
+            image,
+            {
+                f'prop:{name}': {
+                    'value': properties.get(name, ''),
+                    'removed': name not in properties,
+                }
+                for name in names
+            },
+        )
+
+    def rename(self, image, name):
+        self._update(image, {'name': name})
+
+    def delete(self, image):
+        image.is_deleted = True
+        self.records.update(
+            'image',
+            image.id,
+            lambda present: {
+                'deletion': {
+                    'status': 'deleted',
+                    'deleted': True,
+                    'deleted_at': self.agent.runtime.clock.time_us(),
+                    'seen': dict(present.context),
+                }
+            },
+        )
+        self.agent.sync_service.written()
+
+    def _update(self, image, changes):
+        self.records.update('image', image.id, lambda present: changes)
+        self.agent.sync_service.written()
+
+    def read(self, image):
+        """Download an image, and verify its data (P2).
+
+        :raises GeoError: the data is not available
+        """
+        pieces, _ = ImageReader(
+            self.store, image.id, image.manifest, self.agent.storage
+        ).read()
+        assert b''.join(pieces) == image.data, f'{image}: wrong data'
+
+    # -- observations -----------------------------------------------------
+    def info(self, image):
+        """Return the image as this site sees it; None if unknown or
+        deleted."""
+        record = self.records.get('image', image.id)
+        info = record and read_image_info(record)
+        return None if info is None or info.deleted else info
+
+    def has(self, image, chunk_filter=all_chunks):
+        """Return True if the chunk store has all the selected chunks."""
+        view = self.store.view([image.id], image.manifest)
+        present, total, _ = view.chunk_counts(chunk_filter)
+        return present == total > 0
+
+    def missing(self, image):
+        """Return the hashes of the chunks that the chunk store lacks."""
+        view = self.store.view([image.id], image.manifest)
+        return set(view.missing(image.chunks))
+
+    def stored_bytes(self, image):
+        return self.store.view([image.id], image.manifest).chunk_counts()[2]
+
+
+class Cloud:
+    """Four running sites.
+
+    :ivar sites: the sites that were not switched off for ever
+    :ivar images: all images that were created
+    """
+
+    def __init__(self, clock: Clock, directory, seed):
+        self.clock = clock
+        self.rng = random.Random(seed)
+        self.network = Network(clock, _PLACES)
+        self.images = []
+        self.sites = [Site(self, name, directory) for name in ZONES]
+        self._all_sites = {site.name: site for site in self.sites}
+        for site in self.sites:
+            site.start()
+        clock.run(30)
+
+    def __getitem__(self, name):
+        return self._all_sites[name]
+
+    def close(self):
+        for site in self._all_sites.values():
+            site.process.end()
+            site.store.close()
+
+    def cut(self, site, others=ZONES, both_ways=True):
+        """Drop the requests from a site to others, and those to the site."""
+        for other in others:
+            if other != site.name:
+                self.network.cuts.add((site.name, other))
+                if both_ways:
+                    self.network.cuts.add((other, site.name))
+
+    def heal(self):
+        """Repair all links, and resume all suspended agents."""
+        self.network.cuts.clear()
+        for site in self.sites:
+            site.resume()
+
+    def switch_off_if_drained(self, site):
+        """Retire a draining site and lose its disks, as ``site leave`` does
+        once the drain reports that this is safe."""
+        drain = site.agent.storage.drain
+        drain.begin()  # discards the result of an earlier pass
+        if not self.clock.wait_for(
+            lambda: drain.progress is not None and drain.progress.safe, 5
+        ):
+            return
+        try:
+            drain.leave()
+        except errors.PeerRefused:
+            return
+        site.stop()
+        self.sites.remove(site)
