@@ -215,12 +215,14 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     """
     from glance_geo.assembly import ipfs, site_local_stores
     from glance_geo.replication.agent import Agent
+    from glance_geo.replication.runtime.runtime import Runtime
 
     registration.register(conf)
     options.check_site(conf)
     settings = _settings(conf)
     chunks = local_chunks(conf)
     agent = Agent(
+        Runtime.system(),
         settings,
         records(conf),
         chunks,

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent, which connects all replication components of one node.
+"""The composition root, which builds and connects the components of an agent.
 
 The agent synchronizes metadata records with other sites, downloads and serves
 chunks, and maintains the replicas that the placement policies require.
+``glance-geo-agent``, the tests and the simulations all build it here.
 """
 
 import dataclasses
@@ -70,13 +71,21 @@ class Agent:
     ``start`` launches the background threads and returns. ``stop`` shuts them
     down.
 
+    :param runtime: the clock and threads; the agent stops them in ``stop``
     :param peers: the addresses of the sites in the ``peers`` option
     :param new_transport: creates the connections of one RPC client
     :param discovers: also connect to the sites and nodes in the site records
+    :param ipfs: the IPFS stores of this node, if any
+    :param local_stores: Glance's other stores at this site
+    :param location_keys: returns the state of the keys that sign locations
+    :param address: returns the address that this node advertises, if any
+    :param nodes: the site's node registry; None for a single-node site
+    :param keys: signs this site's attestations; None disables them
     """
 
     def __init__(
         self,
+        runtime: Runtime,
         settings: AgentSettings,
         records: SiteRecords,
         store: LocalChunks,
@@ -89,12 +98,11 @@ class Agent:
         discovers: bool = False,
         nodes: SiteNodes | None = None,
         keys: SigningKeys | None = None,
-        runtime: Runtime | None = None,
     ):
-        self.runtime = runtime = runtime or Runtime.system()
+        self.runtime = runtime
         self.site = site = settings.site
         self.node = settings.node
-        intervals, rules = settings.intervals, settings.replicas
+        intervals = settings.intervals
         self._records = records
         self._store = store
         self._intervals = intervals
@@ -118,13 +126,7 @@ class Agent:
         self.peer_table = self.contacts.peers
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
-            runtime,
-            settings,
-            self.contacts,
-            records,
-            store,
-            ipfs,
-            rules.site_wide,
+            runtime, settings, self.contacts, records, store, ipfs
         )
         catalogue = Catalogue(records)
         self.storage = ReplicaService(
@@ -135,7 +137,6 @@ class Agent:
             self.transfers,
             records,
             store,
-            rules,
             ipfs,
             local_stores,
             catalogue,
@@ -190,7 +191,7 @@ class Agent:
         """Create the WSGI application that handles requests from other
         agents.
         """
-        exchange, storage = self.sync_service, self.storage
+        sync, storage = self.sync_service, self.storage
 
         return PeerServer(
             self.runtime.clock,
@@ -198,11 +199,11 @@ class Agent:
             [
                 *self.record_handlers.endpoints(),
                 *self.chunk_handlers.endpoints(),
-                messages.JOIN.bind(exchange.joins),
+                messages.JOIN.bind(sync.joins),
                 messages.PROBE.bind(
-                    lambda _, request: exchange.liveness.handle_probe(request)
+                    lambda _, request: sync.liveness.handle_probe(request)
                 ),
-                messages.LEAVE.bind(exchange.leaves),
+                messages.LEAVE.bind(sync.leaves),
                 messages.PROGRESS.bind(
                     lambda caller, request: (
                         storage.cluster_progress.handle_request(
@@ -222,18 +223,18 @@ class Agent:
         """Create the handler of maintenance requests from glance-geo
         commands.
         """
-        exchange, storage = self.sync_service, self.storage
+        sync, storage = self.sync_service, self.storage
         return LocalActions(
             self.site,
             self._records,
             self.syncs,
-            exchange.index,
-            exchange.location_keys,
+            sync.index,
+            sync.location_keys,
             self.chunks,
             self.chunks.evictor,
             storage.ipfs,
             storage.drain,
-            exchange.liveness,
+            sync.liveness,
         )
 
     def _local_server(self) -> LocalServer:

@@ -12,10 +12,7 @@ from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
-from glance_geo.replication.replicas.chunk_backend import (
-    ChunkBackend,
-    ReplicaSettings,
-)
+from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.glance_backend import (
     GlanceBackend,
     SiteLocalStores,
@@ -59,13 +56,12 @@ class ReplicaService:
     def __init__(
         self,
         runtime: Runtime,
-        agent_settings: AgentSettings,
+        settings: AgentSettings,
         contacts: PeerDirectory,
-        exchange: MetadataSyncService,
+        sync: MetadataSyncService,
         transfers: TransferService,
         records: SiteRecords,
         store: LocalChunks,
-        settings: ReplicaSettings,
         ipfs_stores: IPFSStores,
         local_stores: SiteLocalStores,
         index: RecordIndex,
@@ -81,7 +77,7 @@ class ReplicaService:
             records,
             store,
             ipfs_stores,
-            settings.trash_days,
+            settings.replicas.trash_days,
         )
         self.chunks = ChunkBackend(
             runtime,
@@ -92,11 +88,11 @@ class ReplicaService:
             fetcher,
             self.leases,
             transfers,
-            settings,
+            settings.replicas,
             ipfs,
             transfers.source_finder,
             traffic,
-            agent_settings.default_fill,
+            settings.default_fill,
         )
         self.glance = GlanceBackend(
             runtime,
@@ -104,7 +100,7 @@ class ReplicaService:
             records,
             local_stores,
             contacts.heartbeat.is_leader,
-            settings.trash_days,
+            settings.replicas.trash_days,
         )
         self.health = ReplicaHealthMonitor(
             runtime.clock, records, contacts.peers
@@ -114,8 +110,8 @@ class ReplicaService:
             contacts.leader_records,
             contacts.peers,
             contacts.heartbeat,
-            exchange,
-            agent_settings.replica_quotas,
+            sync,
+            settings.replica_quotas,
             self.health,
         )
         self.events = Events(runtime.clock, contacts.peers)
@@ -124,7 +120,9 @@ class ReplicaService:
             records,
             [
                 InterruptedDeletions(runtime.clock, records),
-                NodeFileCleaner(runtime, settings.glance_directories, records),
+                NodeFileCleaner(
+                    runtime, settings.replicas.glance_directories, records
+                ),
                 self.chunks,
                 ipfs,
                 self.glance,
@@ -153,7 +151,7 @@ class ReplicaService:
             contacts.peers,
             contacts.nodes,
             DrainLeases(LeaseClient(runtime, site), site),
-            exchange,
+            sync,
             contacts.publisher,
         )
 

@@ -69,7 +69,6 @@ class TransferService:
     """Downloads image data to this node from peers and IPFS, within bandwidth
     limits.
 
-    :param site_wide: True if all projects share deduplicated chunks
     :ivar source_finder: finds the other nodes that may have an image
     :ivar sources: decides whether an image may be read here, and from which
         nodes
@@ -80,12 +79,11 @@ class TransferService:
     def __init__(
         self,
         runtime: Runtime,
-        agent_settings: AgentSettings,
+        settings: AgentSettings,
         contacts: PeerDirectory,
         records: SiteRecords,
         store: LocalChunks,
         ipfs_stores: IPFSStores,
-        site_wide: bool,
     ):
         self._peers = contacts.peers
         site, nodes = contacts.site, contacts.nodes
@@ -94,8 +92,8 @@ class TransferService:
             site,
             records.local_state,
             nodes.notify_soon,
-            agent_settings.transfer_rate,
-            agent_settings.site_transfer_rates,
+            settings.transfer_rate,
+            settings.site_transfer_rates,
         )
         ipfs = IPFSSource(
             ipfs_stores.chunks and self.traffic.measured(ipfs_stores.chunks),
@@ -110,7 +108,7 @@ class TransferService:
             self.traffic.incoming,
         )
         self.sources = SourceResolver(
-            site, records, self.source_finder, site_wide
+            site, records, self.source_finder, settings.replicas.site_wide
         )
         self.metered_sources = MeteredSources(self.sources, ipfs, self.traffic)
         self.seeder = Seeder(runtime, contacts.node)
@@ -118,8 +116,8 @@ class TransferService:
             runtime,
             FetchSettings(
                 contacts.node,
-                agent_settings.read_stall_timeout,
-                agent_settings.hedge_budget,
+                settings.read_stall_timeout,
+                settings.hedge_budget,
             ),
             store,
             self.metered_sources,

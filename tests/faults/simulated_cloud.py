@@ -105,6 +105,7 @@ class Site:
         clock, network = self._cloud.clock, self._cloud.network
         self.process = Process(clock)
         self.agent = Agent(
+            clock.runtime(self.process),
             AgentSettings(
                 self.name,
                 node_name(self.name),
@@ -121,7 +122,6 @@ class Site:
             },
             lambda: SimulatedTransport(network, self.name),
             keys=SimulatedSigner(self.name),
-            runtime=clock.runtime(self.process),
         )
         self.agent.join_site(Certificate(self.name, self.name, 1, 1 << 60))
         network.servers[self.name] = self.agent.peer_server

@@ -29,6 +29,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ReplicaSettings,
 )
 from glance_geo.replication.rpc.messages import DigestRequest
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, gc
 from glance_geo.replication.transfer import writer
@@ -69,6 +70,7 @@ class Node:
         )
         self.store = ChunkStore(directory / f'{name}-chunks', limit=limit)
         self.agent = Agent(
+            Runtime.system(),
             AgentSettings(
                 name,
                 f'{name}/{name}',

@@ -23,6 +23,7 @@ from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import PeerPool
 from glance_geo.replication.rpc.transport import HTTPSTransport
 from glance_geo.replication.runtime.clock import SystemClock
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.peer_sync import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -110,6 +111,7 @@ class Site:
         self.finds = finds
         node = node_name(self.name, self.node)
         self.agent = Agent(
+            Runtime.system(),
             AgentSettings(
                 self.name,
                 node,

@@ -33,6 +33,7 @@ from glance_geo.replication.agent import Agent
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import EmptyDirectory, PeerClient
 from glance_geo.replication.runtime.clock import SystemClock
+from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, bootstrap
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -55,6 +56,7 @@ class Node:
 
     def begin(self):
         self.agent = Agent(
+            Runtime.system(),
             AgentSettings(self.site, node_name(self.site)),
             self.records,
             self.store,
