@@ -16,6 +16,7 @@ from glance_geo.replication.monitoring.catalogue import Catalogue, View
 from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.monitoring.health import StatusProbe
 from glance_geo.replication.monitoring.metrics import StatusCollector
+from glance_geo.replication.rpc.local_messages import EventsRequest
 from tests.support.agents import IMAGE
 
 MANIFEST = b'm' * 32
@@ -72,10 +73,8 @@ def test_a_site_that_joins_again_has_no_earlier_reachability(runtime):
     events.caught_up()
     peers['lyon'] = SimpleNamespace(reachable=True)
     events.caught_up()
-    response = events.answer({'after': 0, 'of': None, 'limit': 9})
-    assert [event['type'] for event in response['events']] == [
-        'site.unreachable'
-    ]
+    response = events.answer(EventsRequest(0, 9))
+    assert [event.type for event in response.events] == ['site.unreachable']
 
 
 @pytest.mark.parametrize('seconds, expected', [(2, 'paris'), (60, 'timeout')])
