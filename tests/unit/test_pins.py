@@ -13,6 +13,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
 from glance_geo.core.replicas.model import Replica, ReplicaState
+from glance_geo.core.status import to_document
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import replica_status
@@ -257,7 +258,7 @@ def test_p9_the_state_of_a_publication_ends_with_its_image(
         )
         watch(runtime, records, backend).start()
         simulation.run(3)
-        assert backend.status() == {
+        assert to_document(backend.status()) == {
             'published': 0,
             'unpublished': {IMAGE: 'the repository is full'},
         }
@@ -267,5 +268,5 @@ def test_p9_the_state_of_a_publication_ends_with_its_image(
         deletion = {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
         records.update('image', IMAGE, lambda _: {'deletion': deletion})
         simulation.run(3)
-    assert backend.status() == {'published': 0, 'unpublished': {}}
+    assert to_document(backend.status()) == {'published': 0, 'unpublished': {}}
     assert not node.images
