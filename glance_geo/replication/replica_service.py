@@ -86,6 +86,7 @@ class ReplicaService:
             records,
             store,
             fetcher,
+            transfers.replica_changes,
             self.leases,
             transfers,
             settings.replicas,

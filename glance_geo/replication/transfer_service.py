@@ -12,6 +12,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
+from glance_geo.replication.replicas.inventory import ReplicaChanges
 from glance_geo.replication.replicas.ipfs_backend import IPFSSource, IPFSStores
 from glance_geo.replication.replicas.sources import (
     SourceFinder,
@@ -73,6 +74,7 @@ class TransferService:
     :ivar sources: decides whether an image may be read here, and from which
         nodes
     :ivar seeder: the state of the images that peers download from this node
+    :ivar replica_changes: receives the chunks that the fetcher stores
     :ivar traffic: the bandwidth limits and the paused transfers
     """
 
@@ -112,6 +114,7 @@ class TransferService:
         )
         self.metered_sources = MeteredSources(self.sources, ipfs, self.traffic)
         self.seeder = Seeder(runtime, contacts.node)
+        self.replica_changes = ReplicaChanges(runtime.clock, store)
         self.fetcher = Fetcher(
             runtime,
             FetchSettings(
@@ -123,6 +126,7 @@ class TransferService:
             self.metered_sources,
             self.seeder,
             self.traffic.tracker,
+            self.replica_changes,
         )
 
     def close(self) -> None:

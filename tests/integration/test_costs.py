@@ -28,6 +28,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
+from glance_geo.replication.replicas.inventory import ReplicaChanges
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
@@ -363,6 +364,7 @@ def new_chunk_backend(node):
         node.records,
         node.store,
         node.agent.transfers.fetcher,
+        ReplicaChanges(node.agent.runtime.clock, node.store),
         node.agent.storage.leases,
         node.agent.transfers,
         ReplicaSettings(),

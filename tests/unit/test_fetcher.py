@@ -14,6 +14,7 @@ from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.rates import RateSchedule
+from glance_geo.replication.replicas.inventory import ReplicaChanges
 from glance_geo.replication.transfer.download import Download
 from glance_geo.replication.transfer.fetcher import Fetcher, FetchSettings
 from glance_geo.replication.transfer.manifest_index import ManifestTable
@@ -80,6 +81,7 @@ class Node:
             self,
             Seeder(runtime, 'rennes/rennes'),
             self.traffic.tracker,
+            ReplicaChanges(runtime.clock, store),
         )
 
     def permit(self, image, manifest):

@@ -5,6 +5,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.replicas import fetch_order
 from glance_geo.core.replicas.fetch_order import Obstacle
@@ -55,7 +56,9 @@ class Node(ReplicaBackend):
                 ['rennes'],
                 PrefetchRequest(self.clock.time_us() * 2, deadline),
             )
-        self.controller.reconcile_now(image)
+        self.controller.reconcile_now(
+            read_image_info(self.records.get('image', image))
+        )
 
     def update(self, image, fields):
         self.records.update('image', image, lambda present: fields)

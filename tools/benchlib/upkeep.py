@@ -222,7 +222,7 @@ def _report(node, chunks, results):
     agent = node.agent
 
     def report():
-        agent.transfers.fetcher.on_stored(
+        agent.transfers.replica_changes.record_arrival(
             id, manifest, 128, 128 * 12_000, 'site rennes'
         )
         agent.chunks.inventory.report_touched()

@@ -11,6 +11,7 @@ sites follow the placement records that it writes.
 
 import collections
 import dataclasses
+import functools
 import logging
 import math
 import threading
@@ -56,6 +57,8 @@ _SWEEP_SECONDS = 600.0
 _HEALTH_PAUSE_FACTOR = 10
 # Number of images whose records are in memory at the same time.
 _BATCH_SIZE = 1000
+# Enough for a few policies at each of several hundred home sites.
+_INTERNED_SUMMARIES = 2048
 # Limit per pass, because each write is replicated to all sites.
 _MAX_PREFETCH_REMOVALS = 1000
 # Records arrive in any order, so the image of a placement record may follow.
@@ -138,6 +141,15 @@ class _Summary(NamedTuple):
             self.has_shortfall
             or self.needs_replica_set != self.has_replica_set
         )
+
+
+@functools.lru_cache(maxsize=_INTERNED_SUMMARIES)
+def _intern(summary: _Summary) -> _Summary:
+    """Return one shared object for equal summaries, to save memory.
+
+    Most images with the same home site and policy have equal summaries.
+    """
+    return summary
 
 
 class _Exclusion(NamedTuple):
@@ -323,7 +335,7 @@ class PlacementController(ImageController):
             missing_since=None,
         )
         if is_multi_site:
-            self._health.enqueue(image, image_info.home)
+            self._health.enqueue(image, after.home)
         elif before.is_multi_site:
             self._health.discard(image)
         if not after.needs_replica_set:
@@ -378,7 +390,7 @@ class PlacementController(ImageController):
             before = self._summaries.get(image) or _Summary(
                 missing_since=self._clock.monotonic()
             )
-            after = before._replace(**facts)
+            after = _intern(before._replace(**facts))
             if after.is_relevant:
                 self._summaries[image] = after
             else:

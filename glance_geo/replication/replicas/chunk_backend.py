@@ -42,7 +42,7 @@ from glance_geo.replication.replicas.eviction import (
     GrantorFinder,
 )
 from glance_geo.replication.replicas.inventory import (
-    ChunkCountCache,
+    ReplicaChanges,
     ReplicaInventory,
 )
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
@@ -102,13 +102,7 @@ class ReplicaSettings:
 
 
 class BackgroundFetcher(SessionOwner, Protocol):
-    """The part of the chunk fetcher that the backend uses.
-
-    :ivar on_stored: called with (image ID, manifest, chunk count, stored
-        bytes, source) as soon as chunks are durable
-    """
-
-    on_stored: Callable[[str, bytes, int, int, str | None], None]
+    """The part of the chunk fetcher that the backend uses."""
 
     def pull(
         self,
@@ -206,6 +200,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
     fill, so a fill never evicts, and its result is evicted like any cached
     replica.
 
+    :param changes: the object in which the fetcher records stored chunks
     :param default_fill: the ``geo_fill`` value of images that do not set it
     :ivar controller: decides which images are fetched, and when
     :ivar reads: the client reads that may trigger a fill
@@ -225,6 +220,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         records: SiteRecords,
         store: LocalChunks,
         fetcher: BackgroundFetcher,
+        changes: ReplicaChanges,
         leases: LeaseManager,
         grantors: GrantorFinder,
         settings: ReplicaSettings,
@@ -245,14 +241,14 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._default_fill = default_fill
         self._site_wide = settings.site_wide
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
-        self._counts = ChunkCountCache(runtime.clock, store)
+        self._changes = changes
+        self._counts = changes.counts
         self._is_checked = False
         self._poller = runtime.task('replicas-poll', self._poll)
         self._seen_pauses = traffic.pauses.state()
         # Image ID -> (manifest, is full read), until the image is reconciled
         # or its fill ends.
         self._finished_reads: dict[str, tuple[bytes, bool]] = {}
-        fetcher.on_stored = self._on_chunks_stored
         self.reads = ReadTracker(runtime.clock)
         self.capacity = CapacityChecker(runtime.clock, records, store)
         self.controller = ReplicaController(
@@ -265,7 +261,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             node,
             records,
             store,
-            self._counts,
+            changes,
             self._fetches,
             changed=ipfs.replica_changed,
         )
@@ -427,9 +423,20 @@ class ChunkBackend(ImageController, ReplicaBackend):
     ) -> None:
         is_fill = request.fill is not None
         next_check = self._clock.monotonic() + FILL_CHECK_SECONDS
+        manifest = _manifest_of(request)
+        seen_arrival = self._changes.latest_arrival(manifest)
+
+        def record_progress() -> None:
+            nonlocal seen_arrival
+            arrival = self._changes.latest_arrival(manifest)
+            if arrival > seen_arrival:
+                seen_arrival = arrival
+                self._fetches.record_progress(manifest)
+                self.inventory.mark_changed(image_info.image, manifest)
 
         def is_stopped() -> bool:
             nonlocal next_check
+            record_progress()
             if is_fill and self._clock.monotonic() >= next_check:
                 next_check = self._clock.monotonic() + FILL_CHECK_SECONDS
                 self.capacity.check_free()
@@ -442,7 +449,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         try:
             self._fetcher.pull(
                 name,
-                _manifest_of(request),
+                manifest,
                 is_stopped,
                 lambda: self._check_capacity(image_info, request),
                 request.priority,
@@ -455,6 +462,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             self._check_capacity(image_info, request)
             raise
         finally:
+            record_progress()
             self._traffic.incoming.end_replica_download(name)
 
     def _is_fetched(self, image_info: ImageInfo, request: StartFetch) -> bool:
@@ -521,23 +529,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
         return None
 
     # -- events -----------------------------------------------------------
-    def _on_chunks_stored(
-        self,
-        image: str,
-        manifest: bytes,
-        chunks: int,
-        stored: int,
-        source: str | None,
-    ) -> None:
-        """Update counts and download states after the fetcher stored
-        chunks.
-        """
-        self._counts.add_received(image, manifest, chunks, stored)
-        if source is not None:
-            self.inventory.record_source(manifest, source)
-        self._fetches.record_progress(manifest)
-        self.inventory.mark_changed(image, manifest)
-
     def handle_imported(self, request: ImportNotice) -> Empty:
         """Handle a notice that images were imported from an offline bundle.
 
@@ -579,7 +570,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         self._fetches.retry(record.id, immediately=True)
-        self.controller.reconcile_now(record.id)
+        self.controller.reconcile_now(image_info)
 
     def _check_reads(self) -> None:
         """Reconcile the images whose reads have ended, to start fills."""

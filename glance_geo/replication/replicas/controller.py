@@ -138,13 +138,16 @@ class ReplicaController:
         """Reconcile an image soon. A failed fetch keeps its backoff."""
         self.queue.add(image)
 
-    def reconcile_now(self, image: str) -> None:
-        """Reconcile an image in the calling thread.
+    def reconcile_now(self, image_info: ImageInfo) -> None:
+        """Reconcile an image whose record has changed, in the calling thread.
 
-        Unlike ``enqueue``, this needs no memory per image when all records are
-        replayed at startup.
+        Unlike ``enqueue``, this needs no memory and no further read per image
+        when all records are replayed at startup. The record may have changed
+        again, so the caller must also pass each later version.
         """
-        self.queue.process_now(image)
+        self.queue.process_now(
+            image_info.image, lambda image: self._reconcile(image, image_info)
+        )
 
     def retry_now(self) -> None:
         """Retry everything that failed, as when a site becomes reachable."""
@@ -152,9 +155,11 @@ class ReplicaController:
         self.fetches.retry()
 
     # -- the reconcile loop -----------------------------------------------
-    def _reconcile(self, image: str) -> float | None:
+    def _reconcile(
+        self, image: str, image_info: ImageInfo | None = None
+    ) -> float | None:
         try:
-            observed = self._observe(image)
+            observed = self._observe(image, image_info)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None  # already logged; a repair changes the record
         replica_plan = plan.plan_replica(observed)
@@ -162,19 +167,25 @@ class ReplicaController:
             self._apply(image, action)
         return replica_plan.requeue
 
-    def _observe(self, image: str) -> ObservedImage:
+    def _read_image(self, image: str) -> ImageInfo | None:
+        # Unlike ``get``, this also returns deletion markers.
+        record = next(self._records.states([f'image/{image}']), None)
+        if isinstance(record, Unreadable):
+            raise errors.RecordCorrupt(record.reason)
+        return None if record is None else read_image_info(record)
+
+    def _observe(
+        self, image: str, image_info: ImageInfo | None = None
+    ) -> ObservedImage:
         """Read the state on which an image's plan depends.
 
+        :param image_info: the image's record, if it was already read
         :raises RecordCorrupt: the image's record is unreadable
         """
         has_fetch = image in self.fetches
-        # Unlike ``get``, this also returns deletion markers.
-        record = next(self._records.states([f'image/{image}']), None)
-        if record is None:
+        image_info = image_info or self._read_image(image)
+        if image_info is None:
             return ObservedImage(None, has_fetch=has_fetch)
-        if isinstance(record, Unreadable):
-            raise errors.RecordCorrupt(record.reason)
-        image_info = read_image_info(record)
         local = self._backend.observe(image_info)
         if not local.missing:
             return ObservedImage(image_info, local, has_fetch=has_fetch)

@@ -5,11 +5,14 @@ Each replica's chunks are counted. A replica at its home site that has lost
 chunks is flagged as damaged, until it is repaired or no longer needed.
 """
 
+import collections
 import contextlib
 import dataclasses
+import itertools
 import logging
 import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import NamedTuple
 
 import cachetools
 
@@ -288,6 +291,81 @@ class ChunkCountCache:
         return counts
 
 
+class _Arrival(NamedTuple):
+    """The latest chunks that were stored for a manifest.
+
+    :ivar sequence: increases with each arrival on this node, from 1
+    :ivar source: the latest known sender of the manifest's chunks
+    """
+
+    sequence: int = 0
+    source: str | None = None
+
+
+class ReplicaChanges:
+    """Collects the changes of the local replicas until they are reported.
+
+    The fetcher writes to this object, and the inventory and the running
+    fetches read it. Thread-safe.
+
+    :ivar counts: the chunk counts, which include all recorded arrivals
+    """
+
+    def __init__(self, clock: Clock, store: ChunkCounts):
+        self.counts = ChunkCountCache(clock, store)
+        self._sequence = itertools.count(1)
+        self._arrivals = collections.OrderedDict[bytes, _Arrival]()
+        self._unreported: set[tuple[str, bytes]] = set()
+
+    def record_arrival(
+        self,
+        image: str,
+        manifest: bytes,
+        chunks: int,
+        stored: int,
+        source: str | None,
+    ) -> None:
+        """Note that chunks of an image were stored.
+
+        :param chunks: number of new chunks
+        :param stored: bytes that they use on disk
+        :param source: label of the sender, such as ``site paris``; None if the
+            chunks were not downloaded
+        """
+        self.counts.add_received(image, manifest, chunks, stored)
+        previous = self._arrivals.pop(manifest, _Arrival())
+        self._arrivals[manifest] = _Arrival(
+            next(self._sequence),
+            source.removeprefix('site ') if source else previous.source,
+        )
+        if len(self._arrivals) > _CACHE_SIZE:
+            self._arrivals.popitem(last=False)
+        self.mark_changed(image, manifest)
+
+    def latest_source(self, manifest: bytes) -> str | None:
+        """Return the sender of a manifest's latest chunks, if it is known."""
+        return self._arrivals.get(manifest, _Arrival()).source
+
+    def latest_arrival(self, manifest: bytes) -> int:
+        """Return a number that increases when chunks of a manifest arrive, or
+        0 if none have arrived recently.
+        """
+        return self._arrivals.get(manifest, _Arrival()).sequence
+
+    def mark_changed(self, image: str, manifest: bytes) -> None:
+        """Note that a replica must be reported again."""
+        self._unreported.add((image, manifest))
+
+    def unreported(self) -> set[tuple[str, bytes]]:
+        """Return (image ID, manifest) of each changed replica."""
+        return self._unreported.copy()
+
+    def pop_unreported(self) -> set[tuple[str, bytes]]:
+        """Return the same as ``unreported``, and forget those changes."""
+        changed, self._unreported = self._unreported, set()
+        return changed
+
+
 def _packed(image: str, manifest: bytes) -> bytes:
     # One object per replica saves memory, as there may be very many.
     return image.encode() + manifest
@@ -300,7 +378,7 @@ Count = Callable[[Collection[str], bytes], ChunkTally]
 class ReplicaInventory:
     """Reports how much of each image this node stores. Thread-safe.
 
-    :param counts: cached chunk counts of the local replicas
+    :param changes: the chunk counts, and the replicas to report again
     :param fetches: the unfinished downloads, whose state is reported
     :param changed: called with an image ID when its local data changes
     """
@@ -312,7 +390,7 @@ class ReplicaInventory:
         node: str,
         records: SiteRecords,
         store: LocalChunks,
-        counts: ChunkCountCache,
+        changes: ReplicaChanges,
         fetches: FetchQueue,
         changed: Callable[[str], None],
     ):
@@ -320,16 +398,14 @@ class ReplicaInventory:
         self._node = node
         self._records = records
         self._store = store
-        self._counts = counts
+        self._changes = changes
+        self._counts = changes.counts
         self._fetches = fetches
         self._changed = changed
         self._reporter = ReplicaReporter(clock, records, node)
-        # Manifest -> the site that sent its latest chunks.
-        self._sources: dict[bytes, str] = {}
         # (Image ID, manifest) -> the shard last found complete, with the
         # store's damage count and the number of chunks present at that time.
         self._shards: dict[tuple[str, bytes], tuple[Shard, int, int]] = {}
-        self._touched: set[tuple[str, bytes]] = set()
         self._reported: set[bytes] = set()
         # (Image ID, manifest) -> description of the lost data.
         self._damaged: dict[tuple[str, bytes], str] = {}
@@ -342,21 +418,7 @@ class ReplicaInventory:
         The new report to other sites is published later, with those of the
         other changed replicas.
         """
-        self._touched.add((image, manifest))
-
-    def record_source(self, manifest: bytes, source: str) -> None:
-        """Remember where an image's latest chunks were downloaded from.
-
-        The source is included when this node reports the state of its replica
-        to other sites.
-
-        :param manifest: hash of the image's manifest
-        :param source: label of the sender, such as ``site paris``
-        """
-        self._sources.pop(manifest, None)
-        self._sources[manifest] = source.removeprefix('site ')
-        while len(self._sources) > _CACHE_SIZE:
-            del self._sources[next(iter(self._sources))]
+        self._changes.mark_changed(image, manifest)
 
     # -- local replicas ---------------------------------------------------
     def has_replica(self, image_info: ImageInfo, manifest: bytes) -> bool:
@@ -402,7 +464,7 @@ class ReplicaInventory:
             present,
             total,
             stored,
-            self._sources.get(manifest) if present else None,
+            self._changes.latest_source(manifest) if present else None,
         )
         if report.is_complete:
             return report
@@ -526,13 +588,12 @@ class ReplicaInventory:
         Publishes how much of the image this node stores, for each replica that
         changed since the last call.
         """
-        touched, self._touched = self._touched, set()
-        for image, manifest in touched:
+        for image, manifest in self._changes.pop_unreported():
             image_info = find_by_manifest(self.images_of(image), manifest)
             if image_info is not None:
                 self.report(image_info, manifest)
                 if not self._counts.is_exact(image_info.names, manifest):
-                    self._touched.add((image, manifest))
+                    self.mark_changed(image, manifest)
         self._reporter.flush()
         self._recheck_damage()
 
@@ -544,7 +605,9 @@ class ReplicaInventory:
         :returns: (image, manifest hash) of each replica that is incomplete
         """
         # A new replica can be damaged before its first report.
-        self._reported |= {_packed(*replica) for replica in set(self._touched)}
+        self._reported |= {
+            _packed(*replica) for replica in self._changes.unreported()
+        }
         for key in sorted(self._reported):
             image, manifest = key[:-NAME_BYTES].decode(), key[-NAME_BYTES:]
             try:

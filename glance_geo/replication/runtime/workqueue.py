@@ -101,11 +101,16 @@ class WorkQueue(Generic[Key]):
         with self._lock:
             self._add(key, delay)
 
-    def process_now(self, key: Key) -> None:
+    def process_now(
+        self, key: Key, process: Callable[[Key], float | None] | None = None
+    ) -> None:
         """Process a key in the calling thread, as if it had been queued.
 
         A key that is in progress is queued instead. A caller with very many
         keys can use this to keep the queue short.
+
+        :param process: replaces the queue's function for this attempt, for a
+            caller that has already read the key's state
         """
         with self._lock:
             if key in self._running:
@@ -113,7 +118,7 @@ class WorkQueue(Generic[Key]):
                 return
             self._ready.pop(key, None)
             self._running[key] = False
-        self._attempt(key)
+        self._attempt(key, process or self._process)
 
     def retry_failed(self) -> None:
         """Cut the backoff of all failed keys short, because they may succeed
@@ -173,12 +178,14 @@ class WorkQueue(Generic[Key]):
                     return
                 key, _ = self._ready.popitem(last=False)
                 self._running[key] = False
-            self._attempt(key)
+            self._attempt(key, self._process)
 
-    def _attempt(self, key: Key) -> None:
+    def _attempt(
+        self, key: Key, process: Callable[[Key], float | None]
+    ) -> None:
         description = f'{self._name}, {key}'
         try:
-            delay = self._process(key)
+            delay = process(key)
         except Exception as error:
             # Log an unreachable node once, not once for each key.
             is_unreachable = isinstance(error, errors.Unreachable)

@@ -17,6 +17,7 @@ import random
 import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Protocol
 
 from glance_geo import logs
 from glance_geo.core import errors
@@ -89,6 +90,26 @@ class FetchSettings:
     hedge_budget: float
 
 
+class ArrivalRecorder(Protocol):
+    """Keeps track of the chunks that downloads add to the local replicas."""
+
+    def record_arrival(
+        self,
+        image: str,
+        manifest: bytes,
+        chunks: int,
+        stored: int,
+        source: str | None,
+    ) -> None:
+        """Note that chunks are durable, before their waiters continue.
+
+        :param chunks: number of new chunks
+        :param stored: bytes that they use on disk
+        :param source: label of the sender, or None for chunks that another
+            image already stores
+        """
+
+
 class Fetcher:
     """Downloads chunks from other nodes. Thread-safe.
 
@@ -101,8 +122,6 @@ class Fetcher:
     :ivar chunks_received: number of chunks that were downloaded and stored
     :ivar chunks_passed_through: number of chunks that were downloaded into
         memory
-    :ivar on_stored: called with (image ID, manifest hash, chunk count, stored
-        bytes, source) as soon as chunks are durable
     """
 
     def __init__(
@@ -113,6 +132,7 @@ class Fetcher:
         sources: ImageSources,
         seeder: Seeder,
         tracker: TransferTracker,
+        arrivals: ArrivalRecorder,
     ):
         self._clock = runtime.clock
         self._settings = settings
@@ -120,6 +140,7 @@ class Fetcher:
         self._sources = sources
         self._seeder = seeder
         self.tracker = tracker
+        self._arrivals = arrivals
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         self._tables = create_table_cache(runtime)
         self._base_finder = DeltaBaseFinder(
@@ -136,9 +157,6 @@ class Fetcher:
         self._dispatcher = Dispatcher(runtime, self._on_chunk)
         self._lock = self._dispatcher.lock
         self.chunks_received = self.chunks_passed_through = 0
-        self.on_stored: Callable[[str, bytes, int, int, str | None], None] = (
-            lambda image, manifest, chunks, stored, source: None
-        )
 
     # -- entry points -----------------------------------------------------
     def read(
@@ -863,4 +881,6 @@ class Fetcher:
         source: str | None = None,
     ) -> None:
         if chunks:
-            self.on_stored(key.image, key.manifest, chunks, stored, source)
+            self._arrivals.record_arrival(
+                key.image, key.manifest, chunks, stored, source
+            )
