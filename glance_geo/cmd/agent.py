@@ -10,6 +10,7 @@ from __future__ import annotations
 import ctypes
 import os
 import resource
+import selectors
 import shlex
 import signal
 import sys
@@ -34,6 +35,7 @@ _DESCRIPTION = (
     'certificates and options.'
 )
 _MAX_SIGNALS_PER_READ = 4096
+_TRIM_SECONDS = 20.0
 
 
 def _limit_malloc_arenas() -> None:
@@ -47,6 +49,18 @@ def _limit_malloc_arenas() -> None:
     m_arena_max = -8
     try:
         ctypes.CDLL(None).mallopt(m_arena_max, 2)
+    except (OSError, AttributeError):
+        pass  # The C library is not glibc.
+
+
+def _trim_heap() -> None:
+    """Return the free pages of glibc's heap to the operating system.
+
+    By itself, glibc returns only the free end of a heap. One small object that
+    outlives a transfer would keep all of the transfer's buffers resident.
+    """
+    try:
+        ctypes.CDLL(None).malloc_trim(0)
     except (OSError, AttributeError):
         pass  # The C library is not glibc.
 
@@ -74,6 +88,18 @@ def _open_signal_pipe() -> int:
     return reader
 
 
+def _wait_for_signals(signal_pipe: int) -> set[int]:
+    """Block until signals arrive, and return their numbers.
+
+    The main thread has no other work, so it trims the heap while it waits.
+    """
+    with selectors.DefaultSelector() as selector:
+        selector.register(signal_pipe, selectors.EVENT_READ)
+        while not selector.select(_TRIM_SECONDS):
+            _trim_heap()
+    return set(os.read(signal_pipe, _MAX_SIGNALS_PER_READ))
+
+
 def _ignore_signal(number: int, frame: object) -> None:
     """Do nothing, because the signal has already been written to the pipe."""
 
@@ -97,7 +123,7 @@ def main() -> int:
     except (errors.GeoError, log.LogConfigError, OSError) as error:
         startup.exit_with_error(cfg.CONF, error)
     # Signals that arrive together are handled once.
-    while set(os.read(signal_pipe, _MAX_SIGNALS_PER_READ)) == {signal.SIGHUP}:
+    while _wait_for_signals(signal_pipe) == {signal.SIGHUP}:
         _reload(conf, running_agent)
     LOG.info('Stopping')
     running_agent.stop()
