@@ -4,11 +4,21 @@ and its effect at all of them.
 """
 
 import json
+import os
 
 import pytest
+from geolab import processes
 
 from tests.support.disk_images import text_of
-from tests.support.labs import Client, Lab, Stores, command, openstack, wait
+from tests.support.labs import (
+    MAX_IDLE_AGENT_THREADS,
+    Client,
+    Lab,
+    Stores,
+    command,
+    openstack,
+    wait,
+)
 
 HOME, NEAR, *OVERSEAS = SITES = ('eu-paris', 'eu-rennes', 'us-york', 'us-rome')
 COMPLETE, SHARD, NONE = 'complete', 'shard', 'none'
@@ -83,3 +93,21 @@ def test_p9_each_policy_places_replicas_and_restricts_reads(lab, tmp_path):
                 assert answer.content == text_of(1_500_000, number), placement
             else:
                 assert answer.status_code == 403, (placement, site)
+
+
+def test_idle_agents_run_few_threads(lab):
+    """The threads of earlier transfers and requests exit."""
+    agents = [
+        pid
+        for pid, service in processes.running(lab.folder).items()
+        if service.endswith('/agent')
+    ]
+    assert len(agents) == len(SITES)
+    for pid in agents:
+        wait(
+            lambda pid=pid: (
+                len(os.listdir(f'/proc/{pid}/task')) <= MAX_IDLE_AGENT_THREADS
+            ),
+            120,
+            'an idle agent has too many threads',
+        )

@@ -21,6 +21,9 @@ from glance_geo.replication.rpc.local_client import LocalAgent  # noqa: E402
 from glance_geo.store.chunks.chunkstore import ChunkStore  # noqa: E402
 from tests.support.polling import poll  # noqa: E402
 
+MAX_IDLE_AGENT_THREADS = 15
+"""The bound that ARCHITECTURE.rst states."""
+
 
 def wait(condition, seconds=30, what='not in time'):
     """Return the condition's first true value."""

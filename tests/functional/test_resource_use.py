@@ -1,0 +1,164 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The memory, threads and open files of real agents and glance-api processes.
+
+Run the tests with ``-s`` to see the measurements.
+"""
+
+import dataclasses
+import os
+import random
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from geolab import processes
+
+from tests.support.labs import (
+    MAX_IDLE_AGENT_THREADS,
+    Client,
+    Lab,
+    collect,
+    figures,
+    wait,
+)
+from tests.support.polling import poll
+
+pytestmark = pytest.mark.long
+
+MIB = 1024 * 1024
+SITES = ('paris', 'rennes')
+IMAGES_PER_CYCLE = 8
+IMAGE_BYTES = 8 * MIB
+CLIENTS = 4
+# Connection pools, thread pools and SQLite's page caches fill in these cycles.
+WARM_UP_CYCLES = 4
+MEASURED_CYCLES = 4
+# Longer than an idle thread lives, and than the interval of heap trimming.
+IDLE_SECONDS = 25
+# The memory that an idle agent may have gained since its start.
+AGENT_CACHE_MIB = 50
+
+
+@dataclasses.dataclass(frozen=True)
+class Usage:
+    """The resources of a service, summed over its processes."""
+
+    resident_mib: int
+    threads: int
+    open_files: int
+
+
+# The allowed growth in all measured cycles together. These use 32 images with
+# 256 MiB, so one leaked thread, file or megabyte for each image exceeds it.
+GROWTH = Usage(resident_mib=30, threads=8, open_files=16)
+
+
+def measure(lab):
+    """Return the ``Usage`` of each service, by ``site/role``."""
+    pids = {}
+    for pid, service in processes.running(lab.folder).items():
+        if service.endswith(('/agent', '/glance-api')):
+            pids.setdefault(service, []).append(pid)
+    return {
+        service: Usage(
+            sum(processes.memory(pid, 'VmRSS') for pid in group) // MIB,
+            sum(len(os.listdir(f'/proc/{pid}/task')) for pid in group),
+            sum(len(os.listdir(f'/proc/{pid}/fd')) for pid in group),
+        )
+        for service, group in sorted(pids.items())
+    }
+
+
+@pytest.fixture
+def lab(tmp_path):
+    deployment = Lab(tmp_path / 'lab')
+    deployment.workers = 1  # so that one process serves every cycle
+    deployment.up(SITES)
+    yield deployment
+    deployment.down()
+
+
+def run_cycle(lab, cycle):
+    """Upload new images, read or replicate them at the other site, and delete
+    them.
+    """
+    home, remote = (Client(lab, site) for site in SITES)
+
+    def use_image(number):
+        data = random.Random(f'{cycle} {number}').randbytes(IMAGE_BYTES)
+        policy = 'everywhere' if number % 2 else 'on-demand'
+        image = home.create(data=data, geo_policy=policy)
+        remote.wait_active(image)
+        if policy == 'on-demand':
+            assert remote.read(image).content == data
+        return image
+
+    def is_empty(site):
+        collect(lab, site)
+        return not figures(lab, site).chunks
+
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        images = list(clients.map(use_image, range(IMAGES_PER_CYCLE)))
+    wait(
+        lambda: (
+            figures(lab, remote.site).unique_bytes
+            >= IMAGES_PER_CYCLE * IMAGE_BYTES
+        ),
+        120,
+        'the images were not replicated',
+    )
+    for image in images:
+        assert home.delete(image).status_code == 204
+    wait(lambda: not remote.listed())
+    for site in SITES:
+        wait(lambda site=site: is_empty(site), 120, f'{site} still has chunks')
+
+
+def excess(usage, limits):
+    """Return a description of each figure that is above its limit."""
+    return [
+        f'{service}: {name} is {value}, above {limit}'
+        for service in usage
+        for name, value in dataclasses.asdict(usage[service]).items()
+        if value > (limit := getattr(limits[service], name))
+    ]
+
+
+def plateau_limits(at_start, warmed_up):
+    """Return the highest ``Usage`` of each service that is not a leak."""
+    limits = {}
+    for service, usage in warmed_up.items():
+        resident_mib = usage.resident_mib + GROWTH.resident_mib
+        threads = usage.threads + GROWTH.threads
+        if service.endswith('/agent'):
+            resident_mib = min(
+                resident_mib, at_start[service].resident_mib + AGENT_CACHE_MIB
+            )
+            threads = MAX_IDLE_AGENT_THREADS
+        limits[service] = Usage(
+            resident_mib, threads, usage.open_files + GROWTH.open_files
+        )
+    return limits
+
+
+def test_resource_use_reaches_a_plateau(lab):
+    at_start = measure(lab)
+    print('at the start:', at_start)
+    for cycle in range(WARM_UP_CYCLES):
+        run_cycle(lab, cycle)
+    time.sleep(IDLE_SECONDS)
+    warmed_up = measure(lab)
+    print('after the warm-up:', warmed_up)
+    limits = plateau_limits(at_start, warmed_up)
+
+    def is_within_limits():
+        usage.update(measure(lab))
+        return not excess(usage, limits)
+
+    usage = {}
+    for cycle in range(WARM_UP_CYCLES, WARM_UP_CYCLES + MEASURED_CYCLES):
+        run_cycle(lab, cycle)
+        poll(is_within_limits, 120, 1.0)
+        print(f'after cycle {cycle + 1}:', usage)
+        assert usage.keys() == at_start.keys()
+        assert not excess(usage, limits)
