@@ -3,6 +3,7 @@
 permanent deletion marker.
 """
 
+import functools
 import itertools
 import os
 import uuid
@@ -29,6 +30,7 @@ from glance_geo.db.migration import copy
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap, gc
 from tests.support import manual_sync, metadata_backends
 from tests.support.agents import Site
@@ -102,7 +104,7 @@ def test_p7_a_site_that_joins_later_receives_markers(sites, tmp_path):
     deleted_everywhere(sites)
     collect_tombstones(sites)
     for name, begin in (
-        ('lyon', bootstrap.run),
+        ('lyon', functools.partial(bootstrap.run, SystemClock())),
         ('lille', lambda records, peer: sync_from(records, peer)),
     ):
         new = Site(name, tmp_path, tmp_path / 'ca')

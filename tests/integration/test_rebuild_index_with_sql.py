@@ -56,7 +56,7 @@ def test_p8_a_rebuild_keeps_the_data_of_existing_images(
     glance = RecordStore(MemoryBackend(), 'paris')
     sql_records = SQLRecords(MemoryBackend(), 'paris', None)
     monkeypatch.setattr(
-        sql_records, '_images', lambda where: glance.list('image')
+        sql_records, 'images_where', lambda where: glance.list('image')
     )
     monkeypatch.setattr(image_data, 'records', lambda conf: sql_records)
     uploaded = damaged_upload(store)

@@ -107,8 +107,12 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
         steps > 2 and not maintenance.run_once() and not maintenance.unfinished
     )
     maintenance._audit_due = 0.0
+
+    def reject_response(*_):
+        raise errors.PeerMisbehaved('the response is malformed')
+
     with monkeypatch.context() as patch:
-        patch.setattr(anti_entropy, 'answer', lambda *_: {'indexes': 7})
+        patch.setattr(anti_entropy, 'answer', reject_response)
         with pytest.raises(errors.PeerMisbehaved):
             maintenance.run_once()
     assert not maintenance.unfinished

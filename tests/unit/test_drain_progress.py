@@ -46,27 +46,23 @@ def test_p9_remaining_time_uses_the_recent_rate():
     now = 0.0
     progress, meter = make_progress(1000, 1000), RateMeter(60.0)
     meter.update_total(progress.transferred_bytes, now)
-    assert progress.status(meter.rate(now))['seconds_left'] is None
+    assert progress.status(meter.rate(now)).seconds_left is None
     now = 10.0
     progress.mark_pending('0', 'it is on its way', 500)
     meter.update_total(progress.transferred_bytes, now)
     status = progress.status(meter.rate(now))
-    assert (status['done'], status['bytes'], status['bytes_done']) == (
-        0,
-        2000,
-        500,
-    )
-    assert (status['bytes_per_second'], status['seconds_left']) == (50, 30)
+    assert (status.done, status.bytes, status.bytes_done) == (0, 2000, 500)
+    assert (status.bytes_per_second, status.seconds_left) == (50, 30)
     # No data moved for more than a minute.
     now = 100.0
     meter.update_total(progress.transferred_bytes, now)
-    assert progress.status(meter.rate(now))['seconds_left'] is None
+    assert progress.status(meter.rate(now)).seconds_left is None
     progress.mark_done('0')
     progress.mark_done('1')
     now = 110.0
     meter.update_total(progress.transferred_bytes, now)
     status = progress.status(meter.rate(now))
-    assert (status['done'], status['bytes_done'], status['seconds_left']) == (
+    assert (status.done, status.bytes_done, status.seconds_left) == (
         2,
         2000,
         None,

@@ -224,13 +224,13 @@ def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
 def test_p4_round_includes_writes_made_while_reading_the_vector(monkeypatch):
     """Such a write has not seen a deletion that the vector includes."""
     (paris,) = sites('paris').values()
-    beyond = paris._gap_digests
+    beyond = paris.rounds._gap_digests
 
     def late():
         write(paris, 'late')
         return beyond()
 
-    monkeypatch.setattr(paris, '_gap_digests', late)
+    monkeypatch.setattr(paris.rounds, '_gap_digests', late)
     entered = paris.rounds.join_round(None, begin=True)
     last = paris.backend.last_number()
     assert entered.wrote[paris.replication.incarnation] == last
