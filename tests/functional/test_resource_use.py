@@ -49,8 +49,11 @@ class Usage:
 
 
 # The allowed growth in all measured cycles together. These use 32 images with
-# 256 MiB, so one leaked thread, file or megabyte for each image exceeds it.
+# 256 MiB, so a leak of one thread, file or MiB for each image exceeds it.
 GROWTH = Usage(resident_mib=30, threads=8, open_files=16)
+# Glance's format inspectors leave 1 MiB in reference cycles after each upload,
+# which Python frees only in its next full garbage collection.
+INSPECTOR_GARBAGE_MIB = MEASURED_CYCLES * IMAGES_PER_CYCLE
 
 
 def measure(lab):
@@ -135,6 +138,8 @@ def plateau_limits(at_start, warmed_up):
                 resident_mib, at_start[service].resident_mib + AGENT_CACHE_MIB
             )
             threads = MAX_IDLE_AGENT_THREADS
+        else:
+            resident_mib += INSPECTOR_GARBAGE_MIB
         limits[service] = Usage(
             resident_mib, threads, usage.open_files + GROWTH.open_files
         )
