@@ -32,6 +32,7 @@ class Origin:
 
     :ivar sent: how often each chunk was sent
     :ivar delay: seconds per chunk
+    :ivar rejections: number of further requests that are rejected as busy
     """
 
     def __init__(self, clock, view, site):
@@ -39,9 +40,13 @@ class Origin:
         self.label = f'site {site}'
         self.sent = collections.Counter()
         self.delay = 0.01
+        self.rejections = 0
 
     @contextlib.contextmanager
     def chunks(self, image, manifest, names, priority=None):
+        if self.rejections:
+            self.rejections -= 1
+            raise errors.PeerBusy('too many concurrent requests')
         yield self._frames(names[: getattr(names, 'limit', None)])
 
     def _frames(self, names):
@@ -135,6 +140,22 @@ def test_p5_concurrent_pulls_fetch_the_manifest_and_each_chunk_once(node):
     node.run(node.pull, node.pull, node.pull)
     present, total, _ = node.store.view([IMAGE], node.manifest).chunk_counts()
     assert present == total == node.origins[0].sent.total()
+
+
+def test_a_read_retries_the_manifest_request_at_a_busy_source(node):
+    node.origins[0].rejections = 3
+    node.run(lambda: node.fetcher.read(IMAGE, node.manifest, [node.manifest]))
+    assert not node.store.view([IMAGE], node.manifest).missing([node.manifest])
+
+
+def test_a_read_fails_if_its_only_source_stays_busy(node):
+    node.origins[0].rejections = 1000
+
+    def read():
+        with pytest.raises(errors.ImageDataUnavailable, match='too many'):
+            node.fetcher.read(IMAGE, node.manifest, [node.manifest])
+
+    node.run(read)
 
 
 def test_p5_concurrent_pass_through_reads_fetch_each_chunk_once(node):

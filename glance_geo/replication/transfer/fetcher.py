@@ -641,6 +641,7 @@ class Fetcher:
             try:
                 received = list(
                     fetch_manifest(
+                        self._clock,
                         key.image,
                         key.manifest,
                         self._refresh_candidates(download),

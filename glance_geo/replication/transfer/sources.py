@@ -18,6 +18,7 @@ from glance_geo.core.interfaces.sources import (
 )
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import FirstRequest
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.transfer.manifest_index import ManifestTable
 
 _FAILURES = {
@@ -33,6 +34,9 @@ FAILURES = tuple(_FAILURES)
 _MAX_NAMED_PROVIDERS = 5
 # Chunks to request with the manifest. Few, as they may already be stored here.
 _FIRST_CHUNKS = 1
+# This node's own chunk requests can reach a provider's limit for one site. The
+# provider then rejects requests until one of those ends, within 3 seconds.
+_BUSY_RETRIES, _BUSY_RETRY_SECONDS = 16, 0.25
 
 NamedChunk = tuple[bytes, bytes]
 """The name and the data of a chunk."""
@@ -122,6 +126,7 @@ def fetch_verified(
 
 
 def fetch_manifest(
+    clock: Clock,
     image: str,
     manifest: bytes,
     candidates: Iterable[Candidate],
@@ -132,7 +137,8 @@ def fetch_manifest(
     """Download an image's manifest from the first candidate that has it.
 
     Only the manifest's root is required: the top-level list of its segments,
-    which in turn list the chunks. All data is verified.
+    which in turn list the chunks. All data is verified. If no candidate
+    delivers it, the busy ones are retried for a few seconds.
 
     :param reading: the position of a reading client, or None. If given, the
         same response also carries the first segment and chunk that the client
@@ -143,21 +149,32 @@ def fetch_manifest(
     :returns: (provider label, hash, data) for each received item
     :raises ImageDataUnavailable: no candidate delivered the manifest
     """
-    attempts: list[tuple[str, Exception | None]] = []
-    for _, provider, _ in candidates:
-        has_manifest, cause = False, None
-        try:
-            for name, data in _fetch_from(
-                provider, image, manifest, reading, priority, on_swarm_size
-            ):
-                has_manifest = True
-                yield provider.label, name, data
-        except FAILURES as error:
-            cause = error
-        if has_manifest:
-            return  # Anything that is still missing is fetched normally.
-        attempts.append((provider.label, cause))
-    raise unavailable_error(image, 1, attempts)
+    attempts: dict[str, tuple[str, Exception | None]] = {}
+    remaining = list(candidates)
+    for retry in range(_BUSY_RETRIES + 1):
+        if retry:
+            clock.sleep(_BUSY_RETRY_SECONDS)
+        for node, provider, _ in remaining:
+            has_manifest, cause = False, None
+            try:
+                for name, data in _fetch_from(
+                    provider, image, manifest, reading, priority, on_swarm_size
+                ):
+                    has_manifest = True
+                    yield provider.label, name, data
+            except FAILURES as error:
+                cause = error
+            if has_manifest:
+                return  # Anything that is still missing is fetched normally.
+            attempts[node] = provider.label, cause
+        remaining = [
+            candidate
+            for candidate in remaining
+            if isinstance(attempts[candidate.node][1], errors.PeerBusy)
+        ]
+        if not remaining:
+            break
+    raise unavailable_error(image, 1, attempts.values())
 
 
 def _fetch_from(
