@@ -48,6 +48,9 @@ def crash_after(lab, writes):
     control.write_text(str(writes))
     try:
         yield control.with_suffix('.hit').exists
+        # A failed import reverts its steps, which a dead process could not
+        # do. Those writes must fail too.
+        wait(lambda: not control.with_suffix('.task').exists(), 120)
     finally:
         for path in lab.folder.glob('writes*'):
             path.unlink()

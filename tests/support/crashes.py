@@ -5,6 +5,8 @@ import os
 import signal
 from pathlib import Path
 
+from glance import async_
+
 from glance_geo.core import errors
 from glance_geo.db.records.record_store import RecordStore
 
@@ -16,6 +18,8 @@ def install(control: str) -> None:
     write creates ``<control>.hit`` and fails, so nothing is stored after that
     point, as if the process had died. If ``<control>.kill`` exists, the
     process does die, by SIGKILL. Without the file, all writes succeed.
+
+    ``<control>.task`` exists while a task, such as an import, is running.
     """
     path, write = Path(control), RecordStore._write
 
@@ -31,3 +35,13 @@ def install(control: str) -> None:
         return write(*arguments)
 
     RecordStore._write = counted
+    process = async_.TaskExecutor.begin_processing
+
+    def marked(*arguments):
+        path.with_suffix('.task').touch()
+        try:
+            return process(*arguments)
+        finally:
+            path.with_suffix('.task').unlink()
+
+    async_.TaskExecutor.begin_processing = marked
