@@ -7,6 +7,7 @@ number of records. A faulty peer can neither corrupt nor block a site.
 
 import itertools
 import uuid
+from unittest import mock
 
 import pytest
 
@@ -158,6 +159,29 @@ def test_p4_an_audit_waits_for_a_peer_that_is_still_scanning(rng, runtime):
     assert maintenance.run_once()
     assert maintenance.last.merged == maintenance.repaired == 1
     assert rennes.get('image', 'new')
+
+
+def test_an_operators_audit_postpones_an_overlapping_one(rng, runtime):
+    """The peer's task would otherwise wake itself until the next audit."""
+    paris, rennes = sites(rng, 2)
+    maintenance = audits.maintenance(
+        rennes, Ranged(paris), DigestCache(rennes), runtime.clock
+    )
+    periodic, operators = (
+        mock.Mock(done=anti_entropy.AuditResult()) for _ in range(2)
+    )
+    operators.step.return_value = False
+
+    def step():
+        if not maintenance.audits:
+            maintenance.audit()
+        return True
+
+    periodic.step = step
+    maintenance._begin = mock.Mock(side_effect=[periodic, operators])
+    maintenance.audit_soon()
+    maintenance.run_once()
+    assert maintenance.audits == 1 and not maintenance.unfinished
 
 
 def test_p4_a_restored_site_scans_its_records_at_once(

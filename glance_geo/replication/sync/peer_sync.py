@@ -217,7 +217,9 @@ class PeerMaintenance:
     @property
     def unfinished(self) -> bool:
         """True if an audit is in progress and can continue immediately."""
-        return bool(self._paused) and not self._interrupted
+        # An operator's audit that ends during the periodic one postpones it.
+        is_due = self._clock.monotonic() >= self._audit_due
+        return bool(self._paused) and not self._interrupted and is_due
 
     def audit_soon(self) -> None:
         """Schedule an audit for the next exchange with the peer."""
