@@ -148,14 +148,15 @@ def test_a_read_retries_the_manifest_request_at_a_busy_source(node):
     assert not node.store.view([IMAGE], node.manifest).missing([node.manifest])
 
 
-def test_a_read_fails_if_its_only_source_stays_busy(node):
+def test_reads_fail_together_if_their_only_source_stays_busy(node):
     node.origins[0].rejections = 1000
 
     def read():
         with pytest.raises(errors.ImageDataUnavailable, match='too many'):
             node.fetcher.read(IMAGE, node.manifest, [node.manifest])
+        return node.simulation.now
 
-    node.run(read)
+    assert all(4 <= seconds < 5 for seconds in node.run(*[read] * 5))
 
 
 def test_p5_concurrent_pass_through_reads_fetch_each_chunk_once(node):

@@ -47,6 +47,7 @@ from glance_geo.replication.transfer.manifest_index import (
 )
 from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.replication.transfer.sources import (
+    BUSY_TIMEOUT_SECONDS,
     ImageSources,
     fetch_manifest,
 )
@@ -633,6 +634,8 @@ class Fetcher:
         """
         key = download.key
         waiter = Waiter({key.manifest: None}, priority)
+        # The wait for the turn counts, or the callers' timeouts would add up.
+        retry_until = self._clock.monotonic() + BUSY_TIMEOUT_SECONDS
         with self._manifest_turn(download, waiter.is_reader):
             if not view.missing([key.manifest]):
                 return
@@ -648,6 +651,7 @@ class Fetcher:
                         reading,
                         priority,
                         download.record_swarm_size,
+                        retry_until,
                     )
                 )
                 # Readers request the other chunks as soon as the manifest is

@@ -34,9 +34,12 @@ FAILURES = tuple(_FAILURES)
 _MAX_NAMED_PROVIDERS = 5
 # Chunks to request with the manifest. Few, as they may already be stored here.
 _FIRST_CHUNKS = 1
-# This node's own chunk requests can reach a provider's limit for one site. The
-# provider then rejects requests until one of those ends, within 3 seconds.
-_BUSY_RETRIES, _BUSY_RETRY_SECONDS = 16, 0.25
+_BUSY_RETRY_SECONDS = 0.25
+
+BUSY_TIMEOUT_SECONDS = 4.0
+"""How long a caller retries a manifest request that is rejected as busy. This
+node's own chunk requests can reach a provider's limit for one site. The
+provider then rejects requests until one of those ends, within 3 seconds."""
 
 NamedChunk = tuple[bytes, bytes]
 """The name and the data of a chunk."""
@@ -133,12 +136,13 @@ def fetch_manifest(
     reading: ReadPosition | None,
     priority: Priority,
     on_swarm_size: Callable[[int], None],
+    retry_until: float,
 ) -> Iterator[tuple[str, bytes, bytes]]:
     """Download an image's manifest from the first candidate that has it.
 
     Only the manifest's root is required: the top-level list of its segments,
     which in turn list the chunks. All data is verified. If no candidate
-    delivers it, the busy ones are retried for a few seconds.
+    delivers it, the busy ones are retried.
 
     :param reading: the position of a reading client, or None. If given, the
         same response also carries the first segment and chunk that the client
@@ -146,14 +150,15 @@ def fetch_manifest(
         round trip each.
     :param on_swarm_size: called with the number of other nodes that are
         fetching the image, if the provider reports it
+    :param retry_until: monotonic time; the first pass over the candidates that
+        starts at or after it is the last one
     :returns: (provider label, hash, data) for each received item
     :raises ImageDataUnavailable: no candidate delivered the manifest
     """
     attempts: dict[str, tuple[str, Exception | None]] = {}
     remaining = list(candidates)
-    for retry in range(_BUSY_RETRIES + 1):
-        if retry:
-            clock.sleep(_BUSY_RETRY_SECONDS)
+    while True:
+        is_last_pass = clock.monotonic() >= retry_until
         for node, provider, _ in remaining:
             has_manifest, cause = False, None
             try:
@@ -172,9 +177,9 @@ def fetch_manifest(
             for candidate in remaining
             if isinstance(attempts[candidate.node][1], errors.PeerBusy)
         ]
-        if not remaining:
-            break
-    raise unavailable_error(image, 1, attempts.values())
+        if is_last_pass or not remaining:
+            raise unavailable_error(image, 1, attempts.values())
+        clock.sleep(_BUSY_RETRY_SECONDS)
 
 
 def _fetch_from(
