@@ -227,6 +227,34 @@ def test_the_pool_is_bounded_and_its_idle_threads_exit():
     wait(lambda: set(threading.enumerate()) <= before)
 
 
+@pytest.mark.parametrize(
+    'refused', [['job', 'job'], ['job', 'timers']], ids='-'.join
+)
+def test_a_job_runs_although_threads_fail_to_start(
+    monkeypatch, caplog, refused
+):
+    start, refused = threading.Thread.start, list(refused)
+
+    def start_or_refuse(thread):
+        if thread.name in refused:
+            refused.remove(thread.name)
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, 'start', start_or_refuse)
+    monkeypatch.setattr(
+        'glance_geo.replication.runtime.pool._START_RETRY_SECONDS', 0.01
+    )
+    pool, finished = ThreadPool(max_threads=1), threading.Event()
+    try:
+        pool.spawn('job', finished.set)
+        pool.call_later(3600, lambda: None)
+        assert finished.wait(60)
+    finally:
+        pool.stop()
+    assert not refused and "Cannot start a thread for 'job'" in caplog.text
+
+
 def test_an_idle_thread_does_not_keep_its_last_job(threaded_runtime):
     finished = threading.Event()
     reference = weakref.ref(finished)

@@ -24,6 +24,8 @@ MAX_THREADS = 96
 """Upper limit of the threads in a pool. Further jobs wait for a thread."""
 
 _IDLE_SECONDS = 20.0
+# Delay before the next attempt if the system refuses to start a thread.
+_START_RETRY_SECONDS = 1.0
 # Cancelled timers are removed when the heap has doubled, and has this size.
 _MIN_TIMERS_TO_PRUNE = 256
 
@@ -84,6 +86,7 @@ class ThreadPool(Scheduler):
         self._prune_at = _MIN_TIMERS_TO_PRUNE
         self._order = itertools.count()
         self._has_timer_thread = False
+        self._is_retry_scheduled = False
         self._stopped = False
 
     def spawn(self, name: str, job: Job) -> None:
@@ -99,9 +102,12 @@ class ThreadPool(Scheduler):
         # large buffers. The queue releases the job when the thread takes it.
         inbox = queue.SimpleQueue[tuple[str, Job] | None]()
         inbox.put((name, job))
-        threading.Thread(
-            target=self._run_jobs, args=(inbox,), name=name, daemon=True
-        ).start()
+        try:
+            threading.Thread(
+                target=self._run_jobs, args=(inbox,), name=name, daemon=True
+            ).start()
+        except RuntimeError as error:
+            self._postpone(name, job, error)
 
     def call_later(self, seconds: float, callback: Job) -> Timer:
         timer = Timer(callback)
@@ -115,10 +121,7 @@ class ThreadPool(Scheduler):
                 (time.monotonic() + seconds, next(self._order), timer),
             )
             if not self._has_timer_thread:
-                self._has_timer_thread = True
-                threading.Thread(
-                    target=self._run_timers, name='timers', daemon=True
-                ).start()
+                self._start_timer_thread()
             elif self._timers[0][2] is timer:
                 self._changed.notify()
         return timer
@@ -131,6 +134,42 @@ class ThreadPool(Scheduler):
                 self._idle.pop().put(None)
                 self._threads -= 1
             self._changed.notify()
+
+    def _postpone(self, name: str, job: Job, error: RuntimeError) -> None:
+        """Keep a job whose thread could not be started, and retry later.
+
+        A thread that finishes its job in the meantime runs this one.
+        """
+        with self._changed:
+            self._threads -= 1
+            self._backlog.append((name, job))
+            if self._is_retry_scheduled:
+                return
+            self._is_retry_scheduled = True
+        LOG.warning('Cannot start a thread for %r, retrying: %s', name, error)
+        self.call_later(_START_RETRY_SECONDS, self._spawn_backlog)
+
+    def _spawn_backlog(self) -> None:
+        with self._changed:
+            self._is_retry_scheduled = False
+            jobs = list(self._backlog)
+            self._backlog.clear()
+        for name, job in jobs:
+            self.spawn(name, job)
+
+    def _start_timer_thread(self) -> None:
+        """Start the thread that fires the timers. Requires the lock.
+
+        After a failure, the next ``call_later`` tries again.
+        """
+        try:
+            threading.Thread(
+                target=self._run_timers, name='timers', daemon=True
+            ).start()
+        except RuntimeError as error:
+            LOG.warning('Cannot start the thread for timers: %s', error)
+        else:
+            self._has_timer_thread = True
 
     def _prune_timers(self) -> None:
         self._timers = [
