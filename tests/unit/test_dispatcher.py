@@ -133,6 +133,26 @@ def test_several_swarms_of_ten_sites_share_one_limit(runtime, simulation):
     assert node.peak_requests == MAX_SWARM_REQUESTS
 
 
+def test_stalled_members_at_the_swarm_limit_do_not_block_the_origin(
+    runtime, simulation
+):
+    node, cut_off, waiters = Node(runtime, 0.01), Node(runtime, 3600), []
+    for image in range(3):
+        download = node.add(f'image{image}')
+        providers = download.schedule.providers
+        for member in (f'site{site}/node' for site in range(8)):
+            download.add_candidates([Candidate(member, cut_off, None)])
+            providers.register(member, SourceRank.PARTIAL)
+            for position in PLACES.values():
+                providers.record_announced(member, *position)
+        waiters.append(node.request(download, 500))
+    for _ in range(20):
+        simulation.run(1)
+        node.dispatcher.dispatch()  # as a waiting caller does
+    assert cut_off.open_requests == MAX_SWARM_REQUESTS
+    assert not any(waiter.remaining for waiter in waiters)
+
+
 def test_abandoned_read_ahead_does_not_keep_a_download(runtime, simulation):
     """Nothing retries read-ahead that a throttled provider did not send."""
     node = Node(runtime, 0.01)

@@ -129,6 +129,15 @@ class Schedule:
             name in (None, request.provider) for request in self._requests
         )
 
+    def detect_stalls(self, now: float) -> None:
+        """Mark the providers whose requests have stalled as unresponsive.
+
+        ``next_request`` does the same, so this is needed only while the caller
+        may open no request.
+        """
+        if self._budget.allows_hedging:
+            self._detect_stalls(self._requests, now)
+
     def next_request(
         self, name: str, limit: int, now: float
     ) -> ChunkRequest | None:

@@ -61,7 +61,8 @@ _MAX_UNKNOWN_NODES = 256
 MAX_SWARM_REQUESTS = 24
 """The maximum number of open requests of all downloads that are part of a
 swarm. With ten sites, one image uses 11: two to its origin, and one to each
-other member."""
+other member. A download with a stalled source may exceed the limit by one
+request to each source that is not a partial replica."""
 
 ChunkPositions = Mapping[bytes, ChunkPosition]
 """Maps chunk names to their positions in the manifest."""
@@ -717,10 +718,7 @@ class Dispatcher:
         if (
             not self._connections.may_open(node)
             or schedule.count_requests(node) >= allowed
-            or (
-                schedule.providers.shared
-                and self._count_swarm_requests() >= MAX_SWARM_REQUESTS
-            )
+            or not self._swarm_limit_allows(schedule, node)
         ):
             return None
         scheduled = download.next_request(
@@ -730,6 +728,23 @@ class Dispatcher:
             return None
         self._connections.open(node)
         return _Assignment(download, *scheduled)
+
+    def _swarm_limit_allows(self, schedule: Schedule, node: str) -> bool:
+        """Return True if ``MAX_SWARM_REQUESTS`` allows a request to a node."""
+        providers = schedule.providers
+        if (
+            not providers.shared
+            or self._count_swarm_requests() < MAX_SWARM_REQUESTS
+        ):
+            return True
+        # After a partition, requests to members can occupy the whole limit
+        # until they time out, although the origin is still reachable.
+        schedule.detect_stalls(self._clock.monotonic())
+        return (
+            providers[node].rank is not SourceRank.PARTIAL
+            and not schedule.count_requests(node)
+            and any(provider.unresponsive for provider in providers)
+        )
 
     def _count_swarm_requests(self) -> int:
         return sum(
