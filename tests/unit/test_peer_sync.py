@@ -3,6 +3,8 @@
 a bounded number of threads. Also: a retired site leaves no state behind.
 """
 
+from unittest import mock
+
 import pytest
 from studylib.cloud import Cloud
 
@@ -11,6 +13,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.cluster.peers import LivenessState
+from glance_geo.replication.sync.anti_entropy import PeerNotReady
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import MAX_EXCHANGES, PeerSync
 from tests.support.peers import peer_table, sync_context
@@ -93,6 +96,26 @@ def test_p3_peer_that_notifies_overtakes_hung_peers(exchanges, simulation):
     exchanges.syncs.on_notification(site, None)
     simulation.run(1)
     assert site in exchanges.completed
+
+
+@pytest.mark.parametrize('is_gossip_peer', [True, False])
+def test_a_scanning_peer_is_reachable_and_its_pull_is_retried(
+    runtime, simulation, monkeypatch, is_gossip_peer
+):
+    pull = mock.Mock(side_effect=[PeerNotReady('still scanning')] * 2 + [0])
+    monkeypatch.setattr('glance_geo.replication.sync.peer_sync.pull', pull)
+    records = RecordStore(MemoryBackend(), 'paris')
+    peers = peer_table('paris', records, ['rennes'], runtime.clock)
+    sync = PeerSync(sync_context(runtime, records, peers), peers['rennes'])
+    sync.maintenance = mock.Mock(unfinished=False)
+    sync.peer.client.vector = None
+    sync.peer.is_gossip_peer = is_gossip_peer
+    sync.start()
+    sync.pull_soon()
+    simulation.run(1)
+    assert sync.peer.reachable and pull.call_count == 1
+    simulation.run(8)
+    assert sync.peer.reachable and pull.call_count == 3
 
 
 def test_p9_state_about_a_site_ends_with_its_retirement():

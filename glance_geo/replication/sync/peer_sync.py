@@ -365,6 +365,8 @@ class PeerSync:
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._pull_due = self._notify_due = True
         self._was_notified = False
+        # True if the last attempt found the peer still scanning its records.
+        self._awaits_scan = False
         # The writes that the peer last announced, or None if unspecified.
         self._news: Context | None = None
         # Monotonic times of the last pull, and of the next periodic one.
@@ -517,22 +519,28 @@ class PeerSync:
         """Synchronize with the peer once, and return True on success.
 
         Errors are not raised. They are recorded in the peer's reachability and
-        last error.
+        last error. A peer that is still scanning its records counts as
+        reachable, although the attempt fails.
         """
         peer = self.peer
         address, began = peer.client.address, self._clock.monotonic()
         work = f'Sync with site {peer.site} ({address})'
+        self._awaits_scan = False
         try:
             self.run_once()
+        except PeerNotReady as error:
+            self._awaits_scan = True
+            self._incidents.failed(work, error)
         except Exception as error:
             peer.record_failure(error, address, began)
             if not (peer.is_doubtful and isinstance(error, errors.GeoError)):
                 self._incidents.failed(work, error)
             return False
-        self._incidents.succeeded(work)
+        else:
+            self._incidents.succeeded(work)
         if peer.record_success():
             self._context.peers.recovered.emit()
-        return True
+        return not self._awaits_scan
 
     def _lacks(self, local_vector: Context) -> Context | None:
         return writes_to_announce(
@@ -597,7 +605,7 @@ class PeerSync:
             self.task.errors.pop('pull', None)
         if not succeeded or self._clock.monotonic() >= self._due:
             self._due = self._clock.monotonic() + self._interval
-        if not (self.peer.is_gossip_peer or is_doubtful):
+        if not (self.peer.is_gossip_peer or is_doubtful or self._awaits_scan):
             # The peer pulls on its own schedule, and sends notifications of
             # its changes.
             self._pull_due = self._notify_due = self.peer.probe_due = False
