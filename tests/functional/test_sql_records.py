@@ -114,7 +114,7 @@ def test_a_watcher_receives_changes_with_old_timestamps(api, log):
     cursor, early = log.replication.vector(), datetime.datetime(2020, 1, 1)
     image = stored(api, created_at=early, updated_at=early)
     list(log.replication.newer(cursor))
-    log._next_pass = 0  # minutes later
+    log.replication._next_pass = 0  # minutes later
     late = stored(api, created_at=early, updated_at=early)
     ids = {record.id for record in log.replication.newer(cursor)}
     assert late in ids and image not in ids

@@ -147,6 +147,6 @@ def among_500(folder, authority, rng):
         sync.peer.estimated_rtt = (
             (12, 35, 25, 45, 130, 8)[zone] * rng.uniform(0.5, 2) / 1000
         )
-    down = site.agent.syncs['edge-007']
+    down = site.agent.syncs['edge-007'].peer
     down.reachable, down.error = False, 'connection timed out'
     return site
