@@ -75,7 +75,7 @@ def import_file(
     :raises MigrationIncomplete: some records are unreadable or invalid; all
         others were imported
     """
-    result, rejected = merge_file(records, path, progress)
+    result, rejected = merge_file(records, path, progress, resend=True)
     _raise_if_unreadable(rejected, path)
     return result
 
@@ -84,9 +84,11 @@ def merge_file(
     records: RecordStore,
     path: str,
     progress: ProgressReporter = ignore_progress,
+    resend: bool = False,
 ) -> tuple[MetadataImportResult, dict[str, str]]:
     """Merge the valid records of a file into a site; safe to run again.
 
+    :param resend: make sure that the other sites pull the changed records
     :returns: the counts, and record -> reason for each record that could not
         be read or was quarantined
     """
@@ -94,7 +96,10 @@ def merge_file(
     read = changed = 0
     for record in with_progress(file_records, 'import', total, progress):
         try:
-            changed += records.import_record(record)
+            if records.import_record(record):
+                changed += 1
+                if resend:
+                    records.resend_if_covered(record)
         except errors.RecordInvalid as error:
             rejected[record.key] = str(error)
         read += 1

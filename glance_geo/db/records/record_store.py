@@ -6,6 +6,7 @@ garbage-collect its records. They read the records, and never write through
 the store.
 """
 
+import contextlib
 import logging
 import random
 import time
@@ -24,7 +25,13 @@ from glance_geo.core.records import (
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.quarantine import DAMAGED, REFUSED
-from glance_geo.core.records.record import Creation, Record, join_extra, write
+from glance_geo.core.records.record import (
+    Creation,
+    Record,
+    includes,
+    join_extra,
+    write,
+)
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
 from glance_geo.db.records.entries import RecordEntries, key_of
@@ -303,6 +310,29 @@ class RecordStore(RecordEntries):
                 REFUSED, incoming.key, str(error), codec.encode(incoming)
             )
             raise
+
+    def resend_if_covered(self, imported: Record) -> None:
+        """Add an empty local write to an imported record if the version vector
+        already covers the record's writes.
+
+        That is the case for the unreplicated writes of a pruned incarnation.
+        Peers would not pull such a record, and only anti-entropy would find
+        it.
+        """
+        if (
+            not self.numbered
+            or self.replicates
+            or imported.kind in AGENT_KINDS
+            or not includes(self.replication.vector(), imported.seen)
+        ):
+            return
+        # Anti-entropy still replicates the record if the site cannot write.
+        with contextlib.suppress(errors.GeoError):
+            self.update(
+                imported.kind,
+                imported.id,
+                lambda present: None if present is None else {},
+            )
 
     def merge(self, incoming: Record) -> bool:
         """Merge a validated record from another site into the local one.
