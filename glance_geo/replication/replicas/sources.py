@@ -256,8 +256,8 @@ class SourceFinder:
         ):
             down_sites = sorted({node.peer.site for node in likely})
             raise errors.ImageDataUnavailable(
-                f'image {image_info.image} is stored only at unreachable '
-                f'sites: {", ".join(down_sites)}',
+                f'image {image_info.image}: the data is stored only at '
+                f'unreachable sites: {", ".join(down_sites)}',
                 '; '.join(
                     f'site {site} is unreachable' for site in down_sites
                 ),
