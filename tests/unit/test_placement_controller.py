@@ -385,3 +385,18 @@ def test_p9_substitute_stops_reporting_when_the_home_is_back(world):
     substitute.peers['paris'].reachable = True
     substitute.follow(2 * MINUTE)
     assert substitute.health.status().images == 0
+
+
+def test_p9_substitute_reports_again_after_losing_the_majority(monkeypatch):
+    world = World(paris=9 * GIB, rennes=9 * GIB, nantes=9 * GIB)
+    image = world.create(1, GIB)
+    site = replica_set.coordinator_site(image, 'paris', world.sites, {'paris'})
+    (third,) = set(world.sites) - {'paris', site}
+    substitute = world.decider(site, {'paris'})
+    monkeypatch.setattr(
+        substitute.peers, 'update_downtimes', lambda sites: {'paris': DAY}
+    )
+    for is_reachable in (True, False, True):
+        substitute.peers[third].reachable = is_reachable
+        substitute.follow(2 * MINUTE)
+        assert substitute.health.status().images == int(is_reachable)

@@ -303,6 +303,8 @@ class PlacementController(ImageController):
         self._sites: Mapping[str, Record] = {}
         self._topology: Mapping[str, tuple[str, bool] | None] = {}
         self._dead_sites: Mapping[str, float] = {}
+        # The unreachable sites as of the last health check.
+        self._unreachable = frozenset[str]()
         self._planner: _CachedPlanner | None = None
         self._prefetch_removals = 0
         self._check_at = self._sweep_at = -math.inf
@@ -517,11 +519,23 @@ class PlacementController(ImageController):
     def _check_health(self) -> None:
         started_at = self._clock.monotonic()
         self._health_at = started_at + _CHECK_SECONDS
-        if self._health.set_sites(self._sites, self._dead_sites):
+        coordination = self._coordination()
+        have_sites_changed = self._health.set_sites(
+            self._sites, self._dead_sites
+        )
+        # The substitute for a dead site depends on which others are reachable.
+        may_substitute_change = bool(self._dead_sites) and (
+            coordination.unreachable != self._unreachable
+        )
+        self._unreachable = coordination.unreachable
+        if have_sites_changed or may_substitute_change:
+            reachable = coordination.members - coordination.unreachable
             for image, summary in dict(self._summaries).items():
-                if summary.is_multi_site:
+                if summary.is_multi_site and (
+                    have_sites_changed or summary.home not in reachable
+                ):
                     self._health.enqueue(image, summary.home)
-        is_finished = self._health.check(self._coordination())
+        is_finished = self._health.check(coordination)
         now = self._clock.monotonic()
         self._health_at = now + max(
             _HEALTH_PAUSE_FACTOR * (now - started_at),
