@@ -360,6 +360,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self, image_info: ImageInfo, request: StartFetch
     ) -> Obstacle | Collection[str]:
         if request.fill is not None:
+            # The fill may replace a pull that was waiting for an eviction.
+            self.capacity.discard(image_info.image)
             return ()
         manifest = _manifest_of(request)
         try:
