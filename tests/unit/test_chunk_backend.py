@@ -7,6 +7,7 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.replicas.model import Replica
 from glance_geo.core.replicas.plan import StartFetch
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -57,3 +58,33 @@ def test_a_fill_that_replaces_a_pull_requests_no_eviction(backend, records):
     image_info = read_image_info(records.get('image', IMAGE))
     backend.prepare(image_info, StartFetch(MANIFEST, 1000, fill='always'))
     assert not backend.capacity.space_needed
+
+
+@pytest.mark.parametrize('is_deferred', [False, True])
+def test_p9_a_report_does_not_outlive_a_concurrent_deletion(
+    backend, records, changes, monkeypatch, is_deferred
+):
+    inventory = backend.inventory
+    reporter, publish = inventory._reporter, inventory._reporter.publish
+    changes.counts.get_counts.return_value = 1, 4, 250
+    changes.counts.present_bytes.return_value = 250
+    changes.latest_source.return_value = 'paris'
+    changes.pop_unreported.return_value = {(IMAGE, MANIFEST)}
+    if is_deferred:
+        inventory.report_touched()
+        changes.counts.get_counts.return_value = 3, 4, 750
+        with mock.patch.object(reporter, '_acquire_token', return_value=False):
+            inventory.report_touched()
+        changes.pop_unreported.return_value = set()
+
+    def delete_and_publish(report):
+        deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
+        records.update('image', IMAGE, lambda present: deletion)
+        inventory.withdraw(IMAGE)
+        publish(report)
+
+    monkeypatch.setattr(reporter, 'publish', delete_and_publish)
+    inventory.report_touched()
+    (record,) = records.list('holding')
+    assert Replica.from_record(record).is_empty
+    assert not reporter._deferred

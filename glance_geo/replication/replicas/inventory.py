@@ -592,10 +592,24 @@ class ReplicaInventory:
             image_info = find_by_manifest(self.images_of(image), manifest)
             if image_info is not None:
                 self.report(image_info, manifest)
+                self._withdraw_if_deleted(image_info.image)
                 if not self._counts.is_exact(image_info.names, manifest):
                     self.mark_changed(image, manifest)
-        self._reporter.flush()
+        for image in self._reporter.flush():
+            self._withdraw_if_deleted(image)
         self._recheck_damage()
+
+    def _withdraw_if_deleted(self, image: str) -> None:
+        """Withdraw a new report if its image was deleted meanwhile, because
+        the withdrawal for that deletion may have preceded the report.
+        """
+        try:
+            record = self._records.get('image', image)
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            return  # already logged; must not block other images
+        # An image that may be in the trash needs its report for a restore.
+        if record and read_image_info(record, trash_since=0).deleted:
+            self.withdraw(image)
 
     def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:
         """Update this node's published reports of how much it stores.

@@ -415,7 +415,10 @@ class PinBackend(ReplicaBackend):
             self._reporter.withdraw(image_info.image)
 
     def _flush_reports(self) -> float:
-        self._reporter.flush()
+        for image in self._reporter.flush():
+            if image not in self.controller.fetches:
+                # The pin has ended, so the deferred report may be outdated.
+                self.controller.enqueue(image)
         return _FLUSH_SECONDS
 
     def _complete_report(

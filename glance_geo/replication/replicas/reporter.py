@@ -196,15 +196,21 @@ class ReplicaReporter:
             else lookup.report_from_page(self._owner, image, entry)
         )
 
-    def flush(self) -> None:
+    def flush(self) -> list[str]:
         """Publish the replica updates that a rate limit had deferred.
 
         Each update tells all sites how much of an image this node stores.
         Updates that the limit still does not allow remain deferred.
+
+        :returns: the IDs of the images whose update was published or deferred
+            again. Such an update may have undone a concurrent ``withdraw``.
         """
+        images = []
         for urgency, report, _ in list(self._deferred.values()):
             if self._limiter.has_token(_RESERVED_TOKENS[urgency]):
                 self.publish(report)
+                images.append(report.image)
+        return images
 
     def withdraw(self, image: str, manifest: bytes | None = None) -> bool:
         """Report that this node no longer has a replica that it reported
