@@ -88,3 +88,9 @@ def test_p9_a_report_does_not_outlive_a_concurrent_deletion(
     (record,) = records.list('holding')
     assert Replica.from_record(record).is_empty
     assert not reporter._deferred
+
+
+def test_an_import_ends_the_backoff_of_a_fetch(backend):
+    with mock.patch.object(backend.controller.fetches, 'retry') as retry:
+        backend.handle_imported(mock.Mock(images=[(IMAGE, MANIFEST)]))
+    retry.assert_called_once_with(IMAGE)

@@ -270,3 +270,14 @@ def test_p9_the_state_of_a_publication_ends_with_its_image(
         simulation.run(3)
     assert to_document(backend.status()) == {'published': 0, 'unpublished': {}}
     assert not node.images
+
+
+def test_a_changed_record_ends_the_backoff_of_a_pin(site, simulation):
+    records, node, backend = site
+    simulation.run(1000)
+    node.gives = SIZE
+    backend.image_changed(
+        record := records.get('image', IMAGE), read_image_info(record)
+    )
+    simulation.run(6)
+    assert reported_progress(records).state is ReplicaState.COMPLETE

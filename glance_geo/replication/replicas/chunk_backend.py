@@ -540,6 +540,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         """
         for image, manifest in request.images:
             self.inventory.mark_changed(image, manifest)
+            self._fetches.retry(image)
             self.controller.enqueue(image)
         return Empty()
 

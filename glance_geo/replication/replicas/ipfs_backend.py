@@ -207,6 +207,7 @@ class PinBackend(ReplicaBackend):
             self._in_this_store(image_info.files | image_info.removed)
             or image_info.image in self.controller.fetches
         ):
+            self.controller.fetches.retry(image_info.image)
             self.controller.enqueue(image_info.image)
 
     def _in_this_store(
