@@ -7,7 +7,8 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas.fetch_order import first_node
+from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.replicas.plan import StartFetch
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -15,6 +16,7 @@ from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
+from glance_geo.replication.replicas.sources import SourceFinder
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 MANIFEST = b'\1' * 32
@@ -93,4 +95,34 @@ def test_p9_a_report_does_not_outlive_a_concurrent_deletion(
 def test_an_import_ends_the_backoff_of_a_fetch(backend):
     with mock.patch.object(backend.controller.fetches, 'retry') as retry:
         backend.handle_imported(mock.Mock(images=[(IMAGE, MANIFEST)]))
+    retry.assert_called_once_with(IMAGE)
+
+
+def shard_report(node):
+    return Replica(
+        IMAGE, 'rennes', node, MANIFEST.hex(), 2, 4, shard_layout='layout'
+    )
+
+
+def test_a_node_waits_only_until_the_first_node_has_the_shard(
+    runtime, records
+):
+    names = {NODE, 'rennes/second'}
+    first = first_node(IMAGE, names)
+    (second,) = names - {first}
+    nodes = mock.Mock(same_site=lambda: {first: mock.Mock(last_error=None)})
+    finder = SourceFinder(
+        runtime.clock, second, records, mock.Mock(), nodes, mock.Mock()
+    )
+    image_info = read_image_info(records.get('image', IMAGE))
+    assert finder.awaited_node(image_info, MANIFEST) == first
+    finder._read_reports = lambda *_: {first: shard_report(first)}
+    assert finder.awaited_node(image_info, MANIFEST) is None
+
+
+def test_a_whole_shard_at_another_node_retries_a_waiting_pull(backend):
+    fetches = backend.controller.fetches
+    fetches.status = lambda image: mock.Mock(state=ReplicaState.WAITING)
+    with mock.patch.object(fetches, 'retry') as retry:
+        backend.report_changed(shard_report('rennes/second'))
     retry.assert_called_once_with(IMAGE)

@@ -562,7 +562,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             return
         if status.state is ReplicaState.WAITING:
             # The fetch may be waiting for this very node, or for a busy link.
-            is_relevant = report.is_complete or report.is_stuck
+            is_relevant = report.is_healthy or report.is_stuck
         else:
             is_relevant = bool(report.present_chunks) and status.state in (
                 ReplicaState.FAILED,

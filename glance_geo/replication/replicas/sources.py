@@ -295,7 +295,8 @@ class SourceFinder:
         """Return the other node of this site that pulls an image first.
 
         :returns: None if this node need not wait: it is the first one, a node
-            of the site has the image, or the first node's pull is stuck
+            of the site has the image or the site's whole shard, or the first
+            node's pull is stuck
         """
         same_site = self._nodes.same_site()
         responsive = [
@@ -305,7 +306,7 @@ class SourceFinder:
         if first == self._node:
             return None
         reports = self._read_reports(same_site, image_info, manifest)
-        if any(report.is_complete for report in reports.values()) or (
+        if any(report.is_healthy for report in reports.values()) or (
             first in reports and reports[first].is_stuck
         ):
             return None
