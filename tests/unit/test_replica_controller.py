@@ -272,3 +272,28 @@ def test_stopping_aborts_the_running_fetches(node, simulation):
     assert not node.fetches.running()
     simulation.run(60)
     assert len(node.attempts) == fetch_order.PULL_SLOTS and not node.complete
+
+
+def test_a_slow_scan_is_not_repeated_for_each_new_pull(
+    node, simulation, monkeypatch
+):
+    node.create(A, LARGE)
+    simulation.run(1)
+    scans = []
+    monotonic, next_fetches = node.clock.monotonic, fetch_order.next_fetches
+
+    def scan_slowly(*arguments):
+        scans.append(None)
+        return next_fetches(*arguments)
+
+    monkeypatch.setattr(fetch_order, 'next_fetches', scan_slowly)
+    monkeypatch.setattr(
+        node.clock, 'monotonic', lambda: monotonic() + 0.02 * len(scans)
+    )
+    for image in IMAGES[2:]:
+        node.create(image, LARGE)
+        simulation.run(0.01)
+    assert len(scans) == 1
+    node.create(B)
+    simulation.run(0.5)
+    assert node.attempts == [A, B]

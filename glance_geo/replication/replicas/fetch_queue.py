@@ -39,6 +39,11 @@ LOG = logging.getLogger(__name__)
 
 # Interval for noticing that a running pull is throttled, which frees its slot.
 _LINK_POLL_SECONDS = 0.5
+# After a slow scan of the queue that starts no fetch, the dispatcher rests for
+# a multiple of the scan's duration. Otherwise each new fetch would cause a
+# scan of all the large pulls that wait for the running one.
+_SLOW_SCAN_SECONDS = 0.001
+_REST_FACTOR = 9
 # Limits memory use: an error may name hundreds of sites and affect 100,000
 # images.
 _ERROR_MAXIMUM = 300
@@ -361,6 +366,7 @@ class FetchQueue:
                     self._queue(entry)
             running = [attempt.fetch for attempt in self._running.values()]
             selected = fetch_order.next_fetches(self._queued, running, links)
+            scan_seconds = self._clock.monotonic() - now
             if self._concurrency is not None:
                 del selected[self._concurrency - len(running) :]
             for fetch in selected:
@@ -373,7 +379,12 @@ class FetchQueue:
             delays = [due - now for due, _ in self._retries[:1]]
             if self._queued:
                 delays.append(_LINK_POLL_SECONDS)
-            return min(delays, default=None)
+            is_blocked = bool(self._queued) and not selected
+        if is_blocked and scan_seconds > _SLOW_SCAN_SECONDS:
+            rest = min(_REST_FACTOR * scan_seconds, _LINK_POLL_SECONDS)
+            self.task.pause(rest)
+            return max(0.0, min(delays) - rest)
+        return min(delays, default=None)
 
     def _run(self, attempt: _Attempt) -> None:
         image = attempt.fetch.image
