@@ -73,8 +73,8 @@ def record_decisions(site):
     controller, decisions = site.agent.chunks.controller, []
     observe = controller._observe
 
-    def decide(image):
-        observed = observe(image)
+    def decide(*arguments):
+        observed = observe(*arguments)
         if observed.local.read:
             fetch = plan.desired_fetch(observed)
             decisions.append(fetch and fetch.fill)

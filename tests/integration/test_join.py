@@ -77,7 +77,7 @@ class JoiningSite(Member):
     """A site that has no keys yet."""
 
     def __init__(self, name, directory):
-        self.name = name
+        self.name, self.settings = name, {}
         self.folder = directory / f'new-{name}'
         self.paths = [str(self.folder / each) for each in NodeKeys._fields]
         self.records = RecordStore(MemoryBackend(), name)
@@ -263,7 +263,7 @@ def test_p7_concurrent_uses_of_one_token_admit_one_site(paris):
 
     with ThreadPoolExecutor() as pool:
         results = [*pool.map(take, nodes)]
-    assert sorted(isinstance(result, dict) for result in results) == [
+    assert sorted(isinstance(result, bytes) for result in results) == [
         False,
         True,
     ]
