@@ -212,8 +212,10 @@ class Arrivals:
         """Return the stragglers whose chunks the provider should send as if
         they had not been requested.
 
-        Swarm members take part only if a provider has stopped responding.
-        Their speed reflects the chunks that they have, not their bandwidth.
+        If either provider is a swarm member (a node that is still downloading
+        the image), a request is returned only if its provider has stopped
+        responding. A member's speed reflects the chunks that it has, not its
+        bandwidth.
         """
         replaceable = []
         for request in filter(self.is_straggler, self._speeds):

@@ -306,7 +306,8 @@ class ReplicaChanges:
     """Collects the changes of the local replicas until they are reported.
 
     The fetcher writes to this object, and the inventory and the running
-    fetches read it. Thread-safe.
+    fetches read it. There is no lock: the methods rely on CPython's global
+    interpreter lock, which makes each dictionary or set operation atomic.
 
     :ivar counts: the chunk counts, which include all recorded arrivals
     """
