@@ -243,31 +243,75 @@ def _run_logged(name: str, job: Job) -> None:
 
 
 class ConcurrencyLimit:
-    """Runs at most ``limit`` jobs at a time, in the order of submission.
+    """Runs at most ``limit`` jobs at a time. A waiting job occupies no thread.
 
-    A waiting job occupies no thread.
+    The jobs of one owner start in the order of submission. Owners are served
+    round-robin, so an owner with many jobs cannot starve the others.
+
+    :param per_owner: maximum number of jobs that one owner runs at a time;
+        None means ``limit``
     """
 
-    def __init__(self, scheduler: Scheduler, limit: int):
+    def __init__(
+        self, scheduler: Scheduler, limit: int, per_owner: int | None = None
+    ):
         self._scheduler = scheduler
-        self._free = limit
+        self._limit = limit
+        self._per_owner = per_owner or limit
         self._lock = threading.Lock()
-        self._waiting = collections.deque[tuple[str, Job]]()
+        self._running = collections.Counter[str]()
+        # Queued jobs by owner, in the order in which the owners are served.
+        self._waiting: dict[str, collections.deque[tuple[str, Job]]] = {}
 
-    def spawn(self, name: str, job: Job) -> None:
-        """Start a job as soon as the limit allows, and return at once."""
+    def spawn(self, name: str, job: Job, owner: str = '') -> None:
+        """Start a job as soon as the limits allow, and return at once."""
         with self._lock:
-            if not self._free:
-                self._waiting.append((name, job))
-                return
-            self._free -= 1
-        self._scheduler.spawn(name, lambda: self._run(name, job))
+            jobs = self._waiting.setdefault(owner, collections.deque())
+            jobs.append((name, job))
+            started = self._take_next()
+        if started is not None:
+            self._scheduler.spawn(name, lambda: self._run(*started))
 
-    def _run(self, name: str, job: Job) -> None:
+    def counts(self) -> tuple[int, int]:
+        """Return the numbers of running jobs and of waiting jobs."""
+        with self._lock:
+            return self._running.total(), sum(map(len, self._waiting.values()))
+
+    def remove_waiting(self) -> list[Job]:
+        """Remove and return the jobs that have not started."""
+        with self._lock:
+            waiting, self._waiting = self._waiting, {}
+        return [job for jobs in waiting.values() for _, job in jobs]
+
+    def _take_next(self) -> tuple[str, str, Job] | None:
+        """Count the next job as running, if the limits allow one. Requires
+        the lock.
+
+        :returns: (owner, name, job)
+        """
+        if self._running.total() >= self._limit:
+            return None
+        for owner in self._waiting:
+            if self._running[owner] < self._per_owner:
+                break
+        else:
+            return None
+        # Move the owner to the end of the round-robin order.
+        jobs = self._waiting.pop(owner)
+        name, job = jobs.popleft()
+        if jobs:
+            self._waiting[owner] = jobs
+        self._running[owner] += 1
+        return owner, name, job
+
+    def _run(self, owner: str, name: str, job: Job) -> None:
         while True:
             _run_logged(name, job)
             with self._lock:
-                if not self._waiting:
-                    self._free += 1
-                    return
-                name, job = self._waiting.popleft()
+                self._running[owner] -= 1
+                if not self._running[owner]:
+                    del self._running[owner]
+                following = self._take_next()
+            if following is None:
+                return
+            owner, name, job = following
