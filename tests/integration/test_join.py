@@ -4,7 +4,6 @@ and for one site name.
 """
 
 import contextlib
-import datetime
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -297,18 +296,11 @@ def test_p7_a_token_expires(tmp_path, paris, monkeypatch):
         lyon.accept(token)
 
 
-class ClockAhead(datetime.datetime):
-    """The clock of a machine that is a year ahead."""
-
-    @classmethod
-    def now(cls, tz=None):
-        return super().now(tz) + datetime.timedelta(days=365)
-
-
 def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
     lyon = JoiningSite('lyon', tmp_path)
+    next_year = time.time() + 365 * 86400
     with monkeypatch.context() as at_paris:
-        at_paris.setattr(ca.datetime, 'datetime', ClockAhead)
+        at_paris.setattr(ca._SYSTEM_CLOCK, 'time', lambda: next_year)
         token = paris.invite('lyon')
     with pytest.raises(
         errors.Unreachable, match='check the clocks of the peer'
@@ -316,11 +308,7 @@ def test_p3_a_clock_that_is_a_year_off_is_named(tmp_path, paris, monkeypatch):
         lyon.accept(token)
     token = paris.invite('lyon')
     with monkeypatch.context() as at_lyon:
-        at_lyon.setattr(
-            join.time,
-            'time_ns',
-            lambda: int(ClockAhead.now().timestamp() * 1e9),
-        )
+        at_lyon.setattr(join.time, 'time_ns', lambda: int(next_year * 1e9))
         with pytest.raises(errors.ConfigurationInvalid, match='the clock'):
             lyon.accept(token)
     lyon.accept(token)

@@ -31,8 +31,6 @@ _NEVER_SIMULATED = {
     'rpc/local_client.py',
     'rpc/server.py',
     'rpc/transport.py',
-    # Issues certificates for commands, outside the agent's process.
-    'pki/ca.py',
 }
 
 
@@ -65,3 +63,16 @@ def test_no_attribute_of_another_object_is_assigned_during_wiring():
         and ast.unparse(target.value) != 'self'
     ]
     assert assignments == []
+
+
+def test_the_number_of_locks_does_not_grow():
+    """See decision 0065 before you add a lock."""
+    locks = [
+        f'{path.name}:{node.lineno}'
+        for path in AGENT
+        for node in nodes(path)
+        if isinstance(node, ast.Call)
+        and ast.unparse(node.func)
+        in ('threading.Lock', 'threading.RLock', 'threading.Condition')
+    ]
+    assert len(locks) <= 25, locks

@@ -133,16 +133,29 @@ def test_an_unknown_certificate_is_renewed_from_its_file(ca_dir, tmp_path):
     assert run_json(keys.KeysRenew, 'lyon', *renew)
 
 
-def test_certificate_does_not_outlive_its_ca(ca_dir, tmp_path, monkeypatch):
-    monkeypatch.setattr(ca, '_AUTHORITY_DAYS', 10)
-    ca.create_authority(tmp_path / 'short')
-    ca.create_node(tmp_path / 'short', tmp_path / 'x', 'x', 'x', ['::1'])
-    (entry,) = ca.list_issued(tmp_path / 'short')
-    assert entry.certificate.days_left(time.time_ns() // 1000) == 9
-    monkeypatch.setattr(ca, '_AUTHORITY_DAYS', 0)
-    ca.create_authority(tmp_path / 'ended')
+class FixedClock(SystemClock):
+    def __init__(self, days):
+        self._seconds = days * 86400
+
+    def time(self):
+        return self._seconds
+
+    def time_us(self):
+        return self._seconds * 1_000_000
+
+
+def test_certificate_does_not_outlive_its_ca(tmp_path):
+    authority, node = tmp_path / 'ca', ('x', 'x', ['::1'])
+    created, expires = 20_000, 20_000 + 20 * 365
+    ca.create_authority(authority, clock=FixedClock(created))
+    clock = FixedClock(expires - 10)
+    ca.create_node(authority, tmp_path / 'x', *node, clock=clock)
+    (entry,) = ca.list_issued(authority)
+    assert entry.certificate.days_left(clock.time_us()) == 10
     with pytest.raises(errors.ConfigurationInvalid, match='ca init --repl'):
-        ca.create_node(tmp_path / 'ended', tmp_path / 'y', 'y', 'y', ['::1'])
+        ca.create_node(
+            authority, tmp_path / 'y', *node, clock=FixedClock(expires)
+        )
 
 
 def test_ca_is_replaced_by_commands(ca_dir, tmp_path):

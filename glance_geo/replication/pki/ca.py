@@ -10,7 +10,6 @@ import datetime
 import ipaddress
 import os
 import secrets
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -24,6 +23,7 @@ from glance_geo.core import errors
 from glance_geo.disk import ownership
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.runtime.clock import Clock, SystemClock
 
 _ISSUED_DIRECTORY = 'issued'
 
@@ -108,6 +108,7 @@ def copy_issued(previous: Path, authority: Path) -> None:
 DAYS = 730
 """Default validity period of a node certificate, in days."""
 _AUTHORITY_DAYS = 20 * 365
+_SYSTEM_CLOCK = SystemClock()
 
 
 def _write(path: Path, data: bytes, mode: int) -> None:
@@ -154,7 +155,9 @@ def _builder(
     )
 
 
-def create_authority(directory: Path, replaces: Path | None = None) -> None:
+def create_authority(
+    directory: Path, replaces: Path | None = None, clock: Clock = _SYSTEM_CLOCK
+) -> None:
     """Create a certificate authority (CA) and the shared location key in a
     directory.
 
@@ -180,7 +183,7 @@ def create_authority(directory: Path, replaces: Path | None = None) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     # The random suffix distinguishes this CA from a CA that it replaces.
     name = f'glance-geo authority {secrets.token_hex(4)}'
-    now = datetime.datetime.now(datetime.UTC)
+    now = datetime.datetime.fromtimestamp(clock.time(), datetime.UTC)
     certificate = (
         _builder(
             name,
@@ -262,8 +265,9 @@ class _Authority:
     :raises ConfigurationInvalid: the directory contains no usable CA
     """
 
-    def __init__(self, directory: Path):
+    def __init__(self, directory: Path, clock: Clock = _SYSTEM_CLOCK):
         self.directory = directory
+        self._clock = clock
         try:
             self.trusted = (directory / 'ca.crt').read_bytes()
             self.key: Any = serialization.load_pem_private_key(
@@ -303,7 +307,7 @@ class _Authority:
 
         :raises ConfigurationInvalid: the CA has expired
         """
-        now = datetime.datetime.now(datetime.UTC)
+        now = datetime.datetime.fromtimestamp(self._clock.time(), datetime.UTC)
         ca_expiry = self.certificate.not_valid_after_utc
         if ca_expiry <= now:
             raise errors.ConfigurationInvalid(
@@ -315,7 +319,7 @@ class _Authority:
         names: list[x509.GeneralName] = [
             x509.UniformResourceIdentifier(
                 certificates.uri(
-                    site, node, time.time_ns() // 1000, is_invitation
+                    site, node, self._clock.time_us(), is_invitation
                 )
             )
         ]
@@ -378,6 +382,7 @@ def create_node(
     addresses: Sequence[str],
     overwrite: bool = False,
     days: int = DAYS,
+    clock: Clock = _SYSTEM_CLOCK,
 ) -> None:
     """Write a new node's key and certificate, the CA certificates and the
     location keys.
@@ -389,7 +394,7 @@ def create_node(
     :raises ConfigurationInvalid: there is no usable CA, or ``directory``
         already has a key and ``overwrite`` is false
     """
-    ca = _Authority(authority)
+    ca = _Authority(authority, clock)
     if (directory / 'site.key').exists() and not overwrite:
         raise errors.ConfigurationInvalid(
             f'{directory} already contains keys; use --overwrite to replace '
