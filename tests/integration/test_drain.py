@@ -13,6 +13,7 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import drain
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import drain as agent_drain
@@ -99,6 +100,25 @@ def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(sites):
     paris.stop()
     for site in (rennes, nantes):
         assert read(site, manifest) == DATA
+
+
+def test_p9_a_slow_handoff_is_not_reported_as_damage(sites, caplog):
+    paris, *targets = sites
+    for target in targets:
+        target.agent.transfers.traffic.incoming.set_limits(
+            {'paris': RateSchedule(50_000)}
+        )
+    paris.create(DATA)
+    paris.agent.storage.drain.begin()
+    wait(
+        lambda: any(
+            any(reported_chunk_counts(target, target.name))
+            for target in targets
+        )
+    )
+    assert not is_safe(paris)
+    assert not any(target.agent.status().store.damaged for target in targets)
+    assert 'is damaged' not in caplog.text
 
 
 def test_p8_a_draining_site_grants_no_leases(sites):

@@ -110,7 +110,7 @@ def wait_for_neighbours(site, number=1):
     wait(lambda: len(site.agent.contacts.nodes.same_site()) == number, 60)
 
 
-def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
+def test_p3_a_node_reads_what_another_one_of_its_site_holds(make, caplog):
     a, b = make('paris/a', 'paris/b')
     wait_for_neighbours(b)
     manifest = a.create(DATA)
@@ -119,6 +119,8 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make):
     wait(lambda: has_complete_replica(b, manifest), 60)
     wait(lambda: b.agent.status().pulls['pulling'] == 0, 60)
     assert not b.agent.chunks.inventory.damaged
+    # The replica was not reported as damaged during the download either.
+    assert 'is damaged' not in caplog.text
 
 
 @agents.without_hedging
