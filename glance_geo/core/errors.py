@@ -250,7 +250,17 @@ class ReplicaRequired(GeoError):
 
 
 class ImageDataUnavailable(GeoError):
-    """No reachable node has the image data that a read needs."""
+    """No reachable node has the image data that a read needs.
+
+    :ivar is_paused: an operator has paused the transfer with a source, and no
+        other source has failed
+    """
+
+    def __init__(
+        self, text: str = '', plain: str | None = None, is_paused: bool = False
+    ):
+        super().__init__(text, plain)
+        self.is_paused = is_paused
 
 
 class HomeUnreachable(GeoError):

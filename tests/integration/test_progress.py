@@ -46,6 +46,7 @@ from glance_geo.replication.rpc.local_messages import (
     ResumeRequest,
 )
 from glance_geo.replication.runtime.backoff import Backoff
+from glance_geo.replication.transfer.sources import unavailable_error
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
@@ -608,6 +609,48 @@ def test_p9_a_paused_pull_is_shown_as_paused_and_raises_no_alert(
     assert 'glance-geo transfer resume' in status.pulling[IMAGE]['error']
     traffic.resume(ResumeRequest())
     wait(lambda: state_at(paris) is ReplicaState.COMPLETE)
+
+
+@pytest.mark.parametrize(
+    ('kind', 'name'), [('site', ''), ('site', 'rennes'), ('image', IMAGE)]
+)
+def test_p9_a_pause_at_the_sending_site_raises_no_alert(
+    sites, monkeypatch, kind, name
+):
+    monkeypatch.setattr(local_progress, '_LONG_SECONDS', 0)
+    paris, rennes, _ = sites
+    traffic = paris.agent.transfers.traffic
+    traffic.pause(PauseRequest(kind=kind, name=name, names=[IMAGE]))
+    paris.create(data_of(100_000), geo_policy='sites', geo_sites='rennes')
+
+    def is_blocked():
+        pulls = rennes.agent.status().pulls
+        return pulls['paused'] or pulls['failed']
+
+    wait(is_blocked)
+    status = rennes.agent.status()
+    assert (status.pulls['paused'], status.pulls['failed']) == (1, 0)
+    assert not status.pulls_failing
+    assert 'at the sending site' in status.pulling[IMAGE]['error']
+    assert not status.transfers.received.failures
+    traffic.resume(ResumeRequest())
+    wait(
+        lambda: (
+            replica_status_at(rennes, 'rennes').progress.state
+            is ReplicaState.COMPLETE
+        )
+    )
+
+
+@pytest.mark.parametrize(
+    ('other_cause', 'is_paused'), [(None, True), (errors.Unreachable(), False)]
+)
+def test_p9_a_pause_does_not_hide_an_outage(other_cause, is_paused):
+    attempts = [
+        ('site paris', errors.TransferPaused()),
+        ('site nantes', other_cause),
+    ]
+    assert unavailable_error(IMAGE, 1, attempts).is_paused is is_paused
 
 
 def test_p8_a_cancelled_pull_finishes_only_if_all_chunks_are_present(

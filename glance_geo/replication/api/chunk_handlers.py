@@ -187,7 +187,7 @@ class ChunkHandlers:
         """Serve a request within the bandwidth limit, from which the nodes of
         this site are exempt.
 
-        :raises PeerRefused: an operator has paused the transfer
+        :raises TransferPaused: an operator has paused the transfer
         """
         node = node_name(caller.site, caller.node)
         if caller.site == self._site:
@@ -199,7 +199,9 @@ class ChunkHandlers:
         try:
             check()
         except errors.TransferPaused as error:
-            raise errors.PeerRefused(f'{error} at the sending site') from error
+            raise errors.TransferPaused(
+                f'at the sending site, {error}'
+            ) from error
         return FrameStream(
             _RateLimitedBody(
                 serve(node, message).pieces,

@@ -63,6 +63,8 @@ class PeerServer:
             response = webob.exc.HTTPGone(str(error))
         except errors.VectorNotCached as error:
             response = webob.exc.HTTPConflict(str(error))
+        except errors.TransferPaused as error:
+            response = webob.exc.HTTPLocked(str(error))
         except (errors.PeerRefused, errors.PlacementForbidden) as error:
             response = webob.exc.HTTPForbidden(str(error))
         except webob.exc.HTTPException as error:

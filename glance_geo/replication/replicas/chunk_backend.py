@@ -77,6 +77,7 @@ _BACKOFF = Backoff(5.0, 3600.0)
 _QUIET_SECONDS = 10.0
 # Interval for checking the state that sends no notification when it changes.
 _POLL_SECONDS = 2.0
+_PAUSED = 'an operator paused the transfer'
 
 
 @dataclasses.dataclass(frozen=True)
@@ -499,6 +500,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self, image_info: ImageInfo, request: StartFetch, error: Exception
     ) -> Obstacle:
         """Return the obstacle behind an error, and request space if needed."""
+        if isinstance(error, errors.ImageDataUnavailable) and error.is_paused:
+            return Obstacle(ReplicaState.PAUSED, str(error), _PAUSED)
         if not isinstance(error, errors.StoreFull):
             pause = self._find_pause(image_info, _manifest_of(request))
             return pause or Obstacle.from_error(error)
@@ -523,11 +526,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             try:
                 self._traffic.pauses.check(site, image_info.location_image_id)
             except errors.TransferPaused as pause:
-                return Obstacle(
-                    ReplicaState.PAUSED,
-                    str(pause),
-                    'an operator paused the transfer',
-                )
+                return Obstacle(ReplicaState.PAUSED, str(pause), _PAUSED)
         return None
 
     # -- events -----------------------------------------------------------

@@ -75,10 +75,11 @@ _UNRESPONSIVE_SECONDS = 60.0
 _TEXT_MAXIMUM = 64 * 1024
 _TEXT_SHOWN = 500
 
-_ERRORS_BY_STATUS: dict[int, type[errors.PeerRefused]] = {
+_ERRORS_BY_STATUS: dict[int, type[errors.GeoError]] = {
     404: errors.UnknownToPeer,
     409: errors.VectorNotCached,
     410: errors.SiteRetired,
+    423: errors.TransferPaused,
 }
 _DEFAULT_PACE = MinimumRatePolicy()
 # Smaller transfers (in bytes) are too short to measure the link's rate.

@@ -269,12 +269,13 @@ def unavailable_error(
     :param attempts: (provider label, exception) for each provider that was
         tried; the exception is None if the provider did not have the chunks
     """
-    causes, brief = [], []
+    causes, brief, failures = [], [], []
     for label, cause in attempts:
         if cause is None:
             causes.append(f'{label} does not have the chunks')
             brief.append(f'{label} does not have the image data')
             continue
+        failures.append(cause)
         detail = str(cause)
         causes.append(detail if label in detail else f'{label}: {detail}')
         summary = next(
@@ -295,4 +296,9 @@ def unavailable_error(
         f'image {image}: {count} chunks are not at this site and could not be '
         f'fetched: {"; ".join(causes) or no_sources}',
         '; '.join(brief) or no_sources,
+        # One site's pause must not hide the outage of another site.
+        is_paused=bool(failures)
+        and all(
+            isinstance(cause, errors.TransferPaused) for cause in failures
+        ),
     )
