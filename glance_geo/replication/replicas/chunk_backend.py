@@ -246,7 +246,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._counts = changes.counts
         self._is_checked = False
         self._poller = runtime.task('replicas-poll', self._poll)
-        self._seen_pauses = traffic.pauses.state()
         # Image ID -> (manifest, is full read), until the image is reconciled
         # or its fill ends.
         self._finished_reads: dict[str, tuple[bytes, bool]] = {}
@@ -256,6 +255,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             runtime, 'replicas', site, records, self, _BACKOFF
         )
         self._fetches = self.controller.fetches
+        traffic.pauses.resumed.subscribe(self._fetches.resume)
         self.inventory = ReplicaInventory(
             runtime.clock,
             site,
@@ -518,9 +518,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         """Return an obstacle if an operator of this site has paused the image,
         or the transfers with a site that is known to have it.
         """
-        # Notice the pause now, or it could end unnoticed between two checks.
-        self._check_pauses()
-        if not self._seen_pauses:
+        if not self._traffic.pauses.state():
             return None
         for site in self._sources.remote_sites(image_info, manifest):
             try:
@@ -595,13 +593,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
         for image in self.capacity.find_fitting():
             self._fetches.retry(image)
 
-    def _check_pauses(self) -> None:
-        """Retry all fetches if an operator has paused or resumed transfers."""
-        pauses = self._traffic.pauses.state()
-        if pauses != self._seen_pauses:
-            self._seen_pauses = pauses
-            self._fetches.resume()
-
     def begin(self) -> None:
         try:
             self.collector.check_consistency()
@@ -621,7 +612,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
                 self.maintenance.check_disk_pressure,
             ),
             ('Retrying pulls that lacked space', self._check_space),
-            ('Resuming paused downloads', self._check_pauses),
             ('Scheduling fills of partially read images', self._check_reads),
         ):
             self._poller.attempt(step, work)

@@ -227,7 +227,7 @@ class FetchQueue:
         self.task.wake()
 
     def resume(self) -> None:
-        """Retry all fetches now, because an operator changed the pauses.
+        """Retry all fetches now, because an operator ended a pause.
 
         A paused fetch becomes "waiting", as its turn may come much later.
         """
@@ -267,6 +267,8 @@ class FetchQueue:
                 entry.fetch, sources=tuple(sources)
             )
             self._queue(entry)
+            # A more urgent fetch may have left its backoff during the lookup.
+            self._queue_due_retries(self._clock.monotonic())
             others = [
                 other.fetch
                 for other in self._running.values()
@@ -359,11 +361,7 @@ class FetchQueue:
         links = self._runner.throttled_links()
         with self._lock:
             now = self._clock.monotonic()
-            while self._retries and self._retries[0][0] <= now:
-                due, image = heapq.heappop(self._retries)
-                entry = self._entries.get(image)
-                if entry is not None and entry.retry_at == due:
-                    self._queue(entry)
+            self._queue_due_retries(now)
             running = [attempt.fetch for attempt in self._running.values()]
             selected = fetch_order.next_fetches(self._queued, running, links)
             scan_seconds = self._clock.monotonic() - now
@@ -464,6 +462,13 @@ class FetchQueue:
     def _retry_later(self, entry: _Entry, due: float) -> None:
         entry.retry_at = due
         heapq.heappush(self._retries, (due, entry.fetch.image))
+
+    def _queue_due_retries(self, now: float) -> None:
+        while self._retries and self._retries[0][0] <= now:
+            due, image = heapq.heappop(self._retries)
+            entry = self._entries.get(image)
+            if entry is not None and entry.retry_at == due:
+                self._queue(entry)
 
     def _queue(self, entry: _Entry) -> None:
         entry.retry_at = None

@@ -41,6 +41,7 @@ from glance_geo.replication.rpc.local_messages import (
     ResumeRequest,
 )
 from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.runtime.tasks import Signal
 from glance_geo.replication.transfer.sources import as_first_request_provider
 from glance_geo.replication.transfer.stats import TransferTracker
 
@@ -74,9 +75,12 @@ class Pauses:
     Pauses are stored in the site's local state in the metadata backend. They
     therefore survive a restart of the agent, and apply to all nodes of the
     site. Thread-safe.
+
+    :ivar resumed: emitted when a pause has ended
     """
 
     def __init__(self, clock: Clock, local_state: LocalState):
+        self.resumed = Signal()
         self._clock = clock
         self._local_state = local_state
         self._lock = threading.Lock()
@@ -84,19 +88,17 @@ class Pauses:
         self._images: frozenset[str] = frozenset()
         self._pauses: dict[str, dict[str, dict[str, Any]]] = {}
 
-    def reload(self) -> bool:
-        """Reload the pauses; return True if a site or image is no longer
-        paused.
+    def reload(self) -> None:
+        """Read the pauses from the metadata backend.
 
         :raises BackendUnavailable: the metadata backend cannot be read; the
             previously loaded pauses remain in effect
         """
         with self._lock:
-            before = self._sites | self._images
             self._load(self._local_state.get(STATE_KEY))
-            return bool(before - self._sites - self._images)
 
     def _load(self, pauses: dict[str, Any]) -> None:
+        sites, images = self._sites, self._images
         self._pauses = pauses
         self._sites = frozenset(pauses.get('site', {}))
         self._images = frozenset(
@@ -104,6 +106,8 @@ class Pauses:
             for entry in pauses.get('image', {}).values()
             for name in entry['names']
         )
+        if sites - self._sites or images - self._images:
+            self.resumed.emit()
 
     def check(self, site: str, image: str) -> None:
         """Check that chunks of ``image`` may be transferred to or from
