@@ -194,13 +194,12 @@ class ReplicaService:
             read-ahead
         :returns: the data, by hash, of the chunks that were not stored locally
         """
-        with self.chunks.reads.track(image_id, manifest, priority):
-            unstored = self._fetcher.read(
-                image_id, manifest, names, use_store, priority, reading
-            )
-            if use_store and not unstored:
-                self.chunks.inventory.mark_changed(image_id, manifest)
-            return unstored
+        unstored = self._fetcher.read(
+            image_id, manifest, names, use_store, priority, reading
+        )
+        if use_store and not unstored:
+            self.chunks.inventory.mark_changed(image_id, manifest)
+        return unstored
 
     # -- status -----------------------------------------------------------
     @property

@@ -5,11 +5,9 @@ The backend also turns the events of the chunk store into work for its
 controller: finished reads, freed space, new sources and resumed transfers.
 """
 
-import contextlib
 import dataclasses
 import logging
-import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Protocol
 
 from glance_geo import logs
@@ -63,7 +61,6 @@ from glance_geo.replication.rpc.local_messages import (
 )
 from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.runtime.backoff import Backoff
-from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.transfer.throttle import Traffic
@@ -108,85 +105,22 @@ class BackgroundFetcher(SessionOwner, Protocol):
     def pull(
         self,
         image: str,
-        name: bytes,
+        manifest: bytes,
         stopped: Callable[[], bool],
         check_capacity: Callable[[], None],
         priority: Priority,
-        keeps: ChunkFilter,
+        chunk_filter: ChunkFilter,
         /,
     ) -> None:
         """Download a manifest and its chunks, and block until they are stored.
 
         :param stopped: polled during the download; True ends it early
         :param check_capacity: called once the manifest is stored
-        :param keeps: selects the chunks to download
+        :param chunk_filter: selects the chunks to download
         """
 
     def close_idle_sessions(self) -> None:
         """Release the resources of downloads that have become idle."""
-
-
-@dataclasses.dataclass(slots=True)
-class _Read:
-    """The reads of one image that needed chunks from other nodes.
-
-    :ivar waiting: number of requests that are waiting for chunks
-    :ivar is_full_read: whether any read was for the entire image
-    :ivar last: monotonic time at which the last request ended
-    """
-
-    waiting: int = 0
-    is_full_read: bool = False
-    last: float = 0.0
-
-
-class ReadTracker:
-    """Notices when clients have stopped reading an image. Thread-safe.
-
-    The rest of the image may then be downloaded, if ``geo_fill`` asks for it.
-    Reads are not stored on disk: after a restart, the next read triggers the
-    fill again.
-    """
-
-    def __init__(self, clock: Clock):
-        self._clock = clock
-        self._lock = threading.Lock()
-        self._reads: dict[tuple[str, bytes], _Read] = {}
-
-    @contextlib.contextmanager
-    def track(
-        self, image: str, manifest: bytes, priority: Priority
-    ) -> Iterator[None]:
-        """Track the enclosed block as a request that waits for chunks.
-
-        Requests with background priority, such as repairs, are ignored.
-        """
-        if priority > Priority.READ:
-            yield
-            return
-        with self._lock:
-            read = self._reads.setdefault((image, manifest), _Read())
-            read.waiting += 1
-            read.is_full_read |= priority is Priority.READ
-        try:
-            yield
-        finally:
-            with self._lock:
-                read.waiting -= 1
-                read.last = self._clock.monotonic()
-
-    def pop_finished(self) -> tuple[str, bytes, bool] | None:
-        """Remove and return one finished read, if there is one.
-
-        :returns: (image ID, manifest, whether it was for the entire image)
-        """
-        before = self._clock.monotonic() - _QUIET_SECONDS
-        with self._lock:
-            for key, read in self._reads.items():
-                if not read.waiting and read.last < before:
-                    del self._reads[key]
-                    return *key, read.is_full_read
-        return None
 
 
 def _manifest_of(request: StartFetch) -> bytes:
@@ -204,7 +138,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
     :param changes: the object in which the fetcher records stored chunks
     :param default_fill: the ``geo_fill`` value of images that do not set it
     :ivar controller: decides which images are fetched, and when
-    :ivar reads: the client reads that may trigger a fill
     :ivar capacity: tracks the images that do not fit
     :ivar inventory: reports the local replicas to other sites
     :ivar evictor: evicts replicas under disk pressure
@@ -249,7 +182,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
         # Image ID -> (manifest, is full read), until the image is reconciled
         # or its fill ends.
         self._finished_reads: dict[str, tuple[bytes, bool]] = {}
-        self.reads = ReadTracker(runtime.clock)
         self.capacity = CapacityChecker(runtime.clock, records, store)
         self.controller = ReplicaController(
             runtime, 'replicas', site, records, self, _BACKOFF
@@ -574,7 +506,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
 
     def _check_reads(self) -> None:
         """Reconcile the images whose reads have ended, to start fills."""
-        while (finished := self.reads.pop_finished()) is not None:
+        tracker = self._traffic.tracker
+        while finished := tracker.pop_finished_read(_QUIET_SECONDS):
             name, manifest, is_full_read = finished
             image_info = find_by_manifest(
                 self._records.images_of(name), manifest

@@ -186,10 +186,8 @@ class Fetcher:
         description = f'Read of image {image} is waiting for a source'
         first_failure_at: float | None = None
         # A call without chunk names only reports the read position.
-        with (
-            self.tracker.track_read_wait(priority)
-            if names
-            else contextlib.nullcontext()
+        with self.tracker.track_read(
+            image, manifest, priority, is_waiting=bool(names)
         ):
             while True:
                 try:
@@ -273,32 +271,32 @@ class Fetcher:
     def pull(
         self,
         image: str,
-        name: bytes,
+        manifest: bytes,
         stopped: Callable[[], bool] = lambda: False,
         check_capacity: Callable[[], None] = lambda: None,
         priority: Priority = Priority.PLACEMENT,
-        keeps: ChunkFilter = all_chunks,
+        chunk_filter: ChunkFilter = all_chunks,
     ) -> None:
         """Download an image's manifest and chunks, and block until they are
         stored.
 
         Safe to call again: an interrupted download resumes where it stopped.
 
-        :param name: hash of the image's manifest
+        :param manifest: hash of the image's manifest
         :param stopped: polled during the download; if True, this returns early
         :param check_capacity: called after the manifest has been downloaded;
             it may raise an exception to prevent the download of the chunks
-        :param keeps: selects the chunks to download by name; by default, all
+        :param chunk_filter: selects the chunks to download; by default, all
         :raises PlacementForbidden: the image is not allowed at this site
         :raises ImageDataUnavailable: no provider delivered some of the chunks
         :raises ManifestInvalid: the manifest cannot be parsed
         """
-        view = self._store.view([image], name)
-        self.ensure(image, name, [name], priority)
+        view = self._store.view([image], manifest)
+        self.ensure(image, manifest, [manifest], priority)
         segments = view.manifest().numbers
-        self.ensure(image, name, [ref.name for ref in segments], priority)
+        self.ensure(image, manifest, [ref.name for ref in segments], priority)
         check_capacity()
-        download = self._download_to_store(image, name)
+        download = self._download_to_store(image, manifest)
         self._refresh_candidates(download)
         waiting: deque[Waiter] = deque()
         try:
@@ -306,7 +304,7 @@ class Fetcher:
                 if stopped():
                     return
                 waiting.append(
-                    self._plan(download, view, number, priority, keeps)
+                    self._plan(download, view, number, priority, chunk_filter)
                 )
                 while (
                     sum(len(waiter.remaining) for waiter in waiting)
@@ -328,9 +326,11 @@ class Fetcher:
             # they are requested.
             self.ensure(
                 image,
-                name,
+                manifest,
                 list(
-                    dict.fromkeys(filter(keeps, download.tables.table(number)))
+                    dict.fromkeys(
+                        filter(chunk_filter, download.tables.table(number))
+                    )
                 ),
                 priority,
             )

@@ -113,6 +113,20 @@ class _Fetch:
         return True
 
 
+@dataclasses.dataclass(slots=True)
+class _Read:
+    """The client reads of one image that needed chunks from other nodes.
+
+    :ivar open_requests: number of requests from glance-api in progress
+    :ivar is_full_read: whether any read was for the entire image
+    :ivar last: monotonic time at which the last request ended
+    """
+
+    open_requests: int = 0
+    is_full_read: bool = False
+    last: float = 0.0
+
+
 class TransferTracker:
     """Keeps the statistics of a node's downloads and reads. Thread-safe.
 
@@ -134,6 +148,8 @@ class TransferTracker:
                 _MAX_IMAGES, _MAX_IDLE_SECONDS, clock.monotonic
             )
         )
+        # By (image, manifest), until ``pop_finished_read`` removes them.
+        self._reads: dict[tuple[str, bytes], _Read] = {}
         self._waiting_reads = 0
         self._read_waits: Counter[Priority] = Counter()
         self._read_wait_seconds = dict.fromkeys(Priority, 0.0)
@@ -211,22 +227,51 @@ class TransferTracker:
 
     # -- reads ------------------------------------------------------------
     @contextlib.contextmanager
-    def track_read_wait(self, priority: Priority) -> Iterator[None]:
-        """Count and time the enclosed block as a read that waits for remote
-        chunks.
+    def track_read(
+        self, image: str, manifest: bytes, priority: Priority, is_waiting: bool
+    ) -> Iterator[None]:
+        """Track the enclosed block as one request of a local reader.
+
+        :param is_waiting: whether the reader waits for chunks; the wait is
+            then counted and timed
         """
         started_at = self._clock.monotonic()
+        read = _Read()
         with self._lock:
-            self._waiting_reads += 1
+            # Background readers, such as repairs, must not trigger a fill.
+            if priority <= Priority.READ:
+                read = self._reads.setdefault((image, manifest), read)
+            read.open_requests += 1
+            read.is_full_read |= priority is Priority.READ
+            if is_waiting:
+                self._waiting_reads += 1
         try:
             yield
         finally:
             with self._lock:
-                self._waiting_reads -= 1
-                self._read_waits[priority] += 1
-                self._read_wait_seconds[priority] += (
-                    self._clock.monotonic() - started_at
-                )
+                read.open_requests -= 1
+                read.last = self._clock.monotonic()
+                if is_waiting:
+                    self._waiting_reads -= 1
+                    self._read_waits[priority] += 1
+                    self._read_wait_seconds[priority] += read.last - started_at
+
+    def pop_finished_read(
+        self, idle_seconds: float
+    ) -> tuple[str, bytes, bool] | None:
+        """Remove and return one image that clients have stopped reading.
+
+        :param idle_seconds: minimum time since the image's last request
+        :returns: (image ID, manifest, whether any read was for the entire
+            image), or None if there is no such image
+        """
+        before = self._clock.monotonic() - idle_seconds
+        with self._lock:
+            for key, read in self._reads.items():
+                if not read.open_requests and read.last < before:
+                    del self._reads[key]
+                    return *key, read.is_full_read
+        return None
 
     def record_read_report(self, datagram: bytes) -> bool:
         """Add one image read by glance-api to the read statistics.
