@@ -114,7 +114,7 @@ class TransferService:
         )
         self.metered_sources = MeteredSources(self.sources, ipfs, self.traffic)
         self.seeder = Seeder(runtime, contacts.node)
-        self.replica_changes = ReplicaChanges(runtime.clock, store)
+        self.replica_changes = ReplicaChanges(runtime, store)
         self.fetcher = Fetcher(
             runtime,
             FetchSettings(

@@ -364,7 +364,7 @@ def new_chunk_backend(node):
         node.records,
         node.store,
         node.agent.transfers.fetcher,
-        ReplicaChanges(node.agent.runtime.clock, node.store),
+        ReplicaChanges(node.agent.runtime, node.store),
         node.agent.storage.leases,
         node.agent.transfers,
         ReplicaSettings(),

@@ -279,7 +279,7 @@ def test_p9_progress_does_not_regress_during_a_recount(runtime):
             )
 
         def count(self, images, manifest):
-            if cache._counted[IMAGE, b'm'].counts is not None:
+            if cache._counted.get((IMAGE, b'm')).counts is not None:
                 seen.append(
                     (
                         cache.get_counts([IMAGE], b'm'),
@@ -289,7 +289,7 @@ def test_p9_progress_does_not_regress_during_a_recount(runtime):
             return self.here, 100, self.here
 
     store = Store()
-    cache = ChunkCountCache(runtime.clock, store)
+    cache = ChunkCountCache(runtime, store)
     cache.count([IMAGE], b'm')
     cache.add_received(IMAGE, b'm', 20, 20)
     store.here = 30
@@ -322,7 +322,7 @@ def test_the_last_chunk_triggers_a_recount(runtime):
             return self.here, 100, self.here
 
     store = Store()
-    cache = ChunkCountCache(runtime.clock, store)
+    cache = ChunkCountCache(runtime, store)
     assert cache.get_counts([IMAGE], b'm')[0] == 30
     cache.add_received(IMAGE, b'm', 69, 69)
     assert cache.get_counts([IMAGE], b'm')[0] == 99

@@ -86,7 +86,7 @@ class Node:
             self,
             Seeder(runtime, 'rennes/rennes'),
             self.traffic.tracker,
-            ReplicaChanges(runtime.clock, store),
+            ReplicaChanges(runtime, store),
         )
 
     def permit(self, image, manifest):

@@ -18,6 +18,7 @@ from glance_geo.core.images import deltas
 from glance_geo.core.images.deltas import SimilarityIndex
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.replication.rpc import framing
+from glance_geo.replication.runtime.cache import ExpiringCache
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.delta import LocalDeltaBase
 from glance_geo.replication.transfer.manifest_index import (
@@ -57,14 +58,12 @@ class _Index:
     :ivar built: set when indexing has finished
     :ivar wait_until: monotonic time after which responses no longer wait for
         indexing
-    :ivar last_used: monotonic time of the last use
     """
 
     def __init__(self, now: float):
         self.chunks = SimilarityIndex[_Position](0)
         self.built = threading.Event()
-        self.last_used = now
-        self.wait_until = self.last_used + _BUILD_WAIT_SECONDS
+        self.wait_until = now + _BUILD_WAIT_SECONDS
 
     def fill(
         self, target: ManifestIndex, bases: Sequence[LocalDeltaBase]
@@ -131,9 +130,11 @@ class DeltaEncoder:
 
     def __init__(self, runtime: Runtime):
         self._clock = runtime.clock
-        self._scheduler = runtime.scheduler
-        self._lock = threading.Lock()
-        self._indexes: dict[_IndexKey, _Index] = {}
+        self._indexes = ExpiringCache[_IndexKey, _Index](
+            runtime, _INDEXES, _IDLE_SECONDS
+        )
+        # A build reads up to a gigabyte, so it can outlast its cache entry.
+        self._builds = runtime.limit(_INDEXES)
 
     def frames(
         self,
@@ -182,36 +183,18 @@ class DeltaEncoder:
         The result is None if there are no bases, or too many indexes exist.
         """
         key = manifest, frozenset(base.manifest for base in bases)
-        now = self._clock.monotonic()
-        with self._lock:
-            index = self._indexes.get(key)
-            if index is not None:
-                index.last_used = now
-                return index
-            if not bases or len(self._indexes) >= _INDEXES:
-                return None
-            index = self._indexes[key] = _Index(now)
-        self._scheduler.spawn(
-            'delta-index', lambda: _fill(index, target, bases)
-        )
-        self._discard_when_idle(key)
-        return index
-
-    def _discard_when_idle(self, key: _IndexKey) -> None:
-        """Free an index if it is unused, and otherwise check again later."""
-        with self._lock:
-            index = self._indexes[key]
-            remaining = (
-                index.last_used + _IDLE_SECONDS - self._clock.monotonic()
+        index = self._indexes.get(key)
+        _, waiting_builds = self._builds.counts()
+        if index is not None or not bases or waiting_builds:
+            return index
+        # Evicting an index that is in use would only cause it to be rebuilt.
+        new_index = _Index(self._clock.monotonic())
+        index = self._indexes.get_or_add(key, new_index)
+        if index is new_index:
+            self._builds.spawn(
+                'delta-index', lambda: _fill(new_index, target, bases)
             )
-            # Never discard an unfinished index: each build uses a thread and
-            # reads up to a gigabyte.
-            if remaining <= 0 and index.built.is_set():
-                del self._indexes[key]
-                return
-        self._scheduler.call_later(
-            max(remaining, 1.0), lambda: self._discard_when_idle(key)
-        )
+        return index
 
 
 def _fill(

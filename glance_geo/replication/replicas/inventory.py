@@ -10,11 +10,8 @@ import contextlib
 import dataclasses
 import itertools
 import logging
-import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
-
-import cachetools
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
@@ -32,7 +29,9 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.replicas.fetch_queue import FetchQueue
 from glance_geo.replication.replicas.reporter import ReplicaReporter
+from glance_geo.replication.runtime.cache import ExpiringCache
 from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
@@ -46,6 +45,7 @@ _PAUSE_SECONDS = 5.0
 
 
 _CACHE_SIZE = 1000
+_CACHE_IDLE_SECONDS = 3600.0
 # Damaged replicas that are checked again in each pass over the changes.
 _DAMAGE_RECHECKS = 50
 # Above this number of chunks, a shard is close to its expected fraction.
@@ -85,6 +85,20 @@ class _CountEntry:
         return self.received + self.before[0]
 
 
+def _begin_count(previous: _CountEntry | None, damage: int) -> _CountEntry:
+    """Return the entry for a new full count, which shows the previous result
+    until the count ends.
+    """
+    if previous is None:
+        return _CountEntry(None, damage)
+    return _CountEntry(
+        previous.counts,
+        damage,
+        previous.covered,
+        before=(previous.uncounted, previous.stored + previous.before[1]),
+    )
+
+
 class ChunkCountCache:
     """Caches how many chunks of each image are stored locally. Thread-safe.
 
@@ -93,12 +107,11 @@ class ChunkCountCache:
     are counted once, and the count is incremented as more arrive.
     """
 
-    def __init__(self, clock: Clock, store: ChunkCounts):
-        self._clock = clock
+    def __init__(self, runtime: Runtime, store: ChunkCounts):
+        self._clock = runtime.clock
         self._store = store
-        self._lock = threading.Lock()
-        self._counted = cachetools.FIFOCache[tuple[str, bytes], _CountEntry](
-            _CACHE_SIZE
+        self._counted = ExpiringCache[tuple[str, bytes], _CountEntry](
+            runtime, _CACHE_SIZE, _CACHE_IDLE_SECONDS
         )
 
     def add_received(
@@ -109,8 +122,7 @@ class ChunkCountCache:
         :param chunks: number of new chunks
         :param stored: bytes that they use on disk
         """
-        with self._lock:
-            entry = self._counted.get((image, manifest))
+        with self._counted.locked_if_cached((image, manifest)) as entry:
             if entry is not None:
                 entry.received += chunks
                 entry.stored += stored
@@ -133,8 +145,7 @@ class ChunkCountCache:
             return self._cached(stored_id, manifest) or self.count(
                 images, manifest
             )
-        with self._lock:
-            self._counted.pop((stored_id, manifest), None)
+        self._counted.discard((stored_id, manifest))
         return complete_counts
 
     def has_replica(self, images: Collection[str], manifest: bytes) -> bool:
@@ -164,10 +175,8 @@ class ChunkCountCache:
         stored_id = self._store.find_image_id(images, manifest)
         if stored_id is None:
             return False
-        with self._lock:
-            entry = self._counted.get(
-                (stored_id, manifest), _CountEntry(None, 0)
-            )
+        key = stored_id, manifest
+        entry = self._counted.get(key) or _CountEntry(None, 0)
         if entry.has_lost_chunks is None:
             entry.has_lost_chunks = self._store.has_lost_chunks(
                 stored_id, manifest
@@ -177,8 +186,7 @@ class ChunkCountCache:
     def _cached(self, stored_id: str, manifest: bytes) -> ChunkTally | None:
         """Return the cached count, or None if a full count is due."""
         damage = self._store.damage_count()
-        with self._lock:
-            entry = self._counted.get((stored_id, manifest))
+        with self._counted.locked_if_cached((stored_id, manifest)) as entry:
             if (
                 entry is None
                 or entry.counts is None
@@ -219,8 +227,7 @@ class ChunkCountCache:
         :returns: 0 if no scan is cached
         """
         stored_id = self._store.find_image_id(images, manifest) or ''
-        with self._lock:
-            entry = self._counted.get((stored_id, manifest))
+        with self._counted.locked_if_cached((stored_id, manifest)) as entry:
             if entry is None or entry.counts is None:
                 return 0
             present, total, _ = entry.counts
@@ -239,8 +246,7 @@ class ChunkCountCache:
         :param images: the image IDs under which the manifest may be stored
         """
         stored_id = self._store.find_image_id(images, manifest) or ''
-        with self._lock:
-            entry = self._counted.get((stored_id, manifest))
+        with self._counted.locked_if_cached((stored_id, manifest)) as entry:
             return entry is None or not entry.received
 
     def count(self, images: Collection[str], manifest: bytes) -> ChunkTally:
@@ -255,22 +261,10 @@ class ChunkCountCache:
         )
         damage = self._store.damage_count()
         began = self._clock.monotonic()
-        with self._lock:
-            before = self._counted.pop(key, None)
-            # Reset before counting, so that concurrent arrivals count as new.
-            entry = self._counted[key] = (
-                _CountEntry(None, damage)
-                if before is None
-                else _CountEntry(
-                    before.counts,
-                    damage,
-                    before.covered,
-                    before=(
-                        before.uncounted,
-                        before.stored + before.before[1],
-                    ),
-                )
-            )
+        # Reset before counting, so that concurrent arrivals count as new.
+        entry = self._counted.update(
+            key, lambda previous: _begin_count(previous, damage)
+        )
         counts = present, total, _ = self._store.count(images, manifest)
         covered = (
             Coverage()
@@ -278,11 +272,10 @@ class ChunkCountCache:
             else self._store.view(images, manifest).coverage()
         )
         ended = self._clock.monotonic()
-        with self._lock:
+        with self._counted.locked_if_cached(key) as latest:
             # If another count has started since, use this result until it
             # ends.
-            latest = self._counted.get(key, entry)
-            for target in (entry, latest):
+            for target in (entry, latest or entry):
                 if target is entry or target.counts is None:
                     target.counts, target.covered = counts, covered
                     target.before = 0, 0
@@ -312,8 +305,8 @@ class ReplicaChanges:
     :ivar counts: the chunk counts, which include all recorded arrivals
     """
 
-    def __init__(self, clock: Clock, store: ChunkCounts):
-        self.counts = ChunkCountCache(clock, store)
+    def __init__(self, runtime: Runtime, store: ChunkCounts):
+        self.counts = ChunkCountCache(runtime, store)
         self._sequence = itertools.count(1)
         self._arrivals = collections.OrderedDict[bytes, _Arrival]()
         self._unreported: set[tuple[str, bytes]] = set()

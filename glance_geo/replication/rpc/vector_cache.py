@@ -7,10 +7,6 @@ those of the vector that the server sent in its last response. The caller
 therefore sends the digest of that vector, and only the entries that differ.
 """
 
-import threading
-
-import cachetools
-
 from glance_geo.core import errors
 from glance_geo.core.records import validation, vectors
 from glance_geo.core.records.record import Context
@@ -61,19 +57,20 @@ class SentVectorCache:
     """
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._vectors = cachetools.FIFOCache[bytes, Context](_MAX_CACHED)
-        self._latest: Context | None = None
+        # (digest, vector), newest first. The tuple is replaced and never
+        # changed. If two threads replace it at once, one entry is lost, and
+        # the affected peer sends its next vector in full.
+        self._recent: tuple[tuple[bytes, Context], ...] = ()
 
     def remember(self, vector: Context) -> None:
         """Cache a version vector that is being sent to a peer, evicting the
         oldest if full.
         """
-        if vector == self._latest:
+        recent = self._recent
+        if recent and recent[0][1] == vector:
             return  # the common case
-        name = vectors.digest(vector)
-        with self._lock:
-            self._vectors[name] = self._latest = vector
+        entry = vectors.digest(vector), vector
+        self._recent = (entry, *self._recent[: _MAX_CACHED - 1])
 
     def decode_request(self, request: RecordsRequest) -> tuple[Context, bool]:
         """Decode the caller's version vector from a request for records.
@@ -101,8 +98,7 @@ class SentVectorCache:
         :raises VectorNotCached: the vector is not cached, so the caller must
             send it in full
         """
-        with self._lock:
-            vector = self._vectors.get(digest)
+        vector = dict(self._recent).get(digest)
         if vector is None:
             raise errors.VectorNotCached(
                 'the synchronization request refers to an earlier version '

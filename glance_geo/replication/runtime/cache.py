@@ -44,10 +44,7 @@ class ExpiringCache(Generic[Key, Value]):
     def get(self, key: Key) -> Value | None:
         """Return the value of a key, or None if it is not cached."""
         with self._lock:
-            value = self._entries.get(key)
-            if value is not None:
-                self._store(key, value)
-            return value
+            return self._use(key)
 
     def put(self, key: Key, value: Value) -> None:
         """Cache a value, evicting the least recently used ones if needed.
@@ -70,10 +67,52 @@ class ExpiringCache(Generic[Key, Value]):
             self._store(key, value)
             yield value
 
+    @contextlib.contextmanager
+    def locked_if_cached(self, key: Key) -> Iterator[Value | None]:
+        """Like ``locked``, but yield None if the key has no value."""
+        with self._lock:
+            yield self._use(key)
+
+    def update(
+        self, key: Key, change: Callable[[Value | None], Value]
+    ) -> Value:
+        """Replace the value of a key atomically, and return the new value.
+
+        :param change: returns the new value, given the cached one or None
+        """
+        with self._lock:
+            value = change(self._entries.get(key))
+            self._store(key, value)
+            return value
+
+    def get_or_add(self, key: Key, value: Value) -> Value | None:
+        """Return the value of a key, after caching ``value`` if it has none.
+
+        :returns: None if ``value`` does not fit without evicting an entry
+        """
+        with self._lock:
+            entries = self._entries
+            if key not in entries and (
+                entries.currsize + entries.getsizeof(value) <= entries.maxsize
+            ):
+                self._store(key, value)
+            return self._use(key)
+
+    def discard(self, key: Key) -> None:
+        """Remove the value of a key, if it is cached."""
+        with self._lock:
+            self._entries.pop(key, None)
+
     def __contains__(self, key: Key) -> bool:
         """Return True if a key is cached. This does not count as a use."""
         with self._lock:
             return key in self._entries
+
+    def _use(self, key: Key) -> Value | None:
+        value = self._entries.get(key)
+        if value is not None:
+            self._store(key, value)  # postpones the expiry
+        return value
 
     def _store(self, key: Key, value: Value) -> None:
         self._entries[key] = value
