@@ -75,4 +75,4 @@ def test_the_number_of_locks_does_not_grow():
         and ast.unparse(node.func)
         in ('threading.Lock', 'threading.RLock', 'threading.Condition')
     ]
-    assert len(locks) <= 25, locks
+    assert len(locks) <= 20, locks

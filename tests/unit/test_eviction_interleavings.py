@@ -42,6 +42,9 @@ class InlineRuntime(Runtime):
     def limit(self, concurrency):
         return self
 
+    def slot(self, clock):
+        return contextlib.nullcontext()
+
     def spawn(self, name, job):
         self._jobs.append(job)
 

@@ -275,3 +275,25 @@ def test_stop_ends_all_threads_although_work_is_scheduled(threaded_runtime):
     wait(lambda: runs)
     threaded_runtime.stop()
     wait(lambda: set(threading.enumerate()) <= before, 10)
+
+
+def test_blocks_and_jobs_share_a_limit_in_order_of_arrival(
+    runtime, simulation
+):
+    limit, starts = runtime.limit(1), []
+
+    def work(name):
+        starts.append((name, round(simulation.now)))
+        runtime.clock.sleep(10)
+
+    def fail_in_block(name):
+        with pytest.raises(OSError), limit.slot(runtime.clock):
+            work(name)
+            raise OSError
+
+    simulation.after(0, lambda: fail_in_block('first'))
+    simulation.after(1, lambda: limit.spawn('job', lambda: work('second')))
+    simulation.after(2, lambda: fail_in_block('third'))
+    simulation.run(60)
+    assert starts == [('first', 0), ('second', 10), ('third', 20)]
+    assert limit.counts() == (0, 0)

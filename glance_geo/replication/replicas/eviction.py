@@ -15,7 +15,6 @@ import contextlib
 import dataclasses
 import logging
 import math
-import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Protocol
 
@@ -63,7 +62,6 @@ _CHECK_SECONDS = 20.0
 # may be removed later.
 _UNFREEABLE_SECONDS = 3600.0
 _UNFREEABLE_ENTRIES = 10_000
-_POLL_SECONDS = 0.05
 
 
 @dataclasses.dataclass
@@ -130,7 +128,7 @@ class Evictor:
         self._grantors = grantors
         self._reporter = reporter
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
-        self._turn = threading.Lock()
+        self._one_at_a_time = runtime.limit(1)
         # The stored bytes outside a replica's shard that a trim did not free.
         self._unfreeable = cachetools.TTLCache[ReplicaKey, int](
             _UNFREEABLE_ENTRIES, _UNFREEABLE_SECONDS, self._clock.monotonic
@@ -138,18 +136,6 @@ class Evictor:
         self.stats = EvictionStats()
         self.retained: dict[str, str] = {}
         self.sharded: dict[str, Collection[bytes]] = {}
-
-    @contextlib.contextmanager
-    def _taking_turns(self) -> Iterator[None]:
-        """Run one block at a time. A block includes lease requests, so others
-        wait for it on the clock, which a simulation can advance.
-        """
-        while not self._turn.acquire(blocking=False):
-            self._clock.sleep(_POLL_SECONDS)
-        try:
-            yield
-        finally:
-            self._turn.release()
 
     def track_shard(self, image_info: ImageInfo) -> None:
         """Record whether this site must keep only part of an image's chunks.
@@ -216,7 +202,7 @@ class Evictor:
         :param unfit: IDs of images that cannot be completed for lack of space
         """
         # Serialized, because concurrent runs would each free the full amount.
-        with self._taking_turns():
+        with self._one_at_a_time.slot(self._clock):
             self.retained = self._free_space(images, set(unfit))
 
     def _free_space(
@@ -280,7 +266,7 @@ class Evictor:
             replica, or too few other sites granted a lease
         """
         prefix = f'cannot evict image {image} from site {self._site}'
-        with self._taking_turns():
+        with self._one_at_a_time.slot(self._clock):
             record = self._records.get('image', image)
             if record is None:
                 return 0
@@ -434,7 +420,7 @@ class Evictor:
         """
         if not trims:
             return
-        with self._taking_turns():
+        with self._one_at_a_time.slot(self._clock):
             for (stored_id, manifest), shard in trims.items():
                 self._unfreeable[stored_id, manifest] = _surplus(
                     self._store.view([stored_id], manifest), shard

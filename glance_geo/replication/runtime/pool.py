@@ -8,6 +8,7 @@ occupy the whole pool.
 """
 
 import collections
+import contextlib
 import dataclasses
 import heapq
 import itertools
@@ -15,8 +16,10 @@ import logging
 import queue
 import threading
 import time
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Callable, Hashable, Iterator
+from typing import NamedTuple, Protocol
+
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -242,6 +245,18 @@ def _run_logged(name: str, job: Job) -> None:
         LOG.exception('Background job %r failed', name)
 
 
+class _Claim(NamedTuple):
+    """A request for one slot of a ``ConcurrencyLimit``.
+
+    :ivar name: the name of the thread that runs the job; None if the claimant
+        has its own thread, and the job only wakes that thread
+    """
+
+    owner: Hashable
+    name: str | None
+    job: Job
+
+
 class ConcurrencyLimit:
     """Runs at most ``limit`` jobs at a time. A waiting job occupies no thread.
 
@@ -253,24 +268,35 @@ class ConcurrencyLimit:
     """
 
     def __init__(
-        self, scheduler: Scheduler, limit: int, per_owner: int | None = None
+        self, scheduler: Scheduler, limit: float, per_owner: int | None = None
     ):
         self._scheduler = scheduler
         self._limit = limit
         self._per_owner = per_owner or limit
         self._lock = threading.Lock()
-        self._running = collections.Counter[str]()
-        # Queued jobs by owner, in the order in which the owners are served.
-        self._waiting: dict[str, collections.deque[tuple[str, Job]]] = {}
+        self._running = collections.Counter[Hashable]()
+        # Queued claims by owner, in the order in which the owners are served.
+        self._waiting: dict[Hashable, collections.deque[_Claim]] = {}
 
-    def spawn(self, name: str, job: Job, owner: str = '') -> None:
+    def spawn(self, name: str, job: Job, owner: Hashable = '') -> None:
         """Start a job as soon as the limits allow, and return at once."""
-        with self._lock:
-            jobs = self._waiting.setdefault(owner, collections.deque())
-            jobs.append((name, job))
-            started = self._take_next()
-        if started is not None:
-            self._scheduler.spawn(name, lambda: self._run(*started))
+        self._submit(_Claim(owner, name, job))
+
+    @contextlib.contextmanager
+    def slot(self, clock: Clock, owner: Hashable = '') -> Iterator[None]:
+        """Wait until the limits allow another job, and count the enclosed
+        block as that job.
+
+        Use this instead of a lock around requests to other nodes: a simulation
+        cannot advance its clock while a task waits for a lock.
+        """
+        granted = threading.Event()
+        self._submit(_Claim(owner, None, granted.set))
+        clock.wait(granted, None)
+        try:
+            yield
+        finally:
+            self._start(self._release(owner))
 
     def counts(self) -> tuple[int, int]:
         """Return the numbers of running jobs and of waiting jobs."""
@@ -281,13 +307,26 @@ class ConcurrencyLimit:
         """Remove and return the jobs that have not started."""
         with self._lock:
             waiting, self._waiting = self._waiting, {}
-        return [job for jobs in waiting.values() for _, job in jobs]
+        return [claim.job for claims in waiting.values() for claim in claims]
 
-    def _take_next(self) -> tuple[str, str, Job] | None:
-        """Count the next job as running, if the limits allow one. Requires
+    def _submit(self, claim: _Claim) -> None:
+        with self._lock:
+            claims = self._waiting.setdefault(claim.owner, collections.deque())
+            claims.append(claim)
+            granted = self._grant_next()
+        self._start(granted)
+
+    def _release(self, owner: Hashable) -> _Claim | None:
+        """Free an owner's slot, and return the claim that obtains it."""
+        with self._lock:
+            self._running[owner] -= 1
+            if not self._running[owner]:
+                del self._running[owner]
+            return self._grant_next()
+
+    def _grant_next(self) -> _Claim | None:
+        """Count the next claim as running, if the limits allow one. Requires
         the lock.
-
-        :returns: (owner, name, job)
         """
         if self._running.total() >= self._limit:
             return None
@@ -297,21 +336,24 @@ class ConcurrencyLimit:
         else:
             return None
         # Move the owner to the end of the round-robin order.
-        jobs = self._waiting.pop(owner)
-        name, job = jobs.popleft()
-        if jobs:
-            self._waiting[owner] = jobs
+        claims = self._waiting.pop(owner)
+        claim = claims.popleft()
+        if claims:
+            self._waiting[owner] = claims
         self._running[owner] += 1
-        return owner, name, job
+        return claim
 
-    def _run(self, owner: str, name: str, job: Job) -> None:
-        while True:
-            _run_logged(name, job)
-            with self._lock:
-                self._running[owner] -= 1
-                if not self._running[owner]:
-                    del self._running[owner]
-                following = self._take_next()
-            if following is None:
-                return
-            owner, name, job = following
+    def _start(self, claim: _Claim | None) -> None:
+        if claim is None:
+            return
+        if claim.name is None:
+            claim.job()
+        else:
+            self._scheduler.spawn(claim.name, lambda: self._run(claim))
+
+    def _run(self, claim: _Claim | None) -> None:
+        # Reuse this thread for the following jobs.
+        while claim is not None and claim.name is not None:
+            _run_logged(claim.name, claim.job)
+            claim = self._release(claim.owner)
+        self._start(claim)

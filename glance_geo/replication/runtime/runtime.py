@@ -62,9 +62,15 @@ class Runtime:
         """The tasks that were started and not stopped, oldest first."""
         return [task for task in self._all_tasks() if task.is_active]
 
-    def limit(self, concurrency: int) -> ConcurrencyLimit:
-        """Create a limit on the number of jobs that run at the same time."""
-        return ConcurrencyLimit(self.scheduler, concurrency)
+    def limit(
+        self, concurrency: float, per_owner: int | None = None
+    ) -> ConcurrencyLimit:
+        """Create a limit on the number of jobs that run at the same time.
+
+        :param concurrency: the limit for all jobs; may be ``math.inf``
+        :param per_owner: a further limit for the jobs of each owner
+        """
+        return ConcurrencyLimit(self.scheduler, concurrency, per_owner)
 
     def map(
         self,

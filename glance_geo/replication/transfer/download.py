@@ -141,9 +141,6 @@ class Download:
     :param tables: the image's manifest in the local store; None for a download
         into memory, which requests chunks by name and takes no part in a swarm
     :param bases: similar local images for delta compression, or None
-    :ivar manifest_requests: an event for each running request for the
-        manifest, which is set when the request ends. The key is True for
-        readers and False for background work, for which readers never wait.
     :ivar used_at: the last time that chunks were requested
     :ivar refreshed_at: the last time that the sources were looked up
     """
@@ -161,7 +158,6 @@ class Download:
         self.schedule = schedule
         self._tables = tables
         self._bases = bases
-        self.manifest_requests: dict[bool, threading.Event] = {}
         self.used_at = clock.monotonic()
         self.refreshed_at = -math.inf
         self._candidates: dict[str, Candidate] = {}

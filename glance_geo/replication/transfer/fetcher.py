@@ -13,10 +13,10 @@ read).
 import contextlib
 import dataclasses
 import logging
+import math
 import random
-import threading
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Protocol
 
 from glance_geo import logs
@@ -157,6 +157,7 @@ class Fetcher:
         )
         self._dispatcher = Dispatcher(runtime, self._on_chunk)
         self._lock = self._dispatcher.lock
+        self._manifest_requests = runtime.limit(math.inf, per_owner=1)
         self.chunks_received = self.chunks_passed_through = 0
 
     # -- entry points -----------------------------------------------------
@@ -636,7 +637,9 @@ class Fetcher:
         waiter = Waiter({key.manifest: None}, priority)
         # The wait for the turn counts, or the callers' timeouts would add up.
         retry_until = self._clock.monotonic() + BUSY_TIMEOUT_SECONDS
-        with self._manifest_turn(download, waiter.is_reader):
+        # Readers take turns among themselves, and never wait for a pull.
+        owner = download, waiter.is_reader
+        with self._manifest_requests.slot(self._clock, owner):
             if not view.missing([key.manifest]):
                 return
             with self._lock:
@@ -666,27 +669,6 @@ class Fetcher:
                     download.remove_waiter(waiter)
                 raise
             self._wait(download, waiter)
-
-    @contextlib.contextmanager
-    def _manifest_turn(
-        self, download: Download, is_reader: bool
-    ) -> Iterator[None]:
-        """Wait until no other caller of the same kind requests the manifest,
-        and keep the others waiting during the enclosed block.
-        """
-        ended, requests = threading.Event(), download.manifest_requests
-        while True:
-            with self._lock:
-                running = requests.setdefault(is_reader, ended)
-            if running is ended:
-                break
-            self._clock.wait(running, None)
-        try:
-            yield
-        finally:
-            with self._lock:
-                del requests[is_reader]
-            ended.set()
 
     def _find_positions(
         self,
