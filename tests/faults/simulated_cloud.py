@@ -6,12 +6,15 @@ with a real record store and a chunk store on disk. Only time, the network and
 signatures are simulated, so a seed determines the whole history.
 """
 
+import contextlib
 import dataclasses
 import io
+import itertools
 import random
 import uuid
 from concurrent.futures import Executor, Future
 
+import pytest
 from geolab import uploads
 from studylib.clock import Clock, Process
 from studylib.network import Network, SimulatedTransport
@@ -28,6 +31,7 @@ from glance_geo.replication.agent import Agent
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.settings import AgentSettings
+from glance_geo.store import download
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload
@@ -66,6 +70,8 @@ class Image:
 
     :ivar is_deleted: whether any site has acknowledged a deletion
     :ivar allowed: the sites that any placement of the image has allowed
+    :ivar placement: the placement properties that were acknowledged last;
+        None if a change may have been lost with its site
     """
 
     id: str
@@ -75,8 +81,10 @@ class Image:
     creator: str
     is_deleted: bool = False
     allowed: set[str] = dataclasses.field(default_factory=set)
+    placement: dict[str, str] | None = None
 
-    def allow(self, properties):
+    def record_placement(self, properties):
+        self.placement = properties
         self.allowed |= {
             site
             for site, zone in ZONES.items()
@@ -133,6 +141,17 @@ class Site:
         self._cloud.network.servers.pop(self.name, None)
         self.agent.stop()
 
+    def kill(self):
+        """End the agent in the middle of its tasks, as SIGKILL does.
+
+        Recovery of the files after a kill needs a real process; see
+        ``test_store_kill.py``.
+        """
+        self._cloud.network.servers.pop(self.name, None)
+        self.process.end()
+        # The kernel would release the locks of the open write sessions.
+        self.agent.transfers.close()
+
     def suspend(self):
         """Suspend the agent as SIGSTOP does."""
         self._cloud.network.servers.pop(self.name, None)
@@ -158,7 +177,7 @@ class Site:
         view = self.store.view([id], manifest)
         chunks = [name for names, _ in view.walk(all_chunks) for name in names]
         image = Image(id, data, manifest, chunks, self.name)
-        image.allow(properties)
+        image.record_placement(properties)
         uploads.record(
             self.records, self.name, id, manifest, size, **properties
         )
@@ -168,7 +187,7 @@ class Site:
 
     def place(self, image, **properties):
         """Replace the placement properties of an image."""
-        image.allow(properties)
+        image.record_placement(properties)
         names = {**self.info(image).properties, **properties}
         self._update(
             image,
@@ -292,3 +311,28 @@ class Cloud:
             return
         site.stop()
         self.sites.remove(site)
+
+
+@pytest.fixture
+def make_cloud(tmp_path, monkeypatch, caplog):
+    """Return a function that takes a seed and opens a ``Cloud``."""
+    monkeypatch.setattr(download, 'ThreadPoolExecutor', InlineExecutor)
+    numbers = itertools.count()
+
+    @contextlib.contextmanager
+    def make(seed):
+        clock = Clock(seed)
+        # The record store and the chunk store read the system's clock.
+        with (
+            clock.ticking(),
+            contextlib.closing(
+                Cloud(clock, tmp_path / str(next(numbers)), seed)
+            ) as cloud,
+        ):
+            yield cloud
+        # Tasks survive unexpected exceptions, and log them with a traceback.
+        assert not [
+            record.getMessage() for record in caplog.records if record.exc_info
+        ]
+
+    return make

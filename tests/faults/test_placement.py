@@ -4,15 +4,15 @@
 Clients create, place, read and delete images at all sites. Acknowledged
 changes must converge and replicas must match the policies.
 ``placement_rounds`` defines the workload and checks, and ``placement_faults``
-the faults.
+the faults. Each fault runs once with real processes; ``test_simulated_cloud``
+repeats the faults with many seeds.
 """
 
 import pytest
 
-from tests.faults.placement_faults import ALL, disk_full, two_decide
+from tests.faults.placement_faults import ALL, disk_full, restored, two_decide
 from tests.faults.placement_rounds import Round, Sites
 from tests.faults.real_sites import ReusableSites
-from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
@@ -31,14 +31,19 @@ def _run_rounds(kept, rng, rounds, fault):
         Round(kept.get(), seed, 9 if rounds == 1 else 15).run(fault)
 
 
-@pytest.mark.parametrize('rounds', variants((1, 10), (1,)))
 @pytest.mark.parametrize('fault', ALL, ids=lambda fault: fault.__name__)
-def test_images_are_placed_while_something_fails(kept, rng, fault, rounds):
+def test_images_are_placed_while_something_fails(kept, rng, fault):
     if fault is disk_full and not kept.get().has_disk:
         pytest.skip('mounting a tmpfs needs root')
-    _run_rounds(kept, rng, rounds, fault)
+    _run_rounds(kept, rng, 1, fault)
 
 
 @pytest.mark.long
 def test_images_are_placed_while_two_homes_decide(kept, rng):
-    _run_rounds(kept, rng, 10, two_decide)
+    _run_rounds(kept, rng, 1, two_decide)
+
+
+@pytest.mark.long
+def test_images_are_placed_while_sites_are_restored(kept, rng):
+    """The simulation has no backups, so this fault is repeated here."""
+    _run_rounds(kept, rng, 10, restored)

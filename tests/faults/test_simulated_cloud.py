@@ -8,13 +8,12 @@ remains.
 """
 
 import contextlib
-import itertools
 
 import pytest
-from studylib.clock import Clock
 
 from glance_geo.core import decisions, errors, health
 from glance_geo.core.images.manifest import all_chunks
+from glance_geo.core.placement import policy
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import includes
 from glance_geo.core.transfer.rates import RateSchedule
@@ -22,37 +21,32 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.rpc.local_messages import EvictRequest
-from glance_geo.store import download
-from tests.faults.simulated_cloud import ZONES, Cloud, InlineExecutor
+from tests.faults import simulated_cloud
+from tests.faults.simulated_cloud import ZONES
+from tests.support.tiers import variants
 
 _INITIAL_IMAGES, _MAX_IMAGES = 4, 10
 # Longer than the longest backoff, which is 15 minutes plus jitter.
 _SETTLE_SECONDS = 1500
 _SLOW_LINK = RateSchedule(20_000)
+_MIXED_FAULTS = (
+    'partition',
+    'cut_one_way',
+    'flap',
+    'suspend',
+    'kill',
+    'restart',
+    'restart_with_slow_link',
+    'skew_clock',
+    'fill_stores',
+    'drain',
+)
+# A lost site can take the only replica along, which would hide a violation of
+# P8 in a mixed history.
+_SEPARATE_FAULTS = ('jump_clock', 'lose_site', 'retire_in_partition')
 
 
-@pytest.fixture
-def make_cloud(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr(download, 'ThreadPoolExecutor', InlineExecutor)
-    numbers = itertools.count()
-
-    @contextlib.contextmanager
-    def make(seed):
-        clock = Clock(seed)
-        # The record store and the chunk store read the system's clock.
-        with (
-            clock.ticking(),
-            contextlib.closing(
-                Cloud(clock, tmp_path / str(next(numbers)), seed)
-            ) as cloud,
-        ):
-            yield cloud
-        # Tasks survive unexpected exceptions, and log them with a traceback.
-        assert not [
-            record.getMessage() for record in caplog.records if record.exc_info
-        ]
-
-    return make
+make_cloud = simulated_cloud.make_cloud  # a fixture
 
 
 def problems(site):
@@ -99,7 +93,7 @@ class Invariants:
                 continue
             # The chunks of a spread image are divided among the sites.
             lost = set.intersection(*(site.missing(image) for site in sites))
-            assert not lost, f'P8: {image}'
+            assert not lost or image.placement is None, f'P8: {image}'
             for site in sites:
                 if site.name not in image.allowed:
                     assert not site.stored_bytes(image), f'P7: {image}, {site}'
@@ -119,24 +113,23 @@ class History:
         self._cloud = cloud
         self._rng = cloud.rng
         self._draining = None
+        self._has_lost_site = False
         self.steps = []
 
-    def run(self, length):
+    def run(self, length, faults=_MIXED_FAULTS):
+        """Run ``length`` random steps, and then repair all faults.
+
+        :param faults: names of the methods that inject the faults
+        """
         invariants = Invariants(self._cloud)
         actions = (
             *[self.create] * 2,
             *[self.read] * 3,
             *[self.evict] * 4,
-            self.place,
+            *[self.place] * 2,
             self.rename,
             self.delete,
-            self.partition,
-            self.cut_one_way,
-            self.suspend,
-            self.restart,
-            self.restart_with_slow_link,
-            self.skew_clock,
-            self.drain,
+            *(getattr(self, fault) for fault in faults),
             *[self.heal] * 3,
         )
         for _ in range(_INITIAL_IMAGES):
@@ -152,10 +145,21 @@ class History:
             self._cloud.clock.run(self._rng.choice((0.01, 0.1, 1, 5, 30)))
             self._switch_off_drained_site()
             invariants.check()
-        self._cloud.heal()
+        self.heal(None)
         for site in self._cloud.sites:
             site.agent.runtime.clock.skew = 0.0
             site.agent.storage.drain.cancel()
+        if self._has_lost_site:
+            self._delete_lost_images()
+
+    def _delete_lost_images(self):
+        """Delete the images of the lost site, and repeat lost deletions."""
+        self._cloud.clock.run(120)
+        site = self._cloud.sites[0]
+        for image in self._cloud.images:
+            image.is_deleted |= image.placement is None
+            if image.is_deleted and site.info(image):
+                site.delete(image)
 
     def _in_background(self, site, request, *arguments):
         """Start a request that the site may refuse."""
@@ -176,6 +180,8 @@ class History:
         return self._rng.choice(
             (
                 {},
+                {'geo_policy': 'local'},
+                {'geo_policy': 'replicas', 'geo_zones': ZONES[site.name]},
                 {'geo_policy': 'everywhere'},
                 {'geo_policy': 'everywhere', 'geo_zones': ZONES[site.name]},
                 {'geo_policy': 'sites', 'geo_sites': self._rng.choice(names)},
@@ -189,7 +195,10 @@ class History:
     def create(self, site):
         if len(self._cloud.images) < _MAX_IMAGES:
             size = self._rng.randrange(20_000, 400_000)
-            site.create(size, **self._placement(site))
+            try:
+                site.create(size, **self._placement(site))
+            except errors.StoreFull:
+                assert site.store.limit
 
     def read(self, site):
         """Read one image at all sites at once."""
@@ -236,13 +245,31 @@ class History:
 
     # -- faults -----------------------------------------------------------
     def partition(self, site):
-        self._cloud.cut(site)
+        """Disconnect one or two sites from the others; return their names."""
+        side = {site.name, self._rng.choice(list(ZONES))}
+        for name in side:
+            self._cloud.cut(self._cloud[name], ZONES.keys() - side)
+        return side
+
+    def flap(self, site):
+        cuts = self._cloud.network.cuts
+        previous_cuts = set(cuts)
+        for _ in range(self._rng.randrange(3, 10)):
+            self._cloud.cut(site)
+            self._cloud.clock.run(self._rng.uniform(0.05, 0.3))
+            cuts &= previous_cuts
+            self._cloud.clock.run(self._rng.uniform(0.05, 0.5))
 
     def cut_one_way(self, site):
         self._cloud.cut(site, [self._rng.choice(list(ZONES))], both_ways=False)
 
     def suspend(self, site):
         site.suspend()
+
+    def kill(self, site):
+        site.kill()
+        self._cloud.clock.run(self._rng.uniform(0.05, 0.5))
+        site.start()
 
     def restart(self, site):
         site.stop()
@@ -256,8 +283,41 @@ class History:
     def skew_clock(self, site):
         site.agent.runtime.clock.skew = self._rng.uniform(-20, 20)
 
+    def jump_clock(self, site):
+        site.agent.runtime.clock.skew = self._rng.choice((-3600, 3600))
+
+    def fill_stores(self, site):
+        """Lower the size limit of up to two stores, so that both evict."""
+        for full in (site, self._rng.choice(self._cloud.sites)):
+            full.store.limit = self._rng.randrange(100_000, 1_000_000)
+
+    def lose_site(self, site):
+        """Destroy a site, and retire it at another one."""
+        if not self._has_lost_site:
+            site.kill()
+            self._retire(site, {site.name})
+
+    def retire_in_partition(self, site):
+        """Retire a disconnected site, whose agent keeps running."""
+        if not self._has_lost_site:
+            self._retire(site, self.partition(site))
+
+    def _retire(self, site, unreachable):
+        self._has_lost_site = True
+        sites = self._cloud.sites
+        sites.remove(site)
+        for image in self._cloud.images:
+            if image.creator == site.name:
+                image.placement = None
+        self._cloud.clock.run(self._rng.uniform(0.05, 3))
+        other = next(each for each in sites if each.name not in unreachable)
+        retirement.retire(other.records, site.name, other.name, True)
+        other.agent.sync_service.written()
+
     def heal(self, _):
         self._cloud.heal()
+        for site in self._cloud.sites:
+            site.store.limit = 0
 
 
 def discrepancies(cloud):
@@ -281,10 +341,30 @@ def _replica_discrepancies(cloud, site, image):
         if site.stored_bytes(image):
             yield f'P8: {site} still stores the deleted {image}'
         return
-    decision = decisions.Placement(site.records, info).at(site.name)
+    if image.is_deleted or dict(info.properties) != image.placement:
+        yield f'P4: {site} shows an old version of {image}'
+        return
+    placement = decisions.Placement(site.records, info)
+    if image.placement.get('geo_policy') == policy.REPLICAS:
+        yield from _replica_set_discrepancies(cloud, image, placement)
+    decision = placement.at(site.name)
     chunk_filter = decision.shard.has if decision.shard else all_chunks
     if decision.required and not site.has(image, chunk_filter):
         yield f'P8: {site} lacks its replica of {image}'
+
+
+def _replica_set_discrepancies(cloud, image, placement):
+    zones = policy.zone_patterns(image.placement)
+    eligible = {
+        site.name
+        for site in cloud.sites
+        if policy.is_in_zones(zones, site.name, ZONES[site.name])
+    }
+    required = policy.parse_replica_count(image.placement.get('geo_replicas'))
+    selected = placement.selected_replicas
+    count = len(eligible.intersection(selected.sites)) if selected else 0
+    if count < min(required, len(eligible)):
+        yield f'P8: {image} has the replica set {selected}'
 
 
 def settle(cloud):
@@ -297,9 +377,9 @@ def settle(cloud):
         invariants.check()
 
 
-def run_history(cloud, length):
+def run_history(cloud, length, faults=_MIXED_FAULTS):
     history = History(cloud)
-    history.run(length)
+    history.run(length, faults)
     settle(cloud)
     site = cloud.sites[0]
     for image in cloud.images:
@@ -322,6 +402,29 @@ def test_p4_p8_p9_hold_in_many_histories(make_cloud, rng):
         print(f'Seed {seed}')
         with make_cloud(seed) as cloud:
             run_history(cloud, 100)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize('histories', variants((1, 10), (1,)))
+@pytest.mark.parametrize(
+    'fault',
+    [
+        'partition',
+        'cut_one_way',
+        'flap',
+        'kill',
+        'fill_stores',
+        *_SEPARATE_FAULTS,
+    ],
+)
+def test_images_are_placed_under_one_kind_of_fault(
+    make_cloud, rng, fault, histories
+):
+    for _ in range(histories):
+        seed = rng.getrandbits(32)
+        print(f'Seed {seed}')
+        with make_cloud(seed) as cloud:
+            run_history(cloud, 40, [fault] * 3)
 
 
 def skip_the_handoff(monkeypatch):

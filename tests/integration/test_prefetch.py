@@ -4,7 +4,6 @@ and every site shows the progress (P9).
 """
 
 import json
-import random
 import time
 from types import SimpleNamespace
 
@@ -14,14 +13,8 @@ from geolab import uploads
 from glance_geo.cmd import prefetch as commands
 from glance_geo.core import errors
 from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import prefetch, prefetch_status
-from glance_geo.replication.replicas import chunk_backend
-from glance_geo.replication.rpc.local_messages import (
-    PauseRequest,
-    ResumeRequest,
-)
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, has_complete_replica, wait
 from tests.support.commands import answer, at_site
@@ -216,68 +209,6 @@ def test_a_time_of_day_means_its_next_occurrence():
         result = commands._parse_deadline(text) / 1e6
         assert now < result <= now + 25 * 3600
         assert time.strftime('%H:%M', time.localtime(result)) == f'{text:0>5}'
-
-
-@pytest.mark.parametrize('stalls', [5, 7])
-def test_a_slow_link_serves_the_earliest_deadline_first(
-    sites, monkeypatch, caplog, stalls
-):
-    """The order holds even if the first image completes while the thread of
-    another stalls.
-    """
-    monkeypatch.setattr(fetch_order, 'LARGE_BYTES', 1000)
-    caplog.set_level('INFO', chunk_backend.LOG.name)
-    paris, rennes, _ = sites
-    images = {by: f'11111111-2222-3333-4444-{by:012}' for by in (9, 5, 1, 7)}
-    for by, image in images.items():
-        data = random.Random(by).randbytes(2_000_000 if by == 1 else 600_000)
-        uploads.create(paris.records, paris.store, 'paris', image, data)
-    traffic, capacity = (
-        rennes.agent.transfers.traffic,
-        rennes.agent.chunks.capacity,
-    )
-    fetches = agents.fetches_of(rennes)
-    traffic.incoming.set_limits({'paris': RateSchedule(500_000)})
-    traffic.pause(PauseRequest(kind='site', name='', names=[]))
-    for by, image in images.items():
-        result = [paris.records.get('image', image)]
-        prefetch.request_images(
-            paris.records, result, ['rennes'], request(by=by)
-        )
-    paris.agent.sync_service.written()
-    wait(
-        lambda: (
-            {
-                (fetch.request.deadline is not None, status and status.state)
-                for fetch, status in fetches.snapshot()
-            }
-            == {(True, 'paused')}
-            and len(fetches) == len(images)
-        )
-    )
-    wait(lambda: not fetches.running())
-    check = capacity.check
-
-    def check_late(image_info, *others):
-        if (
-            image_info.image == images.get(stalls)
-            and images[1] in traffic.incoming.saturating_images().values()
-        ):
-            wait(lambda: images[1] not in fetches)
-        check(image_info, *others)
-
-    monkeypatch.setattr(capacity, 'check', check_late)
-    traffic.resume(ResumeRequest())
-    # An update to the last image does not move it ahead of the paused ones.
-    paris.records.update('image', images[9], lambda _: {'name': 'renamed'})
-    paris.agent.sync_service.written()
-    wait(lambda: not fetches and not fetches.running(), 40)
-    completed = [
-        record.getMessage().split()[1]
-        for record in caplog.records
-        if 'is complete on this node' in record.getMessage()
-    ]
-    assert completed == [images[by] for by in (1, 5, 7, 9)]
 
 
 def test_many_images_at_once(sites):

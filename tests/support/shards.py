@@ -45,11 +45,6 @@ def _nemeses(*names: str) -> tuple[str, ...]:
     return tuple(f'{test}[{name}]' for name in names)
 
 
-def _placement_faults(*names: str) -> tuple[str, ...]:
-    test = 'test_images_are_placed_while_something_fails'
-    return tuple(f'faults/test_placement.py::{test}[{name}-' for name in names)
-
-
 SHARDS = (
     Shard(
         'core',
@@ -88,19 +83,13 @@ SHARDS = (
         ('faults/test_transfers.py',),
     ),
     Shard(
-        'placement-network',
-        'partitions and clock skew while replicas are placed',
-        _placement_faults(
-            'parted',
-            'one_way',
-            'flapping',
-            'clocks_apart',
-            'retired_while_parted',
-        ),
+        'simulation',
+        'complete agents under seeded faults, in simulated time',
+        ('faults/test_simulated_cloud.py',),
     ),
     Shard(
-        'placement-nodes',
-        'kills, full disks and lost sites while replicas are placed',
+        'placement-faults',
+        'faults of real processes while replicas are placed',
         ('faults/test_placement.py',),
     ),
     Shard(

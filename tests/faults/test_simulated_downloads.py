@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Paused and throttled downloads of complete agents, in simulated time."""
+
+import pytest
+
+from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.replicas import fetch_order
+from glance_geo.core.transfer.rates import RateSchedule
+from glance_geo.operations import prefetch
+from glance_geo.replication.rpc.local_messages import (
+    PauseRequest,
+    ResumeRequest,
+)
+from tests.faults import simulated_cloud
+
+make_cloud = simulated_cloud.make_cloud  # a fixture
+HOUR_US = 3600 * 1_000_000
+
+
+def create_with_deadline(home, target, hours):
+    image = home.create(600_000)
+    now = home.agent.runtime.clock.time_us()
+    prefetch.request_images(
+        home.records,
+        [home.records.get('image', image.id)],
+        [target.name],
+        PrefetchRequest(now + 24 * HOUR_US, now + hours * HOUR_US),
+    )
+    home.agent.sync_service.written()
+    return image
+
+
+@pytest.mark.parametrize('stalls', [5, 7])
+@pytest.mark.parametrize('paused_seconds', [1, 4.2, 60.5])
+def test_a_slow_link_serves_the_earliest_deadline_first(
+    make_cloud, monkeypatch, paused_seconds, stalls
+):
+    """The order holds after a pause, and even if the first image completes
+    while the thread of another stalls.
+    """
+    monkeypatch.setattr(fetch_order, 'LARGE_BYTES', 1000)
+    with make_cloud(1) as cloud:
+        paris, rennes = cloud['paris'], cloud['rennes']
+        traffic = rennes.agent.transfers.traffic
+        traffic.incoming.set_limits({'paris': RateSchedule(100_000)})
+        traffic.pause(PauseRequest(kind='site', name='', names=[]))
+        images = {
+            hours: create_with_deadline(paris, rennes, hours)
+            for hours in (9, 5, 1, 7)
+        }
+        cloud.clock.run(paused_seconds)
+        assert rennes.agent.status().pulls['paused'] == len(images)
+        capacity = rennes.agent.chunks.capacity
+        check = capacity.check
+
+        def check_late(image_info, *others):
+            if image_info.image == images[stalls].id:
+                cloud.clock.wait_for(lambda: rennes.has(images[1]), 60)
+            check(image_info, *others)
+
+        monkeypatch.setattr(capacity, 'check', check_late)
+        traffic.resume(ResumeRequest())
+        # An update does not move the last image ahead of the paused ones.
+        paris.rename(images[9], 'renamed')
+        completed = []
+        for _ in range(40):
+            cloud.clock.run(1)
+            for hours, image in images.items():
+                if hours not in completed and rennes.has(image):
+                    completed.append(hours)
+        assert completed == [1, 5, 7, 9]
