@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+import gc
 import json
 import os
 import random
@@ -61,6 +62,12 @@ def pytest_report_header():
         f'{name}={os.environ.get(name, "")}'
         for name in (seeds.VARIABLE, 'PYTHONHASHSEED')
     ]
+
+
+def pytest_collection_finish():
+    """Keep the garbage collector from scanning all test modules repeatedly."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope='session', autouse=True)
