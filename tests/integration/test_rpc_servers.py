@@ -197,6 +197,8 @@ def test_p7_rejections_with_many_reasons_stay_bounded():
     reported = rejections.state()
     assert len(reported) < 300
     assert sum(item.count for item in reported) == 10_000
+    rejections.note('brest', 'the request is malformed')
+    assert {item.client for item in rejections.state()} == {'nantes', 'brest'}
 
 
 @pytest.fixture

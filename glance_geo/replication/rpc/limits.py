@@ -251,7 +251,9 @@ _QUIET_SECONDS = 60.0
 # Limit the entries, so that a client with many addresses cannot exhaust
 # memory.
 _MAX_ENTRIES = 256
-_MAX_REASONS = _MAX_ENTRIES + 32
+# A reason can quote a request. Without a limit of its own, one client could
+# use up all entries, and so hide the names of later clients.
+_MAX_REASONS_PER_CLIENT = 32
 _OTHERS = 'others'
 
 
@@ -292,12 +294,7 @@ class RejectionCounters:
         """
         now = self._clock()
         with self._lock:
-            key = (client, reason)
-            if key not in self._entries and len(self._entries) >= _MAX_ENTRIES:
-                key = (_OTHERS, reason)
-            # A reason can quote a request, so a client can vary it too.
-            if key not in self._entries and len(self._entries) >= _MAX_REASONS:
-                key = (_OTHERS, 'various reasons')
+            key = self._key_for(client, reason)
             entry = self._entries.setdefault(key, _RejectionCount(0, now, now))
             if not entry.is_ongoing(now):
                 entry.began = now
@@ -306,6 +303,17 @@ class RejectionCounters:
         self._incidents.failed(
             self._activity_name(key[0]), f'rejected or disconnected: {reason}'
         )
+
+    def _key_for(self, client: str, reason: str) -> tuple[str, str]:
+        """Return the entry that counts a rejection. Requires the lock."""
+        if (client, reason) in self._entries:
+            return client, reason
+        if len(self._entries) >= _MAX_ENTRIES:
+            client = _OTHERS
+        reasons = [text for name, text in self._entries if name == client]
+        if reason in reasons or len(reasons) < _MAX_REASONS_PER_CLIENT:
+            return client, reason
+        return client, 'various reasons'
 
     def log_ended(self) -> None:
         """Log the recovery of each client that has had no rejection for 60
