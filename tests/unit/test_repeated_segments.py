@@ -59,7 +59,7 @@ def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
     assert unlisted == names[-1]
     assert list(delta._names(view)) == [names[:2]]
     base = LocalDeltaBase(IMAGE, view._name, view, seeder.tables)
-    _Index(0.0).fill(base.tables, [base])
+    list(_Index(0.0).fill(base.tables, [base]))
     assert len(reads) < 20
 
 

@@ -67,9 +67,9 @@ class _Index:
 
     def fill(
         self, target: ManifestIndex, bases: Sequence[LocalDeltaBase]
-    ) -> None:
+    ) -> Iterator[None]:
         """Index the chunks that are in the bases but not in the target
-        image.
+        image. Each iteration of the result indexes one batch.
         """
         seen = bytearray(_MARKS)
         for _, table in _segments(target):
@@ -86,6 +86,7 @@ class _Index:
         for base, names in selected:
             for start in range(0, len(names), _LOAD_BATCH):
                 self._add(base, dict(names[start : start + _LOAD_BATCH]))
+                yield
 
     def _add(
         self, base: LocalDeltaBase, names: Mapping[bytes, tuple[int, int]]
@@ -133,8 +134,7 @@ class DeltaEncoder:
         self._indexes = ExpiringCache[_IndexKey, _Index](
             runtime, _INDEXES, _IDLE_SECONDS
         )
-        # A build reads up to a gigabyte, so it can outlast its cache entry.
-        self._builds = runtime.limit(_INDEXES)
+        self._scheduler = runtime.scheduler
 
     def frames(
         self,
@@ -184,32 +184,34 @@ class DeltaEncoder:
         """
         key = manifest, frozenset(base.manifest for base in bases)
         index = self._indexes.get(key)
-        _, waiting_builds = self._builds.counts()
-        if index is not None or not bases or waiting_builds:
+        if index is not None or not bases:
             return index
         # Evicting an index that is in use would only cause it to be rebuilt.
         new_index = _Index(self._clock.monotonic())
         index = self._indexes.get_or_add(key, new_index)
         if index is new_index:
-            self._builds.spawn(
-                'delta-index', lambda: _fill(new_index, target, bases)
+            steps = new_index.fill(target, bases)
+            self._scheduler.spawn(
+                'delta-index', lambda: self._build(key, new_index, steps)
             )
         return index
 
-
-def _fill(
-    index: _Index, target: ManifestIndex, bases: Sequence[LocalDeltaBase]
-) -> None:
-    try:
-        index.fill(target, bases)
-    except errors.GeoError as error:
-        LOG.debug(
-            'Cannot index all delta bases, so fewer chunks are sent as '
-            'deltas: %s',
-            error,
-        )
-    finally:
-        index.built.set()
+    def _build(
+        self, key: _IndexKey, index: _Index, steps: Iterator[None]
+    ) -> None:
+        try:
+            for _ in steps:
+                # A build reads up to a gigabyte. Postpone the expiry, or the
+                # next request would start a second build.
+                self._indexes.get(key)
+        except errors.GeoError as error:
+            LOG.debug(
+                'Cannot index all delta bases, so fewer chunks are sent as '
+                'deltas: %s',
+                error,
+            )
+        finally:
+            index.built.set()
 
 
 def _frame(

@@ -258,10 +258,11 @@ class _Claim(NamedTuple):
 
 
 class ConcurrencyLimit:
-    """Runs at most ``limit`` jobs at a time. A waiting job occupies no thread.
+    """Runs at most ``limit`` jobs at a time.
 
-    The jobs of one owner start in the order of submission. Owners are served
-    round-robin, so an owner with many jobs cannot starve the others.
+    A spawned job occupies no thread while it waits. The jobs of one owner
+    start in the order of submission. Owners are served round-robin, so an
+    owner with many jobs cannot starve the others.
 
     :param per_owner: maximum number of jobs that one owner runs at a time;
         None means ``limit``
