@@ -153,11 +153,19 @@ class History:
             self._delete_lost_images()
 
     def _delete_lost_images(self):
-        """Delete the images of the lost site, and repeat lost deletions."""
+        """Delete the images that were lost with their site, and repeat the
+        deletions that were lost.
+        """
         self._cloud.clock.run(120)
         site = self._cloud.sites[0]
         for image in self._cloud.images:
-            image.is_deleted |= image.placement is None
+            if image.placement is None:
+                info = site.info(image)
+                if info and any(each.has(image) for each in self._cloud.sites):
+                    # All guarantees apply again to an image that survived.
+                    image.placement = dict(info.properties)
+                else:
+                    image.is_deleted = True
             if image.is_deleted and site.info(image):
                 site.delete(image)
 
