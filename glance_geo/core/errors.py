@@ -253,7 +253,7 @@ class ImageDataUnavailable(GeoError):
     """No reachable node has the image data that a read needs.
 
     :ivar is_paused: an operator has paused the transfer with a source, and no
-        other source has failed
+        other reachable node with a replica has failed
     """
 
     def __init__(

@@ -3,6 +3,7 @@
 
 import pytest
 
+from glance_geo.core import health
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.rates import RateSchedule
@@ -30,10 +31,10 @@ def create_with_deadline(home, target, hours):
     return image
 
 
-@pytest.mark.parametrize('stalls', [5, 7])
+@pytest.mark.parametrize('stalled_deadline', [5, 7])
 @pytest.mark.parametrize('paused_seconds', [1, 4.2, 60.5])
 def test_a_slow_link_serves_the_earliest_deadline_first(
-    make_cloud, monkeypatch, paused_seconds, stalls
+    make_cloud, monkeypatch, paused_seconds, stalled_deadline
 ):
     """The order holds after a pause, and even if the first image completes
     while the thread of another stalls.
@@ -54,7 +55,7 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
         check = capacity.check
 
         def check_late(image_info, *others):
-            if image_info.image == images[stalls].id:
+            if image_info.image == images[stalled_deadline].id:
                 cloud.clock.wait_for(lambda: rennes.has(images[1]), 60)
             check(image_info, *others)
 
@@ -69,3 +70,28 @@ def test_a_slow_link_serves_the_earliest_deadline_first(
                 if hours not in completed and rennes.has(image):
                     completed.append(hours)
         assert completed == [1, 5, 7, 9]
+
+
+@pytest.mark.parametrize('downloaded_seconds', [0, 3])
+@pytest.mark.parametrize('has_replica', [False, True])
+def test_p9_a_pause_and_an_outage_are_reported_separately(
+    make_cloud, downloaded_seconds, has_replica
+):
+    with make_cloud(1) as cloud:
+        paris, rennes, nantes, _ = cloud.sites
+        rennes.agent.transfers.traffic.set_limits(RateSchedule(50_000), {})
+        image = paris.create(2_000_000)
+        cloud.clock.run(5)
+        if has_replica:
+            nantes.read(image)
+        cloud.clock.run(30)
+        nantes.kill()
+        paris.place(image, geo_policy='sites', geo_sites='paris,rennes,nantes')
+        cloud.clock.run(downloaded_seconds)
+        paris.agent.transfers.traffic.pause(
+            PauseRequest(kind='site', name='', names=[])
+        )
+        cloud.clock.run(120)
+        status = rennes.agent.status()
+        assert (status.pulls['paused'], status.pulls['failed']) == (1, 0)
+        assert 'nantes' in str(health.find_problems(status))

@@ -46,7 +46,6 @@ from glance_geo.replication.rpc.local_messages import (
     ResumeRequest,
 )
 from glance_geo.replication.runtime.backoff import Backoff
-from glance_geo.replication.transfer.sources import unavailable_error
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 from tests.support.commands import answer
@@ -640,17 +639,6 @@ def test_p9_a_pause_at_the_sending_site_raises_no_alert(
             is ReplicaState.COMPLETE
         )
     )
-
-
-@pytest.mark.parametrize(
-    ('other_cause', 'is_paused'), [(None, True), (errors.Unreachable(), False)]
-)
-def test_p9_a_pause_does_not_hide_an_outage(other_cause, is_paused):
-    attempts = [
-        ('site paris', errors.TransferPaused()),
-        ('site nantes', other_cause),
-    ]
-    assert unavailable_error(IMAGE, 1, attempts).is_paused is is_paused
 
 
 def test_p8_a_cancelled_pull_finishes_only_if_all_chunks_are_present(

@@ -128,14 +128,37 @@ def test_finished_readers_use_no_memory():
     assert after < before + 10_000
 
 
+def source(site):
+    return Candidate(site, Label(f'site {site}'), SourceRank.COMPLETE)
+
+
+@pytest.mark.parametrize(
+    ('other_cause', 'is_paused'), [(None, True), (errors.Unreachable(), False)]
+)
+def test_p9_a_pause_does_not_hide_a_failing_replica(other_cause, is_paused):
+    attempts = [
+        (source('paris'), errors.TransferPaused()),
+        (source('nantes'), other_cause),
+    ]
+    assert unavailable_error('i', 1, attempts).is_paused is is_paused
+
+
+def test_pause_error_does_not_list_all_500_sites():
+    failures = [
+        (source(f's{n}'), errors.TransferPaused('x')) for n in range(500)
+    ]
+    message = unavailable_error('i', 1, failures).plain
+    assert 'paused' in message and '495 more' in message and len(message) < 400
+
+
 def test_unavailable_error_names_every_provider():
     error = unavailable_error(
         'i',
         2,
         [
-            ('site paris', errors.Unreachable('site paris (::1): cut off')),
-            ('site brest', errors.PeerMisbehaved('a frame of 9 bytes')),
-            ('site lyon', None),
+            (source('paris'), errors.Unreachable('site paris (::1): cut off')),
+            (source('brest'), errors.PeerMisbehaved('a frame of 9 bytes')),
+            (source('lyon'), None),
         ],
     )
     assert str(error).endswith(

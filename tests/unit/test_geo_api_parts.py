@@ -15,7 +15,6 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
 from glance_geo.replication.monitoring import events
 from glance_geo.replication.rpc.local_messages import EventsRequest
-from glance_geo.replication.transfer.sources import unavailable_error
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
 from tests.support.agents import IMAGE
@@ -105,12 +104,6 @@ def test_missed_events_are_reported_as_incomplete(monkeypatch, runtime):
     late = after(first.at, 'd')
     assert not late.complete
     assert [entry.image for entry in late.events] == ['c', 'd']
-
-
-def test_pause_error_does_not_list_all_500_sites():
-    failures = [(f'site s{n}', errors.TransferPaused('x')) for n in range(500)]
-    message = unavailable_error(IMAGE, 1, failures).plain
-    assert 'paused' in message and '495 more' in message and len(message) < 400
 
 
 def test_p9_shards_count_as_replicas_of_a_spread_image():

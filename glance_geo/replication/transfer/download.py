@@ -602,7 +602,7 @@ class Download:
 
     def _unavailable(self, count: int) -> errors.ImageDataUnavailable:
         attempts = [
-            (candidate.provider.label, self._causes[candidate.node])
+            (candidate, self._causes[candidate.node])
             for candidate in self._candidates.values()
             if candidate.node in self._causes
         ]

@@ -155,11 +155,12 @@ def fetch_manifest(
     :returns: (provider label, hash, data) for each received item
     :raises ImageDataUnavailable: no candidate delivered the manifest
     """
-    attempts: dict[str, tuple[str, Exception | None]] = {}
+    attempts: dict[str, tuple[Candidate, Exception | None]] = {}
     remaining = list(candidates)
     while True:
         is_last_pass = clock.monotonic() >= retry_until
-        for node, provider, _ in remaining:
+        for candidate in remaining:
+            provider = candidate.provider
             has_manifest, cause = False, None
             try:
                 for name, data in _fetch_from(
@@ -171,7 +172,7 @@ def fetch_manifest(
                 cause = error
             if has_manifest:
                 return  # Anything that is still missing is fetched normally.
-            attempts[node] = provider.label, cause
+            attempts[candidate.node] = candidate, cause
         remaining = [
             candidate
             for candidate in remaining
@@ -259,23 +260,29 @@ def _verify_frames(
 
 
 def unavailable_error(
-    image: str, count: int, attempts: Iterable[tuple[str, Exception | None]]
+    image: str,
+    count: int,
+    attempts: Iterable[tuple[Candidate, Exception | None]],
 ) -> errors.ImageDataUnavailable:
     """Build the error for chunks of an image that no provider could deliver.
 
     The error has a detailed message for the log and a brief one for API users.
 
     :param count: number of missing chunks
-    :param attempts: (provider label, exception) for each provider that was
-        tried; the exception is None if the provider did not have the chunks
+    :param attempts: (source, exception) for each source that was tried; the
+        exception is None if the source did not have the chunks
     """
     causes, brief, failures = [], [], []
-    for label, cause in attempts:
+    for candidate, cause in attempts:
+        label = candidate.provider.label
         if cause is None:
             causes.append(f'{label} does not have the chunks')
             brief.append(f'{label} does not have the image data')
             continue
-        failures.append(cause)
+        # A source without a rank is not known to have the image, or is down,
+        # which raises an alert of its own.
+        if candidate.rank is not None:
+            failures.append(cause)
         detail = str(cause)
         causes.append(detail if label in detail else f'{label}: {detail}')
         summary = next(
@@ -296,7 +303,7 @@ def unavailable_error(
         f'image {image}: {count} chunks are not at this site and could not be '
         f'fetched: {"; ".join(causes) or no_sources}',
         '; '.join(brief) or no_sources,
-        # One site's pause must not hide the outage of another site.
+        # One site's pause must not hide the failure of another replica.
         is_paused=bool(failures)
         and all(
             isinstance(cause, errors.TransferPaused) for cause in failures

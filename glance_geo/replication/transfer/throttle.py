@@ -94,19 +94,21 @@ class Pauses:
         :raises BackendUnavailable: the metadata backend cannot be read; the
             previously loaded pauses remain in effect
         """
-        with self._lock:
-            self._load(self._local_state.get(STATE_KEY))
+        self._load(lambda: self._local_state.get(STATE_KEY))
 
-    def _load(self, pauses: dict[str, Any]) -> None:
-        sites, images = self._sites, self._images
-        self._pauses = pauses
-        self._sites = frozenset(pauses.get('site', {}))
-        self._images = frozenset(
-            name
-            for entry in pauses.get('image', {}).values()
-            for name in entry['names']
-        )
-        if sites - self._sites or images - self._images:
+    def _load(self, read: Callable[[], dict[str, Any]]) -> None:
+        # The lock keeps an older result from replacing a newer one.
+        with self._lock:
+            sites, images = self._sites, self._images
+            self._pauses = pauses = read()
+            self._sites = frozenset(pauses.get('site', {}))
+            self._images = frozenset(
+                name
+                for entry in pauses.get('image', {}).values()
+                for name in entry['names']
+            )
+            ended = sites - self._sites or images - self._images
+        if ended:
             self.resumed.emit()
 
     def check(self, site: str, image: str) -> None:
@@ -166,8 +168,7 @@ class Pauses:
         self._change(lambda pauses: {})
 
     def _change(self, change: Any) -> None:
-        with self._lock:
-            self._load(self._local_state.change(STATE_KEY, change))
+        self._load(lambda: self._local_state.change(STATE_KEY, change))
 
     def state(self) -> list[TransferPause]:
         """List the pauses, ordered by kind and name."""
