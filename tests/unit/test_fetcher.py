@@ -17,7 +17,10 @@ from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas.inventory import ReplicaChanges
 from glance_geo.replication.transfer.download import Download
 from glance_geo.replication.transfer.fetcher import Fetcher, FetchSettings
-from glance_geo.replication.transfer.manifest_index import ManifestTable
+from glance_geo.replication.transfer.manifest_index import (
+    ManifestIndex,
+    ManifestTable,
+)
 from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.replication.transfer.throttle import Traffic
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -231,3 +234,23 @@ def test_no_state_of_an_image_outlives_its_download(node, simulation):
     simulation.run(3600)
     node.fetcher.close_idle_sessions()
     assert node.traffic.tracker.get_stats(node.manifest) is None
+
+
+def test_p9_a_manifest_that_is_lost_during_a_pull_is_not_blamed_on_the_source(
+    node, monkeypatch, caplog
+):
+    def names(index, positions):
+        raise errors.ChunkMissing('the segment is not stored on this node')
+
+    def pull():
+        with pytest.raises(errors.ImageDataUnavailable) as failure:
+            node.pull()
+        return str(failure.value)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ManifestIndex, 'names', names)
+        (message,) = node.run(pull)
+    assert 'local manifest' in message and 'paris' not in message
+    assert not any(record.exc_info for record in caplog.records)
+    node.run(node.pull)
+    assert not node.store.view([IMAGE], node.manifest).missing(node.names)

@@ -457,6 +457,13 @@ class Download:
         callers have to create a new download.
         """
         self._failure = error
+        self.interrupt(error)
+
+    def interrupt(self, error: Exception) -> None:
+        """Cancel all scheduled chunks, and pass ``error`` to the callers that
+        are waiting. Later callers can still use this download.
+        """
+        self._next_scan_at.clear()
         for waiter in self._waiters:
             waiter.fail(error)
         self._discard(self.schedule.demand.all())
@@ -817,7 +824,20 @@ class Dispatcher:
             with self.lock:
                 download.apply_swarm_info(request, swarm_info)
 
-        names = download.build_request(request, on_swarm_info)
+        try:
+            names = download.build_request(request, on_swarm_info)
+        except errors.GeoError as error:
+            # The cause is local, so another provider would not help.
+            with self.lock:
+                download.interrupt(
+                    errors.ImageDataUnavailable(
+                        f'image {key.image}: cannot read the local manifest; '
+                        'the image may have been deleted or evicted during '
+                        f'the download: {error}',
+                        'the download was interrupted at this site',
+                    )
+                )
+            return
         for (name, data), position in zip(
             fetch_verified(
                 provider, key.image, key.manifest, names, request.priority
