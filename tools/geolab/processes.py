@@ -188,8 +188,11 @@ def _end(pids, number, grace):
             os.close(handle)
 
 
-def wait_for(condition, what, seconds=60.0, log=None):
-    """Wait for a condition; on timeout, raise LabError with the log's tail."""
+def wait_for(condition, what, seconds=60.0, log=None, interval=0.05):
+    """Wait for a condition; on timeout, raise LabError with the log's tail.
+
+    :param interval: seconds between two checks
+    """
     deadline = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > deadline:
@@ -198,4 +201,4 @@ def wait_for(condition, what, seconds=60.0, log=None):
                 lines = Path(log).read_text(errors='replace').splitlines()
                 text = '\n  ' + '\n  '.join(lines[-12:])
             raise LabError(f'{what}: not within {seconds:.0f} s{text}')
-        time.sleep(0.05)
+        time.sleep(interval)

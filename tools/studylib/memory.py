@@ -176,7 +176,10 @@ def run(
 
 def _measured(running: _Running, progress: Progress) -> dict[str, Any]:
     progress('starting the agent')
-    processes.wait_for(running.has_begun, 'the agent', _STARTS_SECONDS)
+    # With 500 sites, frequent status calls took half of the agent's CPU time.
+    processes.wait_for(
+        running.has_begun, 'the agent', _STARTS_SECONDS, interval=5.0
+    )
     steps: dict[str, Callable[[_Running], object]] = {
         'idle': lambda _: None,
         'pulled from by all': _pulls,
