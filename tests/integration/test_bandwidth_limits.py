@@ -212,7 +212,10 @@ def test_a_pause_survives_an_agent_restart(sites, seen):
         reloaded.check('paris', IMAGE)
     reloaded.check('nantes', IMAGE)
     rennes.agent.transfers.traffic.resume(ResumeRequest())
-    assert reloaded.reload()
+    signals = []
+    reloaded.resumed.subscribe(lambda: signals.append(True))
+    reloaded.reload()
+    assert signals
     reloaded.check('paris', IMAGE)
 
 
