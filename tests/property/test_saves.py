@@ -7,6 +7,7 @@ release that passes back other objects than it received.
 """
 
 import contextlib
+import itertools
 from unittest import mock
 
 import pytest
@@ -104,22 +105,53 @@ def test_a_second_save_can_revert_the_first():
         assert view(repository.get(ID)) == before
 
 
-def test_a_save_whose_response_was_lost_can_be_reverted():
-    with sites() as ((paris, _), (repository, _)):
-        update = paris.records.update
+def save_without_response(data_api, repository, image, is_stored):
+    """Save an image to a backend that fails before or after the write."""
+    update = data_api.records.update
 
-        def stores_and_fails(*arguments):
+    def fail(*arguments):
+        if is_stored:
             update(*arguments)
-            raise errors.BackendUnavailable('no answer')
+        raise errors.BackendUnavailable('no answer')
 
-        image = repository.get(ID)
-        image.protected = True
-        with (
-            mock.patch.object(paris.records, 'update', stores_and_fails),
-            pytest.raises(Exception, match='no answer|unavailable'),
-        ):
-            repository.save(image)
-        assert repository.get(ID).protected
-        image.protected = False
+    with (
+        mock.patch.object(data_api.records, 'update', fail),
+        pytest.raises(Exception, match='no answer|unavailable'),
+    ):
         repository.save(image)
-        assert not repository.get(ID).protected
+
+
+@pytest.mark.parametrize('is_stored', [False, True])
+def test_a_save_whose_response_was_lost_can_be_reverted(is_stored):
+    with sites() as ((paris, _), (repository, _)):
+        image, before = repository.get(ID), view(repository.get(ID))
+        image.protected = True
+        image.extra_properties = {'a': '2', 'new': '1'}
+        EDITS['add a location'](image)
+        save_without_response(paris, repository, image, is_stored)
+        assert repository.get(ID).protected == is_stored
+        image.protected = False
+        image.extra_properties = {'a': '1', 'b': '1'}
+        del image.locations[-1]
+        repository.save(image)
+        assert view(repository.get(ID)) == before
+
+
+@pytest.mark.parametrize('first_save', ['succeeds', 'fails', 'times out'])
+def test_p1_a_second_save_keeps_changes_of_other_requests(first_save):
+    """Glance saves again to clean up after an upload whose save failed."""
+    for own, other in itertools.permutations(EDITS, 2):
+        with sites() as ((paris, _), (repository, _)):
+            image, concurrent, expected = map(repository.get, [ID] * 3)
+            EDITS[own](image)
+            if first_save == 'succeeds':
+                repository.save(image)
+            else:
+                is_stored = first_save == 'times out'
+                save_without_response(paris, repository, image, is_stored)
+            EDITS[other](concurrent)
+            repository.save(concurrent)
+            repository.save(image)
+            EDITS[own](expected)
+            EDITS[other](expected)
+            assert view(repository.get(ID)) == view(expected), (own, other)

@@ -225,7 +225,7 @@ class ImageCalls(DataAPICalls):
         try:
             record = self._home.update(image_id, change, full_save=True)
         except errors.BackendUnavailable:
-            snapshot.invalidate()
+            snapshot.remember_attempt(new_columns, properties, locations)
             raise
         snapshot.remember(new_columns, properties, locations)
         snapshot.is_destroyed = destroys

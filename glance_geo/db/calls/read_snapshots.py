@@ -18,6 +18,8 @@ from glance_geo.core.records import image_fields
 
 _MERGED = (*image_fields.PLAIN, *image_fields.DATA, 'status')
 _ABSENT = object()
+# Differs from every value, so the next save writes the caller's value.
+_UNKNOWN = object()
 
 
 class ImageSnapshot:
@@ -35,18 +37,9 @@ class ImageSnapshot:
         self.tags: set[str] | None = None
         # True if the last save deleted the image; see ``image_update``.
         self.is_destroyed = False
-        self.invalidate()
-
-    def invalidate(self) -> None:
-        """Forget the image's columns, properties and locations as last read.
-
-        A save compares against these values to write only the caller's
-        changes. Call this method after a failed save that may or may not have
-        been stored, because the values are then unreliable.
-        """
         self._columns: dict[str, Any] = {}
         self._properties: dict[str, Any] | None = None
-        self._locations: dict[int, Any] | None = None
+        self._locations: dict[int | str, Any] | None = None
 
     def remember(
         self,
@@ -61,13 +54,30 @@ class ImageSnapshot:
             name: columns[name] for name in _MERGED if name in columns
         }
         self._properties = dict(properties)
-        by_id = {
-            location.get('id'): copy.deepcopy(location)
+        # The caller does not learn the ID of a location that it has added.
+        self._locations = {
+            location.get('id') or location['url']: copy.deepcopy(location)
             for location in locations or ()
         }
-        # The caller does not learn the ID of a location that it has added, so
-        # the locations become unknown.
-        self._locations = None if None in by_id else by_id
+
+    def remember_attempt(
+        self,
+        columns: Mapping[str, Any],
+        properties: Mapping[str, Any],
+        locations: list | None,
+    ) -> None:
+        """Note a failed save, which may or may not have been stored.
+
+        The next save writes the values that this one tried to change, so that
+        the caller can repeat or revert its changes. The other values are still
+        merged, because another request may have changed them.
+        """
+        attempt = ImageSnapshot(self.image_id)
+        attempt.remember(columns, properties, locations)
+        for name in self.changed_columns(columns):
+            self._columns.pop(name, None)
+        self._properties = _agreed(self._properties, attempt._properties)
+        self._locations = _agreed(self._locations, attempt._locations)
 
     @property
     def status(self) -> str | None:
@@ -128,6 +138,7 @@ class ImageSnapshot:
             location
             for location in stored
             if location['id'] not in read
+            and location['url'] not in read
             and location['status'] == 'active'
             and location['url'] not in urls
         ]
@@ -147,6 +158,18 @@ class ImageSnapshot:
         removed = read - {*to_save}
         remaining = [tag for tag in stored if tag not in removed]
         return remaining + [tag for tag in to_save if tag not in read]
+
+
+def _agreed(first: dict | None, second: dict | None) -> dict | None:
+    """Combine two possible states: a value is unknown where they differ."""
+    if first is None or second is None:
+        return None
+    return {
+        key: value
+        if first.get(key, _ABSENT) == second.get(key, _ABSENT)
+        else _UNKNOWN
+        for key, value in (first | second).items()
+    }
 
 
 class _SnapshotCarrier(datetime.datetime):
