@@ -20,6 +20,11 @@ from tests.support.servers import until
 UPLOAD_RESERVE = 40
 """Percentage of a chunk store that is reserved for uploads."""
 
+_START_SECONDS = 60
+STALL_SECONDS = 2 * _START_SECONDS + 10
+"""How long reads wait for a source. A fault may restart an agent twice in a
+row, and a shorter timeout would limit how slowly an agent may start."""
+
 # The long timeout tolerates a busy machine. The failure detector still notices
 # unresponsive peers quickly.
 _AGENT_CONFIG = """\
@@ -42,7 +47,9 @@ class Node(nodes.RunningNode):
 
     def __init__(self, folder, authority, name):
         super().__init__(folder, authority, name, name)
-        self._agent = nodes.LocalAgent(f'{self.folder}/agent.sock')
+        self._agent = nodes.LocalAgent(
+            f'{self.folder}/agent.sock', STALL_SECONDS
+        )
 
     @property
     def store(self):
@@ -78,7 +85,7 @@ class Node(nodes.RunningNode):
 
     def wait(self):
         """Return when the agent answers."""
-        until(self._answers, 60, f'agent of {self.site}')
+        until(self._answers, _START_SECONDS, f'agent of {self.site}')
 
     def kill(self):
         self.signal(signal.SIGKILL)

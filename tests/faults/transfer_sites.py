@@ -8,7 +8,7 @@ make it misbehave.
 
 from types import SimpleNamespace
 
-from tests.faults.real_sites import Cloud
+from tests.faults.real_sites import STALL_SECONDS, Cloud
 from tests.support.agents import Site
 
 ORIGIN = 'paris'
@@ -41,7 +41,9 @@ class Sites(Cloud):
 
     def __init__(self, folder, disk=None):
         super().__init__(
-            folder, (ORIGIN, *READERS), f'transfer_rate = {RATE}\n'
+            folder,
+            (ORIGIN, *READERS),
+            f'transfer_rate = {RATE}\nread_stall_timeout = {STALL_SECONDS}\n',
         )
         self.has_disk = disk is not None
         self.is_sound = True
