@@ -95,3 +95,19 @@ def test_p9_a_pause_and_an_outage_are_reported_separately(
         status = rennes.agent.status()
         assert (status.pulls['paused'], status.pulls['failed']) == (1, 0)
         assert 'nantes' in str(health.find_problems(status))
+
+
+def test_p9_a_pause_applies_to_a_download_that_has_failed(make_cloud):
+    with make_cloud(1) as cloud:
+        paris, rennes = cloud['paris'], cloud['rennes']
+        traffic = rennes.agent.transfers.traffic
+        traffic.set_limits(RateSchedule(50_000), {})
+        create_with_deadline(paris, rennes, 1)
+        cloud.clock.run(3)
+        paris.kill()
+        cloud.clock.run(600)
+        assert rennes.agent.status().pulls['failed'] == 1
+        traffic.pause(PauseRequest(kind='site', name='', names=[]))
+        cloud.clock.run(5)
+        pulls = rennes.agent.status().pulls
+        assert (pulls['paused'], pulls['failed']) == (1, 0)

@@ -213,7 +213,7 @@ def test_a_pause_survives_an_agent_restart(sites, seen):
     reloaded.check('nantes', IMAGE)
     rennes.agent.transfers.traffic.resume(ResumeRequest())
     signals = []
-    reloaded.resumed.subscribe(lambda: signals.append(True))
+    reloaded.changed.subscribe(lambda: signals.append(True))
     reloaded.reload()
     assert signals
     reloaded.check('paris', IMAGE)

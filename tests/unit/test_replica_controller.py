@@ -218,7 +218,7 @@ def test_p9_a_resumed_pull_is_waiting_until_its_turn(node, simulation, caplog):
     assert node.fetches.pull_status(A).next_attempt is None
     assert not caplog.messages
     node.obstacles.clear()
-    node.fetches.resume()
+    node.fetches.recheck_pauses()
     simulation.run(1)
     assert node.state(A) is ReplicaState.PULLING
     assert node.state(B) is ReplicaState.WAITING

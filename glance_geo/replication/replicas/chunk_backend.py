@@ -187,7 +187,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             runtime, 'replicas', site, records, self, _BACKOFF
         )
         self._fetches = self.controller.fetches
-        traffic.pauses.resumed.subscribe(self._fetches.resume)
+        traffic.pauses.changed.subscribe(self._fetches.recheck_pauses)
         self.inventory = ReplicaInventory(
             runtime.clock,
             site,

@@ -226,8 +226,8 @@ class FetchQueue:
                 self._retry(entry, now if is_urgent else self._early_retry_at)
         self.task.wake()
 
-    def resume(self) -> None:
-        """Retry all fetches now, because an operator ended a pause.
+    def recheck_pauses(self) -> None:
+        """Retry all fetches now, because a pause has started or ended.
 
         A paused fetch becomes "waiting", as its turn may come much later.
         """

@@ -76,11 +76,11 @@ class Pauses:
     therefore survive a restart of the agent, and apply to all nodes of the
     site. Thread-safe.
 
-    :ivar resumed: emitted when a pause has ended
+    :ivar changed: emitted when a pause has started or ended
     """
 
     def __init__(self, clock: Clock, local_state: LocalState):
-        self.resumed = Signal()
+        self.changed = Signal()
         self._clock = clock
         self._local_state = local_state
         self._lock = threading.Lock()
@@ -99,7 +99,7 @@ class Pauses:
     def _load(self, read: Callable[[], dict[str, Any]]) -> None:
         # The lock keeps an older result from replacing a newer one.
         with self._lock:
-            sites, images = self._sites, self._images
+            previous = self._sites, self._images
             self._pauses = pauses = read()
             self._sites = frozenset(pauses.get('site', {}))
             self._images = frozenset(
@@ -107,9 +107,9 @@ class Pauses:
                 for entry in pauses.get('image', {}).values()
                 for name in entry['names']
             )
-            ended = sites - self._sites or images - self._images
-        if ended:
-            self.resumed.emit()
+            has_changed = previous != (self._sites, self._images)
+        if has_changed:
+            self.changed.emit()
 
     def check(self, site: str, image: str) -> None:
         """Check that chunks of ``image`` may be transferred to or from
