@@ -4,7 +4,7 @@
 import argparse
 from pathlib import Path
 
-from benchlib import cutoff, placement, wancli
+from benchlib import cutoff, formats, placement, wancli
 
 _LOAD = """\
 Run 1 to 32 concurrent clients against a real glance-api, on the SQLite and
@@ -275,7 +275,9 @@ def parser():
         default=3,
         help='number of rounds (default: %(default)s)',
     )
-    others = [module.add(commands) for module in (wancli, placement, cutoff)]
+    others = [
+        module.add(commands) for module in (wancli, formats, placement, cutoff)
+    ]
     for subparser in (
         store,
         table,

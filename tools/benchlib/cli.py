@@ -6,7 +6,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from benchlib import Unavailable, arguments, cutoff, placement, wancli
+from benchlib import Unavailable, arguments, cutoff, formats, placement, wancli
 
 
 def main(argv=None):
@@ -21,6 +21,7 @@ def main(argv=None):
         'writers': _writers,
         'ipfs-node': _ipfs_node,
         'wan': _wan,
+        'formats': _formats,
         'placement': _placement,
         'cutoff': _cutoff,
     }[options.which]
@@ -116,6 +117,11 @@ def _wan(options):
     if options.out:
         wanreport.plot(results, options.out)
     return _print_results(results, wanreport.table(results), options, 'wan')
+
+
+def _formats(options):
+    results = formats.run(options, _progress)
+    return _print_results(results, formats.table(results), options, 'formats')
 
 
 def _placement(options):

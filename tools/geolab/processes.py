@@ -137,6 +137,19 @@ def running(folder):
     return roles
 
 
+def cpu_seconds(folder, role):
+    """Return the CPU seconds that the live processes with a role, such as
+    ``agent``, have used at all sites.
+    """
+    ticks = 0
+    for pid, full_role in running(folder).items():
+        if full_role.endswith(f'/{role}'):
+            stat = Path(f'/proc/{pid}/stat').read_text()
+            user, system = stat.rpartition(')')[2].split()[11:13]
+            ticks += int(user) + int(system)
+    return ticks / os.sysconf('SC_CLK_TCK')
+
+
 def memory(pid, name):
     """Return a process's current (``VmRSS``) or peak (``VmHWM``) bytes."""
     lines = Path(f'/proc/{pid}/status').read_text().splitlines()
