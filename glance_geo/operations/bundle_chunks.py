@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from glance_geo.core import errors, units
+from glance_geo.core.images import compression
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.operations import bundle_files
 from glance_geo.operations.bundle_files import Bundle, BundleImage, ChunkFile
@@ -276,7 +277,7 @@ class _ProjectWriters:
         if project not in self._sessions:
             self._sessions[project] = self._store.session(project, True)
         self._sessions[project].put(
-            name, *self._store.compress(data), len(data)
+            name, *compression.compress(data), len(data)
         )
 
     def __enter__(self) -> _ProjectWriters:

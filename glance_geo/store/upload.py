@@ -12,10 +12,10 @@ from concurrent.futures import Executor, Future
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.chunker import Chunker, Data, Hole
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, extent_of
 from glance_geo.store.body import ImageBody, Readable
-from glance_geo.store.chunks import compression
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.session import WriteSession
 

@@ -6,6 +6,7 @@ of a node that has none.
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import SegmentRef, name_of
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.null_store import NullChunkStore
@@ -67,7 +68,7 @@ def test_p1_a_replica_is_stored_or_rejected(store):
     try:
         store.add_replica(IMAGE, NAME, '')
         session = store.session(is_replica=True)
-        session.put(NAME, *store.compress(DATA), len(DATA))
+        session.put(NAME, *compression.compress(DATA), len(DATA))
         session.commit()
     except errors.StoreUnusable as error:
         assert 'no geo store' in str(error) and not store.replicas()

@@ -20,8 +20,9 @@ from pathlib import Path
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.store import body
-from glance_geo.store.chunks import check, compact, compression, packs, rebuild
+from glance_geo.store.chunks import check, compact, packs, rebuild
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.references import COPY
 from glance_geo.store.download import ImageReader, NoSource

@@ -12,6 +12,7 @@ import pytest
 
 from glance_geo.cmd import store as commands
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.replication.replicas import (
@@ -123,7 +124,7 @@ def test_p8_replicas_respect_even_a_small_reserve(
 
     def put(session):
         data = rng.randbytes(size)
-        session.put(name_of(data), *store.compress(data), size)
+        session.put(name_of(data), *compression.compress(data), size)
 
     for session in sessions * before:
         put(session)

@@ -12,10 +12,10 @@ import sys
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of
 from glance_geo.store.chunks import (
     check,
-    compression,
     consistency,
     gc,
     packs,

@@ -3,7 +3,8 @@
 
 import io
 
-from glance_geo.store.chunks import check, compression, packs
+from glance_geo.core.images import compression
+from glance_geo.store.chunks import check, packs
 from tests.support import chunks
 from tests.support.chunks import IMAGE
 

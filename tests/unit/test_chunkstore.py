@@ -8,11 +8,11 @@ import threading
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images import chunker
+from glance_geo.core.images import chunker, compression
 from glance_geo.core.images.manifest import name_of
 from glance_geo.store import download
 from glance_geo.store.body import SizeMismatch
-from glance_geo.store.chunks import compression, consistency, packs
+from glance_geo.store.chunks import consistency, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
 from tests.support import chunks

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import zstandard
 
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of
-from glance_geo.store.chunks import compression
 
 
 def test_a_build_without_batches_compresses_one_by_one(rng, monkeypatch):

@@ -8,12 +8,12 @@ import struct
 import pytest
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of, parse_root
 from glance_geo.replication.api.delta_encoder import _Index
 from glance_geo.replication.transfer import delta
 from glance_geo.replication.transfer.delta import LocalDeltaBase
 from glance_geo.replication.transfer.seeder import Seeder
-from glance_geo.store.chunks import compression
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import chunks
 from tests.support.chunks import IMAGE

@@ -15,6 +15,7 @@ from typing import Any
 
 from geolab import uploads
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.backend import PutResult, Term
@@ -30,7 +31,7 @@ from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
 )
-from glance_geo.store.chunks import compression, packs
+from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
 SIZE = 30_000

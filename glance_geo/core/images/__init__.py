@@ -3,6 +3,7 @@
 
 - ``chunker``: splits image data into chunks and holes
 - ``manifest``: lists the chunks of an image
+- ``compression``: compresses chunks for storage, and verifies them
 - ``deltas``: encodes a chunk as its difference from similar chunks
 - ``similarity``: estimates how many chunks two images share
 - ``location``: the signed location URIs in an image's metadata

@@ -230,19 +230,6 @@ class ChunkWriter(ChunkReader, Protocol):
         :raises StoreFull: no space is left
         """
 
-    def compress(self, data: bytes) -> tuple[int, Any]:
-        """Compress a chunk, and return (codec, encoded bytes) for
-        ``ChunkSession.put``.
-        """
-
-    def decompress(
-        self, name: bytes, codec: int, stored: Any, raw: int
-    ) -> bytes:
-        """Return the data of a chunk, given the result of ``compress``.
-
-        :param raw: uncompressed size in bytes
-        """
-
     def capacity(self) -> Capacity:
         """Return the store's used space and its limits."""
 

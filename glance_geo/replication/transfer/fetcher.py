@@ -21,7 +21,7 @@ from typing import Protocol
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images import chunker
+from glance_geo.core.images import chunker, compression
 from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, ReadPosition
@@ -847,7 +847,7 @@ class Fetcher:
             key = chunk.owner[0]
             self._memory.put(
                 (key.image, key.manifest, chunk.name),
-                self._store.decompress(
+                compression.unpack(
                     chunk.name, chunk.codec, chunk.stored, chunk.raw
                 ),
             )

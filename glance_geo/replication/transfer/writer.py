@@ -11,6 +11,7 @@ import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
+from glance_geo.core.images import compression
 from glance_geo.core.interfaces.chunks import ChunkSession, ChunkWriter
 from glance_geo.replication.runtime.runtime import Runtime
 
@@ -99,7 +100,7 @@ class ChunkBatchWriter:
             chunk
         """
         chunk = ReceivedChunk(
-            name, project, owner, self._store.compress(data), len(data)
+            name, project, owner, compression.compress(data), len(data)
         )
         while not self._enqueue(chunk):
             self._clock.wait(self._has_space, None)

@@ -8,8 +8,8 @@ chunks are shared: one project, or all projects.
 
 - Entry points: ``chunkstore``; ``null_store`` for a node without a chunk
   store; ``shared_state`` for the components that all operations use
-- On disk: ``directory``, ``packs``, ``compression``, ``database``, ``schema``,
-  ``index``, ``references``
+- On disk: ``directory``, ``packs``, ``database``, ``schema``, ``index``,
+  ``references``
 - Writing: ``session``; ``open_packs`` lets small images share a pack
 - Reading: ``view``; ``damaged`` quarantines unreadable chunks
 - Garbage collection: ``gc``, ``mark``, ``marks``, ``sweep``; ``compact``

@@ -13,18 +13,10 @@ from contextlib import suppress
 
 from glance_geo.core import errors
 from glance_geo.core.images import chunker
-from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.manifest import ChunkFilter, name_of
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.placement.capacity import UPLOAD_RESERVE_FRACTION
-from glance_geo.store.chunks import (
-    compact,
-    compression,
-    consistency,
-    gc,
-    locks,
-    readers,
-)
+from glance_geo.store.chunks import compact, consistency, gc, locks, readers
 from glance_geo.store.chunks.directory import disk_errors
 from glance_geo.store.chunks.mark import NOTHING
 from glance_geo.store.chunks.references import Reference, blob
@@ -357,22 +349,6 @@ class ChunkStore(StoreState):
         return self._scrub.step(max_bytes)
 
     # -- writing ----------------------------------------------------------
-    @staticmethod
-    def compress(data: Data) -> tuple[int, Data]:
-        """Compress a chunk for storage, and return (codec id, encoded bytes).
-
-        The data stays uncompressed if compression saves too little.
-        """
-        return compression.compress(data)
-
-    @staticmethod
-    def decompress(name: bytes, codec: int, stored: Data, raw: int) -> bytes:
-        """Return the data of a chunk, given the result of ``compress``.
-
-        :param raw: uncompressed size in bytes
-        """
-        return compression.unpack(name, codec, bytes(stored), raw)
-
     def session(
         self, project: str = '', is_replica: bool = False
     ) -> WriteSession:

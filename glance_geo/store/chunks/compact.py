@@ -20,7 +20,8 @@ from pathlib import Path
 
 from glance_geo import logs
 from glance_geo.core import errors, progress_context
-from glance_geo.store.chunks import compression, consistency, locks, packs
+from glance_geo.core.images import compression
+from glance_geo.store.chunks import consistency, locks, packs
 from glance_geo.store.chunks.directory import RESERVE
 from glance_geo.store.chunks.gc import unregister_packs
 from glance_geo.store.chunks.locks import LOCK_TIMEOUT_SECONDS, exclusive

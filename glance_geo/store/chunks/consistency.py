@@ -16,7 +16,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from glance_geo.core import errors
-from glance_geo.store.chunks import compression, packs, references
+from glance_geo.core.images import compression
+from glance_geo.store.chunks import packs, references
 from glance_geo.store.chunks.locks import is_unused
 from glance_geo.store.chunks.packs import PackEntry, PackReader
 from glance_geo.store.chunks.shared_state import StoreState

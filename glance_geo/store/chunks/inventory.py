@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from glance_geo.core import errors
-from glance_geo.core.images import manifest
-from glance_geo.store.chunks import compression, packs
+from glance_geo.core.images import compression, manifest
+from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.packs import PackEntry
 
 

@@ -90,14 +90,6 @@ class NullChunkStore:
     def session(self, project: str, is_replica: bool = False) -> NoReturn:
         _raise_no_store()
 
-    def compress(self, data: bytes) -> NoReturn:
-        _raise_no_store()
-
-    def decompress(
-        self, name: bytes, codec: int, stored: Any, raw: int
-    ) -> NoReturn:
-        _raise_no_store()
-
     def add_replica(
         self, image: str, manifest: bytes, project: str
     ) -> NoReturn:

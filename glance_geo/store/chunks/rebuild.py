@@ -19,12 +19,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
     ignore_progress,
 )
-from glance_geo.store.chunks import compression, inventory, packs, references
+from glance_geo.store.chunks import inventory, packs, references
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import sync_directory
 from glance_geo.store.chunks.locks import exclusive

@@ -20,7 +20,8 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.store.chunks import compression, packs
+from glance_geo.core.images import compression
+from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.packs import ChunkLocation, PackReader
 from glance_geo.store.chunks.shared_state import StoreState
 

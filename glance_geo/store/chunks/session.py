@@ -12,9 +12,9 @@ import uuid
 from collections.abc import Sequence
 from contextlib import suppress
 
-from glance_geo.core.images import manifest
+from glance_geo.core.images import compression, manifest
 from glance_geo.core.images.chunker import Data
-from glance_geo.store.chunks import compression, packs, references
+from glance_geo.store.chunks import packs, references
 from glance_geo.store.chunks.directory import disk_errors
 from glance_geo.store.chunks.packs import PackEntry, PackWriter
 from glance_geo.store.chunks.shared_state import StoreState

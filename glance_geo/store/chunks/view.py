@@ -13,7 +13,7 @@ from contextlib import ExitStack
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images import manifest
+from glance_geo.core.images import compression, manifest
 from glance_geo.core.images.manifest import (
     ChunkFilter,
     Coverage,
@@ -22,7 +22,7 @@ from glance_geo.core.images.manifest import (
     SegmentRef,
     all_chunks,
 )
-from glance_geo.store.chunks import compression, readers
+from glance_geo.store.chunks import readers
 from glance_geo.store.chunks.packs import ChunkLocation, PackReader
 from glance_geo.store.chunks.schema import SHARED
 from glance_geo.store.chunks.shared_state import StoreState
