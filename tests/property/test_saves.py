@@ -155,3 +155,15 @@ def test_p1_a_second_save_keeps_changes_of_other_requests(first_save):
             EDITS[own](expected)
             EDITS[other](expected)
             assert view(repository.get(ID)) == view(expected), (own, other)
+
+
+def test_p1_a_second_save_does_not_add_a_removed_location_again():
+    with sites() as (_, (repository, _)):
+        image = repository.get(ID)
+        EDITS['add a location'](image)
+        repository.save(image)
+        concurrent = repository.get(ID)
+        assert concurrent.locations.pop()['url'] == 'http://three/'
+        repository.save(concurrent)
+        repository.save(image)
+        assert view(repository.get(ID)) == view(concurrent)

@@ -54,9 +54,8 @@ class ImageSnapshot:
             name: columns[name] for name in _MERGED if name in columns
         }
         self._properties = dict(properties)
-        # The caller does not learn the ID of a location that it has added.
         self._locations = {
-            location.get('id') or location['url']: copy.deepcopy(location)
+            _key(location): copy.deepcopy(location)
             for location in locations or ()
         }
 
@@ -126,11 +125,15 @@ class ImageSnapshot:
         """
         if (read := self._locations) is None:
             return to_save
-        stored_by_id = {location['id']: location for location in stored}
+        stored_by_key = {
+            location[name]: location
+            for location in stored
+            for name in ('id', 'url')
+        }
         urls = {location['url'] for location in to_save}
         merged = [
-            stored_by_id.get(location['id'])
-            if location == read.get(location.get('id'))
+            stored_by_key.get(_key(location))
+            if location == read.get(_key(location))
             else location
             for location in to_save
         ]
@@ -158,6 +161,11 @@ class ImageSnapshot:
         removed = read - {*to_save}
         remaining = [tag for tag in stored if tag not in removed]
         return remaining + [tag for tag in to_save if tag not in read]
+
+
+def _key(location: Mapping[str, Any]) -> int | str:
+    # The caller does not learn the ID of a location that it has added.
+    return location.get('id') or location['url']
 
 
 def _agreed(first: dict | None, second: dict | None) -> dict | None:
