@@ -49,3 +49,34 @@ def test_buffer_size_is_bounded(connected):
     now = [0.0]
     tuner = SendBufferTuner(connected, lambda: now[0])
     assert send(tuner, now, 1e9, 1) <= 1 << 20
+
+
+def test_slices_grow_during_a_short_response_on_a_fast_link(connected):
+    now = [0.0]
+    tuner = SendBufferTuner(connected, lambda: now[0])
+    send(tuner, now, 100e6, 0.03)
+    assert tuner.slice_bytes == 16 * STEP
+    send(tuner, now, 10_000, 5)
+    assert tuner.slice_bytes == STEP
+
+
+def test_filling_the_buffer_does_not_make_it_grow(connected):
+    tuner = SendBufferTuner(connected, lambda: 0.0)
+    minimum = tuner.bytes
+    tuner.record_sent(minimum + tuner.slice_bytes)
+    assert tuner.bytes == minimum
+
+
+def test_bytes_that_reach_the_peer_count_as_acknowledged():
+    with (
+        socket.create_server(('127.0.0.1', 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+        listener.accept()[0] as server,
+    ):
+        tuner = SendBufferTuner(server, lambda: 0.0)
+        before = tuner.acknowledged
+        server.sendall(bytes(1000))
+        client.recv(1000, socket.MSG_WAITALL)
+        client.sendall(b'.')  # carries the acknowledgement
+        server.recv(1)
+        assert tuner.acknowledged - before == 1000

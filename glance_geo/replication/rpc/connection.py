@@ -7,13 +7,10 @@ to send a request or to read a response.
 
 import asyncio
 import contextlib
-import fcntl
 import logging
 import socket
 import ssl
 import struct
-import sys
-import termios
 from collections.abc import Callable
 from typing import Any
 
@@ -38,8 +35,9 @@ TOO_MANY_REQUESTS = 'too many concurrent requests'
 # Maximum bytes of pipelined requests buffered while a response is in progress.
 READ_BUFFER_MAXIMUM = 256 * 1024
 _DROPPED_MAXIMUM = 2 * framing.REQUEST_MAXIMUM
-# Bytes written at a time, and so the step in which a peer's rate is measured.
-# At the minimum rate, one slice must pass within the grace period.
+# Bytes written at a time on a slow link, and so the step in which a peer's
+# rate is measured. At the minimum rate, one slice must pass within the grace
+# period.
 SLICE = 16 * 1024
 _LIVE_SECONDS = 0.25
 _DISCARD = struct.pack('ii', 1, 0)
@@ -215,19 +213,19 @@ class _Watchdog:
             return  # already closed, so there is no timeout to report
         loop = self._connection.server.loop
         self._since = loop.time()
-        self._queued = self._queue()
+        self._acknowledged_before = self._acknowledged()
         self._timer = loop.call_later(self._allowance.left, self._expired)
 
-    def _queue(self) -> int:
-        unsent = self._connection.send_buffer
-        return 0 if unsent is None else unsent.queued
+    def _acknowledged(self) -> int:
+        tuner = self._connection.send_buffer
+        return 0 if tuner is None else tuner.acknowledged
 
     def _expired(self) -> None:
         # The kernel accepts no more data until it has sent what it buffered
-        # while the link was fast. That delay is not the client's fault, so a
-        # shrinking queue counts as progress. These bytes count twice, so half
-        # of the minimum rate is sufficient.
-        drained = self._queued - self._queue()
+        # while the link was fast. That delay is not the client's fault, so
+        # acknowledged data counts as progress. These bytes count twice, so
+        # half of the minimum rate is sufficient.
+        drained = self._acknowledged() - self._acknowledged_before
         if drained > 0:
             self.record_progress(drained)
         else:
@@ -399,12 +397,9 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             ),
             0 if is_throttled else len(part),
         )
-        if is_throttled:
-            await self._write(response, part)
-        piece = response.first[SLICE:]
+        piece = response.first if is_throttled else response.first[SLICE:]
         while True:
-            for offset in range(0, len(piece), SLICE):
-                await self._write(response, piece[offset : offset + SLICE])
+            await self._write(response, piece)
             if response.is_complete:
                 break
             # Time spent producing the next piece is not charged to the client.
@@ -416,14 +411,23 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
         watch.end()
         self._finish()
 
-    async def _write(self, response: wsgi.WSGIResponse, part: bytes) -> None:
-        """Write part of a response as soon as the bandwidth limit allows."""
-        while seconds := response.wait(len(part)):
-            # Time spent throttling is not charged to the client.
-            self._connection.watch.end()
-            await self._pause(seconds)
-            self._connection.watch.resume()
-        await self._wait_for_write(self._http.write(part), len(part))
+    async def _write(self, response: wsgi.WSGIResponse, piece: bytes) -> None:
+        """Write a piece of the body in slices, within the bandwidth limit."""
+        tuner = self._connection.send_buffer
+        offset = 0
+        while offset < len(piece):
+            size = SLICE if tuner is None else tuner.slice_bytes
+            part = piece[offset : offset + size]
+            while seconds := response.wait(len(part)):
+                # After a limit was lowered, the wait for a large slice would
+                # look like a stall to the client.
+                part = part[:SLICE]
+                # Time spent throttling is not charged to the client.
+                self._connection.watch.end()
+                await self._pause(seconds)
+                self._connection.watch.resume()
+            await self._wait_for_write(self._http.write(part), len(part))
+            offset += len(part)
 
     async def _pause(self, seconds: float) -> None:
         await asyncio.wait({self._connection.ended}, timeout=seconds)
@@ -451,6 +455,8 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
 _MIN_BUFFER_BYTES = 32 * 1024
 _MAX_BUFFER_BYTES = 1024 * 1024
 _BUFFER_SECONDS = 0.25
+# The field tcpi_bytes_acked of struct tcp_info, since Linux 4.1.
+_BYTES_ACKED = struct.Struct('=120xQ')
 
 
 class SendBufferTuner:
@@ -492,19 +498,31 @@ class SendBufferTuner:
                 _MAX_BUFFER_BYTES,
                 max(_MIN_BUFFER_BYTES, int(rate * _BUFFER_SECONDS)),
             )
-            if limit != self.bytes:
-                self._set_limit(limit)
+            self._set_limit(limit)
             self._since, self._sent_bytes = now, 0
+        elif self._sent_bytes >= 4 * self.bytes:
+            # On a fast link, a response ends before the first measurement.
+            # Most of these bytes have left the buffer, so twice the limit is
+            # still less than the link sends in the measured period.
+            self._set_limit(min(_MAX_BUFFER_BYTES, 2 * self.bytes))
 
     @property
-    def queued(self) -> int:
-        """The number of bytes in the kernel's send queue that the peer has not
-        acknowledged.
+    def slice_bytes(self) -> int:
+        """The number of bytes to write at a time.
+
+        Each write has a fixed cost, which dominates on a fast link.
         """
+        return max(SLICE, self.bytes // 4)
+
+    @property
+    def acknowledged(self) -> int:
+        """The total number of bytes that the peer has acknowledged."""
         if self._socket.fileno() < 0:
             return 0  # the socket is closed
-        result = fcntl.ioctl(self._socket, termios.TIOCOUTQ, bytes(4))
-        return int.from_bytes(result, sys.byteorder)
+        info = self._socket.getsockopt(
+            socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.size
+        )
+        return int(_BYTES_ACKED.unpack(info)[0])
 
     def _set_limit(self, limit: int) -> None:
         self.bytes = limit

@@ -255,11 +255,27 @@ class _TimedStream(httpcore.NetworkStream):
         data: bytes = self._wait(
             self._timers.receive_allowance,
             timeout,
-            lambda: self._socket.recv(max_bytes),
+            lambda: self._receive(max_bytes),
             len,
             (httpcore.ReadTimeout, httpcore.ReadError),
         )
         return data
+
+    def _receive(self, max_bytes: int) -> bytes:
+        """Wait for data, and return as much of it as has arrived.
+
+        ``recv`` returns one TLS record of at most 16 KiB. Passing each record
+        through the HTTP parser costs more than decrypting it.
+        """
+        parts = [self._socket.recv(max_bytes)]
+        remaining = max_bytes - len(parts[0])
+        self._socket.setblocking(False)
+        # If the connection has failed, the next read fails too.
+        with contextlib.suppress(OSError):
+            while parts[-1] and remaining:
+                parts.append(self._socket.recv(remaining))
+                remaining -= len(parts[-1])
+        return b''.join(parts)
 
     def write(self, buffer: bytes, timeout: float | None = None) -> None:
         """Buffer data until there is enough to send, or until the next read.
