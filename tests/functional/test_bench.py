@@ -276,3 +276,20 @@ def test_p3_bench_cutoff_compares_a_site_with_and_without_links():
     summary = bench('cutoff', '--rounds', '1')['summary']
     assert summary.keys() == {'show', 'list', 'create', 'delete'}
     assert all(ratio > 0 for ratio in summary.values())
+
+
+@pytest.mark.long
+@pytest.mark.root
+@pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
+@pytest.mark.skipif(not shutil.which('qemu-img'), reason='needs qemu-img')
+def test_bench_formats_quick():
+    results = bench('formats', '--quick', '--links', '100mbit')
+    reads = results['remote']['100mbit']
+    assert (
+        set(reads) == set(results['local']) == {'raw', 'qcow2', 'compressed'}
+    )
+    # No format benefits from the chunks of an earlier measurement.
+    assert 0.2 < reads['qcow2']['first_bytes'] < 0.6
+    assert reads['compressed']['first_bytes'] > 0.8
+    for read in reads.values():
+        assert read['cpu_per_gb'] > 0 and read['minimal_cpu_per_gb'] > 0
