@@ -25,6 +25,7 @@ from glance_geo.conf import (
 from glance_geo.conf.glance_directories import glance_directories
 from glance_geo.core import errors
 from glance_geo.core.topology import Address, NodeName
+from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.replication.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -311,6 +312,7 @@ def _settings(conf: cfg.ConfigOpts) -> AgentSettings:
         replicas=_replica_settings(conf),
         transfer_rate=transfer_rate,
         site_transfer_rates=site_transfer_rates,
+        transfer_encoding=EncodingMode(group.transfer_encoding),
         default_fill=group.geo_fill,
         replica_quotas=placement_options.replica_quotas(conf),
         site_dead_after=group.site_dead_after_hours * 3600,

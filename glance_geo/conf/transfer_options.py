@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Options that limit the bandwidth between this node and other sites."""
+"""Options for the traffic of image data between this node and other sites."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from oslo_config import cfg
 from glance_geo.conf.options import GROUP
 from glance_geo.core import errors
 from glance_geo.core.transfer import rates
+from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.core.transfer.rates import RateSchedule
 
 _UNITS = (
@@ -40,6 +41,16 @@ transfer_opts = [
         'the format of ``transfer_rate``, as in ``paris 2M,paris '
         '22:00-06:00 10M``. Sites that are not listed are limited only by '
         '``transfer_rate``.',
+    ),
+    cfg.StrOpt(
+        'transfer_encoding',
+        default=EncodingMode.AUTO.value,
+        choices=[mode.value for mode in EncodingMode],
+        help='How other sites encode the image data that this node '
+        'downloads. ``auto``: choose by the measured speed of each link and '
+        'its bandwidth limit. ``smallest``: use compression and deltas at '
+        'any speed, for a link that is billed by volume. ``stored``: send '
+        'chunks as they are stored, which uses the least CPU time.',
     ),
 ]
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
+from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.sync.peer_sync import Intervals
@@ -23,6 +24,7 @@ class AgentSettings:
     :ivar zone: the site's zone, or '' if it has none
     :ivar transfer_rate: the bandwidth limit for all other sites together
     :ivar site_transfer_rates: the bandwidth limit for each site, by name
+    :ivar transfer_encoding: the encoding of downloads from other sites
     :ivar default_fill: the ``geo_fill`` value of images that do not set it
     :ivar site_dead_after: seconds for which a site can be unreachable before
         its replicas are re-created elsewhere; 0 means never
@@ -43,6 +45,7 @@ class AgentSettings:
     site_transfer_rates: Mapping[str, RateSchedule] = dataclasses.field(
         default_factory=dict
     )
+    transfer_encoding: EncodingMode = EncodingMode.AUTO
     default_fill: str = policy.DEFAULT_FILL
     replica_quotas: ReplicaQuotas = dataclasses.field(
         default_factory=ReplicaQuotas

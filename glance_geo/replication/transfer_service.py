@@ -96,6 +96,7 @@ class TransferService:
             nodes.notify_soon,
             settings.transfer_rate,
             settings.site_transfer_rates,
+            settings.transfer_encoding,
         )
         ipfs = IPFSSource(
             ipfs_stores.chunks and self.traffic.measured(ipfs_stores.chunks),

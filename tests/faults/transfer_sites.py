@@ -45,6 +45,9 @@ class Sites(Cloud):
             (ORIGIN, *READERS),
             f'transfer_rate = {RATE}\nread_stall_timeout = {STALL_SECONDS}\n',
         )
+        # Every fault meets both encodings: under this rate limit, the other
+        # reader requests compressed streams.
+        self[READERS[0]].values['more'] += 'transfer_encoding = stored\n'
         self.has_disk = disk is not None
         self.is_sound = True
         if disk is not None:

@@ -4,7 +4,7 @@
 import pytest
 
 from glance_geo.core.images import deltas
-from glance_geo.replication.rpc import framing
+from glance_geo.core.transfer import encoding
 from glance_geo.replication.rpc.framing import delta_frame
 from tests.support import agents
 from tests.support.agents import wait
@@ -28,7 +28,7 @@ FRAMES = {
 
 @pytest.mark.parametrize('what', variants(FRAMES, ['another chunk']))
 def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
-    monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', float('inf'))
+    monkeypatch.setattr(encoding, 'FAST_LINK_RATE', float('inf'))
     paris, rennes, nantes = sites
     update = Update(paris, rennes, nantes)
     assert update.read(nantes) == update.newer

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from glance_geo.replication.rpc import framing
+from glance_geo.core.transfer import encoding
 from tests.support import agents
 from tests.support.agents import IMAGE
 from tests.support.updates import Update
@@ -21,7 +21,7 @@ sites = agents.sites
 @pytest.fixture
 def slow(monkeypatch):
     """Make every link count as slow after its first transfer."""
-    monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', float('inf'))
+    monkeypatch.setattr(encoding, 'FAST_LINK_RATE', float('inf'))
 
 
 def failures(site):
@@ -43,7 +43,7 @@ def test_p5_an_updated_image_is_transferred_as_deltas(sites, slow):
 def test_fast_links_transfer_full_chunks(sites, monkeypatch):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
-    monkeypatch.setattr(framing, 'DELTA_RATE_THRESHOLD', 0.5)
+    monkeypatch.setattr(encoding, 'FAST_LINK_RATE', 0.5)
     update.begin(rennes)
     assert update.rest(rennes) > 2_000_000
 

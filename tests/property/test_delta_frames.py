@@ -32,7 +32,7 @@ BASES = [Base([b'one', b'two' * 100]), Base([b'three' * 50, None])]
 
 
 def decode_frames(*frames):
-    return list(framing.DeltaFrameReader(frames, BASES))
+    return list(framing.ChunkFrameReader(frames, BASES))
 
 
 @given(st.lists(st.tuples(chunks, st.integers(0, deltas.BASES))))

@@ -9,6 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
+from glance_geo.core.images.compression import StoredChunk
+from glance_geo.core.transfer import encoding
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.peer_client import direct_client
 
@@ -80,14 +82,14 @@ def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
     client._measure(36_000_000, 3.0, False)
     for is_least in (False, True, True):
         client._measure(400_000, 0.01, is_least)
-    assert 12e6 < client.rate < 13e6 < framing.DELTA_RATE_THRESHOLD
+    assert 12e6 < client.rate < 13e6 < encoding.FAST_LINK_RATE
     client._measure(3_000_000, 3.0, False)
     assert client.rate < 6e6
 
 
 def test_the_level_of_compression_follows_the_link():
     assert [
-        framing.level_for(rate)
+        encoding.level_for(rate)
         for rate in (None, 100e6, 30e6, 20e6, 12e6, 2e6, 100e3)
     ] == [3, 1, 1, 4, 6, 9, 12]
 
@@ -98,3 +100,27 @@ def test_frames_of_every_level_read_back(level):
     stream = b''.join(framing.frames(items, b'end', level))
     reader = framing.FrameReader(pieces(stream, 1000), 1 << 20)
     assert list(reader) == items and reader.last == b'end'
+
+
+@pytest.mark.parametrize('size', [1, 3, 4, 5, 1000])
+def test_stored_chunks_read_back_from_pieces_of_any_size(size):
+    chunks = [StoredChunk(0, b'plain', 5), b'', StoredChunk(1, b'short', 50)]
+    items = [chunk and framing.stored_frame(chunk) for chunk in chunks]
+    stream = b''.join(framing.stored_frames(items, b'end'))
+
+    def reader_of(data):
+        reader = framing.FrameReader(pieces(data, size), 100)
+        reader.accepts_stored = True
+        return reader
+
+    reader = reader_of(stream)
+    assert list(framing.ChunkFrameReader(reader, ())) == chunks
+    assert (reader.last, reader.received) == (b'end', len(stream))
+    for length in range(len(stream)):
+        with pytest.raises((errors.Unreachable, errors.PeerMisbehaved)):
+            list(reader_of(stream[:length]))
+
+
+def test_stored_chunks_are_rejected_unless_they_were_requested():
+    with pytest.raises(errors.PeerMisbehaved):
+        list(framing.FrameReader(framing.stored_frames([b'x'], b''), 100))

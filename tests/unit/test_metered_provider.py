@@ -64,3 +64,21 @@ def test_p5_requester_is_notified_of_local_throttling(runtime, rate, times):
     with limited.chunks('image', b'manifest', names) as frames:
         assert list(frames) == [b'one']
     assert len(notifications) == times
+
+
+@pytest.mark.parametrize('rate', [None, 2_000_000])
+def test_the_provider_learns_the_limit_for_its_encoding(runtime, rate):
+    limits = []
+
+    class Provider:
+        label = 'site paris'
+
+        def chunks(self, image, manifest, names, priority=None):
+            limits.append(names.policy.limit)
+            return contextlib.nullcontext(iter([b'one']))
+
+    names = PositionedNames([bytes(32)], {0: 1}, 1, (), True, 0, None)
+    limited = limit(runtime, Provider(), rate)
+    with limited.chunks('image', b'manifest', names) as frames:
+        list(frames)
+    assert limits == [rate]

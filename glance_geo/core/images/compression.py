@@ -3,6 +3,7 @@
 read.
 """
 
+import dataclasses
 import threading
 from collections.abc import Sequence
 from typing import Any
@@ -21,6 +22,33 @@ _MAX_RATIO = 0.94
 _BATCHES = 'multi_compress_to_buffer'
 
 _local = threading.local()
+
+
+@dataclasses.dataclass(slots=True)
+class StoredChunk:
+    """A chunk in the form in which a chunk store keeps it.
+
+    :ivar stored: the data, encoded with ``codec``
+    :ivar raw: uncompressed size in bytes, which is also the object's length
+    """
+
+    codec: int
+    stored: bytes
+    raw: int
+
+    def __len__(self) -> int:
+        return self.raw
+
+    def unpack(self, name: bytes) -> bytes:
+        """Return the chunk's data, verified against the hash ``name``.
+
+        :raises ChunkCorrupt: the data is malformed or has another hash
+        """
+        return unpack(name, self.codec, self.stored, self.raw)
+
+
+Payload = bytes | StoredChunk
+"""A chunk as a provider delivers it: its data, or its stored form."""
 
 
 def _compressor() -> zstandard.ZstdCompressor:
@@ -84,7 +112,9 @@ def unpack(name: bytes, codec: int, stored: bytes, raw: int) -> bytes:
                     f'chunk {name.hex()} is corrupt: its compressed data '
                     'declares the wrong length'
                 )
-            data = decompressor.decompress(stored, max_output_size=raw)
+            data = decompressor.decompress(
+                stored, max_output_size=raw, allow_extra_data=False
+            )
         elif codec != RAW:
             raise errors.ChunkCorrupt(
                 f'chunk {name.hex()} is corrupt: unknown compression codec '

@@ -22,6 +22,7 @@ from collections.abc import (
 )
 from typing import Any, Protocol
 
+from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import (
     ChunkFilter,
     Coverage,
@@ -52,9 +53,9 @@ class ChunkSession(Protocol):
         content hash).
 
         :param codec: compression codec, as returned by
-            ``ChunkWriter.compress``
+            ``compression.compress``
         :param stored: the encoded bytes, as returned by
-            ``ChunkWriter.compress``
+            ``compression.compress``
         :param raw: uncompressed size in bytes
         :raises StoreFull: no space is left; the session must be aborted
         """
@@ -93,6 +94,11 @@ class ChunkView(Protocol):
 
         :returns: a mapping from name to content of the intact chunks, and the
             names of the missing or corrupt chunks
+        """
+
+    def load_stored(self, names: Sequence[bytes]) -> dict[bytes, StoredChunk]:
+        """Read and verify several chunks; return the stored form of the intact
+        ones by name.
         """
 
     def read(self, name: bytes) -> bytes:

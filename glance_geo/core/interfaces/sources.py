@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
+from glance_geo.core.images.compression import Payload
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 
@@ -26,7 +27,7 @@ class ChunkProvider(Protocol):
         manifest: bytes,
         names: Sequence[bytes],
         priority: Priority = ...,
-    ) -> AbstractContextManager[Iterable[bytes]]:
+    ) -> AbstractContextManager[Iterable[Payload]]:
         """Request chunks of an image, and return a context manager that yields
         their contents in the order of ``names``.
 

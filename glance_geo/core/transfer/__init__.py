@@ -9,6 +9,7 @@ a node, or IPFS, from which chunks can be downloaded.
 - ``provider``: what is known about each provider of an image
 - ``arrivals``: which requests are late, and the budget for repeating them
 - ``concurrency``: request size and number of connections per provider
+- ``encoding``: whether chunks are sent as stored, recompressed or as deltas
 - ``seeding_log``: the sender's record of which node received which chunks
 - ``requests``: chunk requests, and the information in their responses
 - ``bitmaps``: compact sets of chunk positions in a manifest

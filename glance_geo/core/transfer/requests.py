@@ -9,6 +9,7 @@ from typing import NamedTuple, Protocol, overload
 
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.encoding import LinkPolicy
 from glance_geo.core.transfer.priority import Priority
 
 MAX_REQUEST_CHUNKS = 4096
@@ -80,6 +81,7 @@ class PositionedNames(Sequence[bytes]):
         delta compression
     :ivar on_throttled: called if the requester's bandwidth limit does not
         allow all chunks at once
+    :ivar policy: the operator's settings for the link to the provider
     """
 
     names: Sequence[bytes]
@@ -91,6 +93,7 @@ class PositionedNames(Sequence[bytes]):
     on_swarm_info: Callable[[SwarmInfo], None]
     bases: Callable[[], Sequence[DeltaBase]] = tuple
     on_throttled: Callable[[], None] = lambda: None
+    policy: LinkPolicy = LinkPolicy()
 
     @property
     def is_by_name(self) -> bool:

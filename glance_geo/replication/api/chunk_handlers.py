@@ -43,7 +43,7 @@ from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.replication.transfer.throttle import RateLimiter
 
 # Number of chunks read from the store at a time while streaming.
-_LOAD_BATCH = 16
+_LOAD_BATCH = 32
 # A response can take long, so the caller's permission to store the image is
 # checked again at this interval.
 _CHECK_SECONDS = 1.0
@@ -62,6 +62,7 @@ class _ChunkRequest(NamedTuple):
     :ivar view: the chunks of the image that this node stores
     :ivar level: zstd compression level that the caller requested
     :ivar encode: converts chunks to response frames, for example to deltas
+    :ivar is_stored: send the chunks as they are stored
     """
 
     site: str
@@ -71,6 +72,16 @@ class _ChunkRequest(NamedTuple):
     view: ChunkView
     level: int
     encode: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
+    is_stored: bool = False
+
+    def load(self, names: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Return the items for ``response`` of the intact chunks, by name."""
+        if not self.is_stored:
+            return self.view.load(names)[0]
+        return {
+            name: framing.stored_frame(chunk)
+            for name, chunk in self.view.load_stored(names).items()
+        }
 
     def response(
         self,
@@ -83,6 +94,8 @@ class _ChunkRequest(NamedTuple):
         :param chunks: approximate number of chunks, used to tune compression
         :param last: the trailer frame, or a function that returns it
         """
+        if self.is_stored:
+            return FrameStream(framing.stored_frames(frames, last))
         return FrameStream(
             framing.frames(
                 self.encode(frames), last, self.level, chunks * chunker.AVERAGE
@@ -254,7 +267,9 @@ class ChunkHandlers:
             site_of(caller), message.image, message.manifest, message.level
         )
         tables = ManifestIndex(lambda: request.view, self._seeder.tables)
-        if message.bases is not None:
+        if message.stored:
+            request = request._replace(is_stored=True)
+        elif message.bases is not None:
             request = request._replace(
                 encode=functools.partial(
                     self._delta_encoder.frames,
@@ -392,7 +407,7 @@ class ChunkHandlers:
                 next_check = self._clock.monotonic() + _CHECK_SECONDS
             batch = names[start : start + _LOAD_BATCH]
             requested = [name for name in batch if name is not None]
-            loaded, _ = request.view.load(requested) if requested else ({}, [])
+            loaded = request.load(requested) if requested else {}
             self.sent += len(loaded)
             yield from (loaded.get(name or b'', b'') for name in batch)
 

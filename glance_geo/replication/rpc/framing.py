@@ -12,9 +12,15 @@ non-empty response frame then starts with the number of base chunks used,
 followed by the position of each: the base image, the table of its manifest,
 and the index in that table. The rest of the frame is the delta, or the chunk
 itself if the number is 0.
+
+A request may instead ask for chunks as they are stored. The response then
+starts with ``GGS1``, and its frames follow without stream compression. Each
+non-empty frame has a codec (u8), the uncompressed size (u32), and the stored
+bytes. A provider that lacks this encoding responds with a zstd stream.
 """
 
 import functools
+import io
 import itertools
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,6 +31,7 @@ import zstandard
 
 from glance_geo.core import errors
 from glance_geo.core.images import deltas
+from glance_geo.core.images.compression import Payload, StoredChunk
 from glance_geo.core.transfer.requests import DeltaBase
 
 REQUEST_MAXIMUM = 4 * 1024 * 1024
@@ -54,13 +61,8 @@ LEVEL_MAXIMUM = 12
 # Base-2 logarithms of the maximum zstd window and table sizes.
 _WINDOW_LOG = 22
 _TABLE_LOG = 20
-_LEVELS = ((30e6, 1), (15e6, 4), (4e6, 6), (1e6, 9))
-
-
-DELTA_RATE_THRESHOLD = 15e6
-"""Chunks are requested as deltas on links slower than this, in bytes per
-second.
-"""
+_STORED_MAGIC = b'GGS1'
+_STORED_HEADER = struct.Struct('<BI')
 
 
 def pack(message: Any) -> bytes:
@@ -102,21 +104,6 @@ def unpack(data: bytes, maximum: int = REQUEST_MAXIMUM) -> Any:
         raise errors.PeerMisbehaved(
             f'cannot parse the message as MessagePack: {error}'
         ) from error
-
-
-def level_for(rate: float | None) -> int:
-    """Choose the zstd compression level for a link: the slower, the higher.
-
-    Each level compresses faster on one core than the links that it is chosen
-    for, so compression is never the bottleneck.
-
-    :param rate: measured throughput in bytes per second; None selects the
-        default level
-    """
-    for min_rate, level in _LEVELS:
-        if rate is not None and rate >= min_rate:
-            return level
-    return LEVEL if rate is None else LEVEL_MAXIMUM
 
 
 @functools.lru_cache
@@ -179,6 +166,19 @@ def frames(
     yield compressor.flush()
 
 
+def stored_frame(chunk: StoredChunk) -> bytes:
+    """Encode a chunk as an item for ``stored_frames``."""
+    return _STORED_HEADER.pack(chunk.codec, chunk.raw) + chunk.stored
+
+
+def stored_frames(
+    items: Iterable[bytes], last: bytes | Callable[[], bytes]
+) -> Iterator[bytes]:
+    """Like ``frames``, but for stored chunks, which are already compressed."""
+    yield _STORED_MAGIC
+    yield from _framed(items, last)
+
+
 def _framed(
     items: Iterable[bytes], last: bytes | Callable[[], bytes]
 ) -> Iterator[bytes]:
@@ -189,20 +189,28 @@ def _framed(
     yield _LENGTH.pack(_LAST) + _LENGTH.pack(len(last)) + last
 
 
-class _Inflated:
-    """Decompresses a zstd stream, and reads exact numbers of bytes from it."""
+class _Body:
+    """Reads exact numbers of uncompressed bytes from a response."""
 
     def __init__(self, pieces: Iterable[bytes]):
-        source: Any = _Pieces(pieces)
-        self._source = source
+        self._source = _Pieces(pieces)
+        self._reader: Any = self._source
+
+    def open(self, accepts_stored: bool) -> bool:
+        """Detect the encoding; return True if the response consists of stored
+        chunks. Call this once, before reading.
+        """
+        if accepts_stored and self._source.skip_prefix(_STORED_MAGIC):
+            return True
         self._reader = zstandard.ZstdDecompressor(
             max_window_size=8 * 1024 * 1024
-        ).stream_reader(source, read_size=_READ)
+        ).stream_reader(self._reader, read_size=_READ)
+        return False
 
     @property
     def bytes_read(self) -> int:
         """The number of compressed bytes read so far."""
-        return int(self._source.bytes_read)
+        return self._source.bytes_read
 
     def exactly(self, length: int) -> bytes:
         parts = []
@@ -232,15 +240,27 @@ class _Pieces:
 
     def __init__(self, pieces: Iterable[bytes]):
         self._pieces = iter(pieces)
-        self._left = b''
+        self._piece = io.BytesIO()
         self.bytes_read = 0
 
+    def _next(self) -> bytes:
+        piece = next(self._pieces, b'')
+        self.bytes_read += len(piece)
+        return piece
+
+    def skip_prefix(self, prefix: bytes) -> bool:
+        """Consume ``prefix`` and return True, if the data starts with it."""
+        head = b''
+        while len(head) < len(prefix) and (piece := self._next()):
+            head += piece
+        self._piece = io.BytesIO(head.removeprefix(prefix))
+        return head.startswith(prefix)
+
     def read(self, size: int) -> bytes:
-        if not self._left:
-            self._left = next(self._pieces, b'')
-            self.bytes_read += len(self._left)
-        data, self._left = self._left[:size], self._left[size:]
-        return data
+        if data := self._piece.read(size):
+            return data
+        self._piece = io.BytesIO(self._next())
+        return self._piece.read(size)
 
 
 class FrameReader:
@@ -252,6 +272,8 @@ class FrameReader:
         failing. A skipped frame is yielded as empty, so if this is positive
         the peer must not send empty frames.
     :ivar max_frames: maximum number of frames; None means no limit
+    :ivar accepts_stored: the request asked for stored chunks
+    :ivar is_stored: the frames are stored chunks; set when iteration starts
     :ivar count: number of frames received so far
     :ivar last: the final frame (trailer), set when iteration ends
     :raises PeerMisbehaved: a frame is too large, or there are too many
@@ -261,25 +283,27 @@ class FrameReader:
     def __init__(
         self, pieces: Iterable[bytes], maximum: int, skip_limit: int = 0
     ):
-        self._inflated = _Inflated(pieces)
+        self._body = _Body(pieces)
         self._maximum = maximum
         self._skip_limit = skip_limit
         self._no_empty = skip_limit > 0
         self.max_frames: int | None = None
+        self.accepts_stored = self.is_stored = False
         self.count = 0
         self.last: bytes | None = None
 
     @property
     def received(self) -> int:
         """The number of compressed bytes received so far."""
-        return self._inflated.bytes_read
+        return self._body.bytes_read
 
     def __iter__(self) -> Iterator[bytes]:
+        self.is_stored = self._body.open(self.accepts_stored)
         while True:
-            (length,) = _LENGTH.unpack(self._inflated.exactly(4))
+            (length,) = _LENGTH.unpack(self._body.exactly(4))
             final = length == _LAST
             if final:
-                (length,) = _LENGTH.unpack(self._inflated.exactly(4))
+                (length,) = _LENGTH.unpack(self._body.exactly(4))
             else:
                 # Count the frames: millions of empty ones compress to almost
                 # nothing.
@@ -287,7 +311,7 @@ class FrameReader:
                 self._check(self.count, length)
             if self._maximum < length <= self._skip_limit and not final:
                 self._skip_limit -= length
-                self._inflated.skip(length)
+                self._body.skip(length)
                 yield b''
                 continue
             if length > self._maximum:
@@ -295,7 +319,7 @@ class FrameReader:
                     'the response contains a frame that is too large '
                     f'({length} bytes); the limit is {self._maximum} bytes'
                 )
-            data = self._inflated.exactly(length)
+            data = self._body.exactly(length)
             if final:
                 self.last = data
                 return
@@ -338,9 +362,21 @@ def delta_frame(data: bytes, positions: Sequence[BasePosition] = ()) -> bytes:
     )
 
 
-class DeltaFrameReader:
-    """Iterates over a delta-encoded response, yielding the reconstructed
-    chunks.
+def _parse_stored(frame: bytes) -> StoredChunk:
+    stored = frame[_STORED_HEADER.size :]
+    if stored:
+        codec, raw = _STORED_HEADER.unpack_from(frame)
+        # These bytes go to disk as they are. Padding must not let a peer use
+        # more space than the uncompressed chunk would.
+        if len(stored) <= raw <= BLOB_MAXIMUM:
+            return StoredChunk(codec, stored, raw)
+    raise errors.PeerMisbehaved(
+        'the response contains a stored chunk with an invalid size'
+    )
+
+
+class ChunkFrameReader:
+    """Iterates over the chunks of a response in any encoding, unverified.
 
     Frames are read lazily. An empty result means that the peer did not send
     that chunk.
@@ -360,11 +396,16 @@ class DeltaFrameReader:
         """The number of compressed bytes received so far."""
         return self._frames.received
 
-    def __iter__(self) -> Iterator[bytes]:
+    def __iter__(self) -> Iterator[Payload]:
         for frame in self._frames:
-            yield self._chunk(frame) if frame else b''
+            if frame and self._frames.is_stored:
+                yield _parse_stored(frame)
+            elif frame and self._bases:
+                yield self._apply_delta(frame)
+            else:
+                yield frame
 
-    def _chunk(self, frame: bytes) -> bytes:
+    def _apply_delta(self, frame: bytes) -> bytes:
         count = frame[0]
         end = 1 + count * _POSITION.size
         if not count:

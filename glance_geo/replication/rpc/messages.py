@@ -327,6 +327,8 @@ class PartsRequest(ImageDataRequest, frozen=True, kw_only=True):
         chunks that were sent to any other node are not sent again.
     :ivar bases: (image, manifest) of the images that the caller stores, and
         against which the server may encode deltas
+    :ivar stored: send the chunks at ``places`` as they are stored; ``bases``
+        is then ignored
     """
 
     places: dict[int, int] | None = None
@@ -341,6 +343,7 @@ class PartsRequest(ImageDataRequest, frozen=True, kw_only=True):
         Annotated[list[tuple[ImageId, Hash]], Meta(max_length=MAX_DELTA_BASES)]
         | None
     ) = None
+    stored: bool = False
 
 
 class SwarmSize(Message, frozen=True):

@@ -4,7 +4,6 @@
 import contextlib
 import email.utils
 import logging
-import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
@@ -17,6 +16,7 @@ from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName, node_name
+from glance_geo.core.transfer.encoding import choose_encoding, level_for
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import (
     DeltaBase,
@@ -33,7 +33,7 @@ from glance_geo.replication.pki.tls import (
     is_expiry_error,
 )
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.framing import DeltaFrameReader
+from glance_geo.replication.rpc.framing import ChunkFrameReader
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import (
     ChunksRequest,
@@ -414,7 +414,7 @@ class PeerClient:
         manifest: bytes,
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
-    ) -> Iterator[framing.FrameReader | DeltaFrameReader]:
+    ) -> Iterator[ChunkFrameReader]:
         """Request chunks of an image, and yield an iterator over their data.
 
         There is one item per name, in order. An empty item means that the peer
@@ -426,9 +426,10 @@ class PeerClient:
         """
         bases: Sequence[DeltaBase] = ()
         request: ChunksRequest | PartsRequest
-        level = framing.level_for(self.rate)
         if isinstance(names, PositionedNames):
-            if (self.rate or math.inf) < framing.DELTA_RATE_THRESHOLD:
+            encoding = choose_encoding(self.rate, names.policy, priority)
+            level = encoding.level
+            if encoding.deltas:
                 bases = names.bases()
             request = PartsRequest(
                 image=image,
@@ -444,17 +445,18 @@ class PeerClient:
                 if names.once and names.seen is not None
                 else None,
                 bases=[(base.image, base.manifest) for base in bases] or None,
+                stored=encoding.stored,
             )
         else:
             request = ChunksRequest(
                 image=image,
                 manifest=manifest,
                 purpose=priority.value,
-                level=level,
+                level=level_for(self.rate),
                 names=list(names),
             )
         with self._request_chunks(request, len(names)) as frames:
-            yield DeltaFrameReader(frames, bases) if bases else frames
+            yield ChunkFrameReader(frames, bases)
             if frames.last is not None and frames.count < len(names):
                 raise errors.PeerMisbehaved(
                     f'{self.label} returned {frames.count} chunks, but '
@@ -481,7 +483,7 @@ class PeerClient:
                 image=request.image,
                 manifest=request.manifest,
                 purpose=request.priority.value,
-                level=framing.level_for(self.rate),
+                level=level_for(self.rate),
                 start=request.start,
                 stop=request.stop,
                 most=request.limit,
@@ -508,6 +510,9 @@ class PeerClient:
         )
         with self._frames(route, request, framing.BLOB_MAXIMUM) as frames:
             frames.max_frames = max_frames
+            frames.accepts_stored = (
+                isinstance(request, PartsRequest) and request.stored
+            )
             started_at, before = self._clock.monotonic(), self.bytes_received
             yield frames
             self._measure(

@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from glance_geo.core import errors
+from glance_geo.core.images.compression import Payload
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
@@ -637,7 +638,7 @@ class Dispatcher:
     def __init__(
         self,
         runtime: Runtime,
-        on_chunk: Callable[[Download, str, bytes, bytes], object],
+        on_chunk: Callable[[Download, str, bytes, Payload], object],
     ):
         self._clock = runtime.clock
         self._scheduler = runtime.scheduler

@@ -22,6 +22,7 @@ from typing import Protocol
 from glance_geo import logs
 from glance_geo.core import errors
 from glance_geo.core.images import chunker, compression
+from glance_geo.core.images.compression import Payload
 from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import ChunkView, ChunkWriter
 from glance_geo.core.interfaces.sources import Candidate, ReadPosition
@@ -49,6 +50,7 @@ from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.replication.transfer.sources import (
     BUSY_TIMEOUT_SECONDS,
     ImageSources,
+    data_of,
     fetch_manifest,
 )
 from glance_geo.replication.transfer.stats import TransferTracker
@@ -803,13 +805,18 @@ class Fetcher:
 
     # -- received chunks --------------------------------------------------
     def _on_chunk(
-        self, download: Download, source: str | None, name: bytes, data: bytes
+        self,
+        download: Download,
+        source: str | None,
+        name: bytes,
+        payload: Payload,
     ) -> None:
         """Pass a verified chunk to the destination of its download."""
         key = download.key
         if key.project is not None:
-            self._writer.put(name, data, key.project, (key, source))
+            self._writer.put(name, payload, key.project, (key, source))
             return
+        data = data_of(name, payload)
         with self._lock:
             self.chunks_passed_through += 1
             self._memory.put((key.image, key.manifest, name), data)

@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager
 from typing import Protocol, runtime_checkable
 
 from glance_geo.core import errors
+from glance_geo.core.images.compression import Payload, StoredChunk
 from glance_geo.core.images.manifest import name_of, parse_root, parse_segment
 from glance_geo.core.interfaces.sources import (
     Candidate,
@@ -99,13 +100,31 @@ def as_first_request_provider(provider: ChunkProvider) -> FirstRequestProvider:
     return provider
 
 
+def _matches(name: bytes, payload: Payload) -> bool:
+    if not isinstance(payload, StoredChunk):
+        return name_of(payload) == name
+    # Local reads use the same function, so an accepted chunk stays readable.
+    try:
+        payload.unpack(name)
+    except errors.ChunkCorrupt:
+        return False
+    return True
+
+
+def data_of(name: bytes, payload: Payload) -> bytes:
+    """Return the uncompressed data of a verified chunk."""
+    return (
+        payload.unpack(name) if isinstance(payload, StoredChunk) else payload
+    )
+
+
 def fetch_verified(
     provider: ChunkProvider,
     image: str,
     manifest: bytes,
     names: Sequence[bytes],
     priority: Priority,
-) -> Iterator[tuple[bytes, bytes]]:
+) -> Iterator[tuple[bytes, Payload]]:
     """Request chunks from a provider, and verify each one against its hash.
 
     :returns: (name, data) pairs in the order of ``names``; the data is empty
@@ -120,7 +139,7 @@ def fetch_verified(
                 raise errors.PeerMisbehaved(
                     f'{provider.label} sent more chunks than were requested'
                 )
-            if data and name_of(data) != names[index]:
+            if data and not _matches(names[index], data):
                 raise errors.PeerMisbehaved(
                     f'{provider.label} sent data that does not match the '
                     f'hash of chunk {names[index].hex()}'
@@ -215,7 +234,7 @@ def _fetch_from(
         provider, image, manifest, [manifest], priority
     ):
         if data:
-            yield name, data
+            yield name, data_of(name, data)
 
 
 def _verify_frames(

@@ -21,10 +21,11 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
+from glance_geo.core.images.compression import Payload
 from glance_geo.core.interfaces.records import LocalState
 from glance_geo.core.interfaces.sources import ChunkProvider
 from glance_geo.core.status import (
@@ -32,6 +33,7 @@ from glance_geo.core.status import (
     TransferPause,
     TransfersStatus,
 )
+from glance_geo.core.transfer.encoding import EncodingMode, LinkPolicy
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
@@ -236,6 +238,13 @@ class RateLimiter:
                 {name: rate * _PAYLOAD for name, rate in limits.items()}, now
             )
 
+    def current_limit(self, site: str) -> float | None:
+        """Return the lowest limit for a site in bytes per second, or None."""
+        with self._lock:
+            self._refresh_limits(self._clock.monotonic())
+            limits = map(self._current_limits.get, (NODE, site))
+            return min(filter(None, limits), default=None)
+
     def create_ticket(
         self, site: str, priority: Priority, image: str = ''
     ) -> Ticket:
@@ -427,6 +436,9 @@ def _by_site(
     return by_site
 
 
+_Frame = TypeVar('_Frame', bound=Payload)
+
+
 class _Exchange(NamedTuple):
     """One call to a ``MeteredProvider``.
 
@@ -450,6 +462,7 @@ class MeteredProvider:
 
     :param site: the provider's site, which selects the bandwidth limit; None
         if the provider is exempt from limits and pauses
+    :param mode: the operator's choice of encoding
     """
 
     def __init__(
@@ -458,7 +471,9 @@ class MeteredProvider:
         site: str | None,
         limiter: RateLimiter,
         tracker: TransferTracker,
+        mode: EncodingMode = EncodingMode.AUTO,
     ):
+        self._mode = mode
         self._provider = provider
         self._site = site
         self._limiter = limiter
@@ -475,7 +490,7 @@ class MeteredProvider:
         manifest: bytes,
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
-    ) -> Iterator[Iterator[bytes]]:
+    ) -> Iterator[Iterator[Payload]]:
         """Download chunks from the provider within the bandwidth limits.
 
         :param names: hashes of the chunks
@@ -538,7 +553,7 @@ class MeteredProvider:
 
     def _scheduled_frames(
         self, exchange: _Exchange, names: PositionedNames
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[Payload, None, None]:
         """Yield only the chunks that the bandwidth limit allows now.
 
         The scheduler requests the rest again, possibly from another provider.
@@ -560,7 +575,7 @@ class MeteredProvider:
         request: Sequence[bytes] = (
             names[:limit]
             if names.is_by_name
-            else dataclasses.replace(names, limit=limit)
+            else dataclasses.replace(names, limit=limit, policy=self._policy())
         )
         received = skipped = 0
         with self._request(exchange, request, granted) as frames:
@@ -576,9 +591,14 @@ class MeteredProvider:
             if received < limit:
                 yield from itertools.repeat(b'', skipped)
 
+    def _policy(self) -> LinkPolicy:
+        if self._site is None:
+            return LinkPolicy()
+        return LinkPolicy(self._mode, self._limiter.current_limit(self._site))
+
     def _all_frames(
         self, exchange: _Exchange, names: Sequence[bytes]
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[Payload, None, None]:
         """Yield all chunks, in as many requests as the limit requires."""
         while names:
             granted = self._acquire(exchange, len(names) * AVERAGE)
@@ -594,7 +614,7 @@ class MeteredProvider:
 
     def _request(
         self, exchange: _Exchange, names: Sequence[bytes], granted: int
-    ) -> AbstractContextManager[Iterator[bytes]]:
+    ) -> AbstractContextManager[Iterator[Payload]]:
         response = self._provider.chunks(
             exchange.image, exchange.manifest, names, exchange.priority
         )
@@ -604,9 +624,9 @@ class MeteredProvider:
     def _receive(
         self,
         exchange: _Exchange,
-        response: AbstractContextManager[Iterable[bytes]],
+        response: AbstractContextManager[Iterable[_Frame]],
         granted: int,
-    ) -> Iterator[Iterator[bytes]]:
+    ) -> Iterator[Iterator[_Frame]]:
         """Open a response, for which ``granted`` bytes are already granted."""
         source = self.label.removeprefix('site ').removeprefix('node ')
         with (
@@ -623,10 +643,10 @@ class MeteredProvider:
     def _meter(
         self,
         exchange: _Exchange,
-        frames: Iterable[bytes],
+        frames: Iterable[_Frame],
         granted: int,
         on_received: Callable[[int, int], None],
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[_Frame, None, None]:
         """Count and yield the frames, waiting for more bandwidth when they
         exceed the grant.
         """
@@ -675,6 +695,7 @@ class Traffic:
     :param notify_nodes: asks the other nodes of the site to reload the pauses
     :param total_rate: the limit for all other sites together
     :param site_rates: the limit for each site, by name
+    :param encoding: the encoding of downloads from other sites
     :ivar incoming: the rate limiter for received chunks
     :ivar outgoing: the rate limiter for sent chunks
     :ivar tracker: download statistics for each image
@@ -688,7 +709,9 @@ class Traffic:
         notify_nodes: Callable[[], object],
         total_rate: RateSchedule,
         site_rates: Mapping[str, RateSchedule],
+        encoding: EncodingMode = EncodingMode.AUTO,
     ):
+        self._encoding = encoding
         self._site = site
         self._notify_nodes = notify_nodes
         self.pauses = Pauses(clock, local_state)
@@ -727,7 +750,9 @@ class Traffic:
         """
         if site == self._site:
             return self.measured(provider)
-        return MeteredProvider(provider, site, self.incoming, self.tracker)
+        return MeteredProvider(
+            provider, site, self.incoming, self.tracker, self._encoding
+        )
 
     def reload_pauses(self) -> None:
         """Reload the paused transfers, which another node of the site may have

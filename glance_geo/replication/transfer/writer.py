@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core.images import compression
+from glance_geo.core.images.compression import Payload, StoredChunk
 from glance_geo.core.interfaces.chunks import ChunkSession, ChunkWriter
 from glance_geo.replication.runtime.runtime import Runtime
 
@@ -92,16 +93,21 @@ class ChunkBatchWriter:
         """Whether any queued chunk has not been stored or failed yet."""
         return self._is_writing
 
-    def put(self, name: bytes, data: bytes, project: str, owner: Any) -> None:
-        """Compress a verified chunk and queue it for writing; block if the
-        queue is full.
+    def put(
+        self, name: bytes, data: Payload, project: str, owner: Any
+    ) -> None:
+        """Queue a verified chunk for writing, compressing it if necessary.
+        Blocks while the queue is full.
 
         :param owner: an opaque value that is passed to the callbacks with the
             chunk
         """
-        chunk = ReceivedChunk(
-            name, project, owner, compression.compress(data), len(data)
+        packed = (
+            (data.codec, data.stored)
+            if isinstance(data, StoredChunk)
+            else compression.compress(data)
         )
+        chunk = ReceivedChunk(name, project, owner, packed, len(data))
         while not self._enqueue(chunk):
             self._clock.wait(self._has_space, None)
 

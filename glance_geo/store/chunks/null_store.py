@@ -14,6 +14,7 @@ from collections.abc import (
 from typing import Any, NoReturn
 
 from glance_geo.core import errors
+from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import (
     ChunkFilter,
     Coverage,
@@ -47,6 +48,9 @@ class _NullView:
         self, names: Sequence[bytes]
     ) -> tuple[dict[bytes, bytes], list[bytes]]:
         return {}, self.missing(names)
+
+    def load_stored(self, names: Sequence[bytes]) -> dict[bytes, StoredChunk]:
+        return {}
 
     def read(self, name: bytes) -> bytes:
         raise errors.ChunkMissing(

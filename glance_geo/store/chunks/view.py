@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images import compression, manifest
+from glance_geo.core.images import manifest
+from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import (
     ChunkFilter,
     Coverage,
@@ -34,6 +35,9 @@ INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 _GAP = 1024
 _READ_MAXIMUM = 4 * 1024 * 1024
 _VERIFY_BATCH = 256
+
+_Verified = tuple[bytes, StoredChunk, bytes]
+"""The name, the stored form and the data of an intact chunk."""
 
 
 def _runs(
@@ -111,26 +115,29 @@ class LocalChunkView:
         :returns: (hash -> data, hashes of the missing or corrupt chunks)
         """
         requested = list(dict.fromkeys(names))
-        locations = self.locate(requested)
-        chunks: dict[bytes, bytes] = {}
-        for run in _runs(locations.items()):
-            self._load_run(run, chunks)
-        unread = [name for name in locations if name not in chunks]
+        chunks = {name: data for name, _, data in self._read_all(requested)}
+        return chunks, [name for name in requested if name not in chunks]
+
+    def load_stored(self, names: Sequence[bytes]) -> dict[bytes, StoredChunk]:
+        """Like ``load``, but return the stored form of the intact chunks."""
+        return {name: chunk for name, chunk, _ in self._read_all(names)}
+
+    def _read_all(self, names: Sequence[bytes]) -> Iterator[_Verified]:
+        unread = self.locate(names)
+        for run in _runs(list(unread.items())):
+            for name, chunk, data in self._read_run(run):
+                del unread[name]
+                yield name, chunk, data
         if unread:
             # These chunks were moved by a concurrent compaction, or are
             # damaged.
             for name, location in self.locate(unread).items():
-                try:
-                    chunks[name] = self._read_or_quarantine(name, location)
-                except errors.ChunkMissing:
-                    continue
-        return chunks, [name for name in requested if name not in chunks]
+                with suppress(errors.ChunkMissing):
+                    yield self._read_or_quarantine(name, location)
 
-    def _load_run(
-        self,
-        run: list[tuple[bytes, ChunkLocation]],
-        chunks: dict[bytes, bytes],
-    ) -> None:
+    def _read_run(
+        self, run: list[tuple[bytes, ChunkLocation]]
+    ) -> Iterator[_Verified]:
         start = run[0][1].offset
         end = run[-1][1].offset + run[-1][1].stored
         try:
@@ -140,16 +147,15 @@ class LocalChunkView:
         for name, location in run:
             offset = location.offset - start
             stored = data[offset : offset + location.stored]
+            chunk = StoredChunk(location.codec, stored, location.raw)
             try:
-                chunks[name] = compression.unpack(
-                    name, location.codec, stored, location.raw
-                )
+                yield name, chunk, chunk.unpack(name)
             except errors.ChunkCorrupt:
                 continue
 
     def _read_or_quarantine(
         self, name: bytes, location: ChunkLocation
-    ) -> bytes:
+    ) -> _Verified:
         try:
             stored = self._reader.read(
                 location.pack, location.offset, location.stored
@@ -158,9 +164,8 @@ class LocalChunkView:
                 raise errors.ChunkCorrupt(
                     f'chunk {name.hex()} is incomplete: its pack is truncated'
                 )
-            return compression.unpack(
-                name, location.codec, stored, location.raw
-            )
+            chunk = StoredChunk(location.codec, stored, location.raw)
+            return name, chunk, chunk.unpack(name)
         except (errors.ChunkCorrupt, errors.ChunkMissing) as error:
             # Quarantine the chunk, so that it can be downloaded again.
             message = f'{error}; the chunk was quarantined'
