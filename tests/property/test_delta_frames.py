@@ -32,7 +32,9 @@ BASES = [Base([b'one', b'two' * 100]), Base([b'three' * 50, None])]
 
 
 def decode_frames(*frames):
-    return list(framing.ChunkFrameReader(frames, BASES))
+    stream = framing.frames(frames, b'')
+    reader = framing.FrameReader(stream, framing.BLOB_MAXIMUM)
+    return list(framing.ChunkFrameReader(reader, BASES))
 
 
 @given(st.lists(st.tuples(chunks, st.integers(0, deltas.BASES))))
