@@ -158,7 +158,10 @@ def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
     assert read(rennes, manifest) == data
     # The slow link alone would need 180 seconds.
     assert time.monotonic() - began < 30
-    from_paris = rennes.agent.transfers.traffic.incoming.state().bytes['paris']
+    # The receiver counts a request only when it ends, which can be after the
+    # read. The sender counts each slice.
+    sent = paris.agent.transfers.traffic.outgoing.state().bytes
+    from_paris = sent.get('rennes', {})
     assert sum(from_paris.values()) < SIZE / 4
 
 
