@@ -1,10 +1,10 @@
 ---
 features:
   - |
-    On links faster than 120 Mbit/s, nodes send chunks as they are stored instead
+    Once a transfer exceeds 120 Mbit/s, nodes send chunks as they are stored instead
     of compressing them again. This needs less CPU time, but up to a third more
     bytes. Set ``[glance_geo] transfer_encoding = smallest`` on a link that is
-    billed by volume.
+    billed by volume, and ``stored`` on small nodes with gigabit links.
   - |
     A bandwidth limit now counts as the speed of the link, so a fast link with a
     low limit uses strong compression and deltas.

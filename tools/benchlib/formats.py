@@ -32,6 +32,7 @@ from benchlib import (
     wansites,
 )
 from benchlib.wanbaselines import WebDownload
+from glance_geo.core.transfer.encoding import EncodingMode
 
 _DESCRIPTION = """\
 Upload an image and its updated version to one site as raw, qcow2 and
@@ -264,7 +265,15 @@ def run(
                 ]
                 for name in _FORMATS
             }
-            lab.up(_SITES, wan='delay=0ms', stores=Stores(('geo', 'file')))
+            lab.up(
+                _SITES,
+                wan='delay=0ms',
+                stores=Stores(('geo', 'file')),
+                extra=(
+                    '[glance_geo]',
+                    f'transfer_encoding = {options.encoding}',
+                ),
+            )
             try:
                 return _measure(lab, files, links, progress)
             finally:
@@ -320,6 +329,12 @@ def add(commands: Any) -> argparse.ArgumentParser:
         metavar='RATE,RATE',
         help='link speeds; shaped links have a delay of 5 ms each way '
         '(default: %(default)s)',
+    )
+    parser.add_argument(
+        '--encoding',
+        choices=[mode.value for mode in EncodingMode],
+        default=EncodingMode.AUTO.value,
+        help='the transfer_encoding of both sites (default: %(default)s)',
     )
     source = parser.add_mutually_exclusive_group()
     source.add_argument(
