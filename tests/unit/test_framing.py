@@ -124,3 +124,9 @@ def test_stored_chunks_read_back_from_pieces_of_any_size(size):
 def test_stored_chunks_are_rejected_unless_they_were_requested():
     with pytest.raises(errors.PeerMisbehaved):
         list(framing.FrameReader(framing.stored_frames([b'x'], b''), 100))
+
+
+def test_a_second_iteration_continues_after_the_first():
+    reader = framing.FrameReader(framing.frames([b'a', b'b'], b'end'), 100)
+    assert next(iter(reader)) == b'a'
+    assert list(reader) == [b'b'] and reader.last == b'end'

@@ -32,6 +32,7 @@ import zstandard
 from glance_geo.core import errors
 from glance_geo.core.images import deltas
 from glance_geo.core.images.compression import Payload, StoredChunk
+from glance_geo.core.transfer.encoding import DEFAULT_LEVEL
 from glance_geo.core.transfer.requests import DeltaBase
 
 REQUEST_MAXIMUM = 4 * 1024 * 1024
@@ -56,7 +57,7 @@ FETCH: Final = 'fetch'
 """The ``bootstrap`` value of a site that downloads records before it
 reinitializes.
 """
-LEVEL = 3
+LEVEL = DEFAULT_LEVEL
 LEVEL_MAXIMUM = 12
 # Base-2 logarithms of the maximum zstd window and table sizes.
 _WINDOW_LOG = 22
@@ -298,7 +299,8 @@ class FrameReader:
         return self._body.bytes_read
 
     def __iter__(self) -> Iterator[bytes]:
-        self.is_stored = self._body.open(self.accepts_stored)
+        if not self.received:  # A later iteration continues the stream.
+            self.is_stored = self._body.open(self.accepts_stored)
         while True:
             (length,) = _LENGTH.unpack(self._body.exactly(4))
             final = length == _LAST
