@@ -55,7 +55,7 @@ class ImageSnapshot:
         }
         self._properties = dict(properties)
         self._locations = {
-            _key(location): copy.deepcopy(location)
+            _location_key(location): copy.deepcopy(location)
             for location in locations or ()
         }
 
@@ -75,8 +75,12 @@ class ImageSnapshot:
         attempt.remember(columns, properties, locations)
         for name in self.changed_columns(columns):
             self._columns.pop(name, None)
-        self._properties = _agreed(self._properties, attempt._properties)
-        self._locations = _agreed(self._locations, attempt._locations)
+        self._properties = _mark_differences(
+            self._properties, attempt._properties
+        )
+        self._locations = _mark_differences(
+            self._locations, attempt._locations
+        )
 
     @property
     def status(self) -> str | None:
@@ -132,8 +136,8 @@ class ImageSnapshot:
         }
         urls = {location['url'] for location in to_save}
         merged = [
-            stored_by_key.get(_key(location))
-            if location == read.get(_key(location))
+            stored_by_key.get(_location_key(location))
+            if location == read.get(_location_key(location))
             else location
             for location in to_save
         ]
@@ -163,12 +167,12 @@ class ImageSnapshot:
         return remaining + [tag for tag in to_save if tag not in read]
 
 
-def _key(location: Mapping[str, Any]) -> int | str:
+def _location_key(location: Mapping[str, Any]) -> int | str:
     # The caller does not learn the ID of a location that it has added.
     return location.get('id') or location['url']
 
 
-def _agreed(first: dict | None, second: dict | None) -> dict | None:
+def _mark_differences(first: dict | None, second: dict | None) -> dict | None:
     """Combine two possible states: a value is unknown where they differ."""
     if first is None or second is None:
         return None

@@ -75,7 +75,7 @@ class _ChunkRequest(NamedTuple):
     is_stored: bool = False
 
     def load(self, names: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Return the items for ``response`` of the intact chunks, by name."""
+        """Read chunks; return the bytes to send for each intact one."""
         if not self.is_stored:
             return self.view.load(names)[0]
         return {
