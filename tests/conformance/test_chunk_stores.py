@@ -53,14 +53,15 @@ def test_an_unknown_image_has_no_replicas(store):
 
 
 def test_p8_maintenance_of_an_empty_store_does_nothing(store):
-    assert not store.check_consistency() and not store.has_disk_pressure()
+    assert not store.check_consistency()
+    assert not store.capacity().is_under_pressure
     assert (
         store.used_bytes() == store.live_bytes() == store.capacity().used == 0
     )
     result = store.collect(frozenset(), always=True)
     assert result.ran and not result.chunks and not result.blocked
     assert not store.compact(0, lambda: False).packs
-    assert not store.limit and not store.awaited
+    assert not store.limit
     assert store.scrub(1 << 20).is_over and not store.scrub(1).bytes
 
 

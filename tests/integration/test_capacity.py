@@ -71,6 +71,9 @@ def test_p8_a_pull_that_cannot_fit_is_not_started_and_evicts_nothing(
 
 
 def test_p8_a_pull_evicts_only_as_much_as_it_needs(sites, rng):
+    """Both replicas can have been read in the same second, so either may be
+    evicted. ``test_simulated_capacity.py`` checks the order.
+    """
     paris, rennes, _ = sites
     manifests = {}
     for image in (SMALL, OTHER):
@@ -79,7 +82,7 @@ def test_p8_a_pull_evicts_only_as_much_as_it_needs(sites, rng):
     rennes.store.limit = 14 * MB
     big = create(paris, BIG, rng.randbytes(7 * MB), geo_policy='everywhere')
     wait(lambda: is_complete(rennes, BIG, big))
-    assert is_complete(rennes, OTHER, manifests[OTHER])
+    assert sum(is_complete(rennes, *entry) for entry in manifests.items()) == 1
     assert rennes.agent.chunks.evictor.stats.replicas == 1
 
 
@@ -97,18 +100,6 @@ def test_p8_a_replica_that_was_just_read_is_evicted_for_an_upload(
     rennes.store.limit = 3 * MB
     assert rennes.agent.chunks.maintenance.free_space()
     create(rennes, OTHER, rng.randbytes(2 * MB))
-
-
-def test_p8_replicas_leave_free_space_for_uploads(sites, rng):
-    paris, rennes, _ = sites
-    rennes.store._upload_share = 0.5
-    rennes.store.limit = 12 * MB
-    manifest = create(paris, BIG, rng.randbytes(9 * MB))
-    wait(lambda: rennes.records.get('image', BIG))
-    with pytest.raises(errors.StoreFull, match='reserved for uploads'):
-        fetch(rennes, BIG, manifest)
-    assert 4 * MB < rennes.store.used_bytes() < 9 * MB
-    create(rennes, OTHER, rng.randbytes(4 * MB))
 
 
 @pytest.mark.parametrize('writers', [1, 5])

@@ -168,7 +168,7 @@ def frequent_operations(node, manifest):
     yield 'read', lambda: view.load([manifest])
     yield 'is read', lambda: store.refs.mark_used(id, manifest)
     yield 'room', store.check_space
-    yield 'tight', store.has_disk_pressure
+    yield 'tight', store.capacity
     yield 'room soon', chunk_backend.maintenance.check_disk_pressure
     yield 'copy', lambda: store.add_replica(image_id(2), manifest, 'red')
     yield 'no copy', lambda: store.drop_replica(image_id(2), manifest)
@@ -544,7 +544,7 @@ def test_used_bytes_are_known_without_reading_pack_sizes(
             patch.setattr(directory.StoreDirectory, 'pack_sizes', None)
             known = store.used_bytes()
             store.check_space()
-            assert not store.has_disk_pressure()
+            assert not store.capacity().is_under_pressure
         assert known == sum(sizes(store.directory).values())
     sessions = busy.sessions
     while sessions:

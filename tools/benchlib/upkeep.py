@@ -191,8 +191,7 @@ def _packs(node, count, results):
         node.store.index.register(file)
         (node.store.directory.packs / f'{file}.pack').write_bytes(b'')
     results['tight'] = (
-        _timed(lambda: [node.store.has_disk_pressure() for _ in range(100)])[0]
-        / 100
+        _timed(lambda: [node.store.capacity() for _ in range(100)])[0] / 100
     )
 
 

@@ -323,12 +323,9 @@ class ChunkMaintenance(Protocol):
     chunk store.
 
     :ivar limit: maximum size of the store in bytes; 0 allows the entire disk
-    :ivar awaited: bytes of pending downloads for which space must still be
-        freed
     """
 
     limit: int
-    awaited: int
 
     def take_unchecked(self, limit: int) -> Sequence[str]:
         """Dequeue up to ``limit`` IDs of images whose data may be unneeded.
@@ -391,13 +388,17 @@ class ChunkMaintenance(Protocol):
         :param manifest: content hash of the image's manifest
         """
 
-    def compact(self, rate: float, stopped: Callable[[], bool]) -> Any:
+    def compact(
+        self, rate: float, stopped: Callable[[], bool], pending: int = 0
+    ) -> Any:
         """Rewrite the pack files that contain dead chunks to free their space,
         and return statistics.
 
         :param rate: I/O limit in bytes per second; 0 for no limit
         :param stopped: polled often; if it returns True, compaction stops
             without losing data
+        :param pending: bytes that a waiting download needs; if the store lacks
+            that space, packs with little garbage are rewritten too
         """
 
     def scrub(self, max_bytes: int) -> Any:
@@ -424,11 +425,6 @@ class ChunkMaintenance(Protocol):
     def capacity(self) -> Capacity:
         """Return the store's current size, its size limit and the available
         space.
-        """
-
-    def has_disk_pressure(self) -> bool:
-        """Return True if the store has nearly used up the space that it may
-        occupy.
         """
 
     def statistics(self) -> dict[str, Any]:

@@ -33,6 +33,10 @@ class Capacity:
     reserve: int = 0
     pending: int = 0
 
+    def with_pending(self, pending: int) -> 'Capacity':
+        """Return this capacity with another value of ``pending``."""
+        return dataclasses.replace(self, pending=pending)
+
     @property
     def free_for_uploads(self) -> int:
         """Free bytes in the chunk store that image uploads may use.

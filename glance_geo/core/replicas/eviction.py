@@ -111,7 +111,7 @@ def plan_eviction(
     """
     # A partial replica is worth keeping while only waiting pulls, possibly its
     # own, cause the pressure.
-    is_full = dataclasses.replace(capacity, pending=0).is_under_pressure
+    is_full = capacity.with_pending(0).is_under_pressure
     plan = EvictionPlan([], [])
     for candidate in rank_candidates(candidates, now):
         if candidate.kind is EvictionKind.UNFINISHED and not is_full:

@@ -218,6 +218,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             runtime,
             store,
             self.collector,
+            self.capacity,
             settings.gc_interval,
             settings.compact_rate,
         )

@@ -194,22 +194,26 @@ class Evictor:
                     )
 
     def free_space(
-        self, images: Iterable[str], unfit: Collection[str] = ()
+        self,
+        images: Iterable[str],
+        unfit: Collection[str] = (),
+        pending: int = 0,
     ) -> None:
         """Evict data until the disk pressure ends or no more can be evicted.
 
         :param images: IDs of the images whose replicas may be evicted
         :param unfit: IDs of images that cannot be completed for lack of space
+        :param pending: bytes to free for a download that is waiting for space
         """
         # Serialized, because concurrent runs would each free the full amount.
         with self._one_at_a_time.slot(self._clock):
-            self.retained = self._free_space(images, set(unfit))
+            self.retained = self._free_space(images, set(unfit), pending)
 
     def _free_space(
-        self, images: Iterable[str], unfit: Collection[str]
+        self, images: Iterable[str], unfit: Collection[str], pending: int
     ) -> dict[str, str]:
         """Evict data; return image ID -> why its replica stays."""
-        capacity = self._store.capacity()
+        capacity = self._store.capacity().with_pending(pending)
         if not capacity.is_under_pressure:
             return {}
         # Use live bytes, not pack sizes: compaction reclaims the dead bytes.
@@ -445,6 +449,26 @@ class CapacityChecker:
         self._store = store
         self.space_needed: dict[str, int] = {}
         self._due = -math.inf
+        self._reclaimable = 0
+
+    def capacity(self) -> Capacity:
+        """Return the store's capacity, including the space to free for the
+        smallest rejected image that would fit after eviction.
+
+        The pending space is computed on each call. A remembered value would
+        count a download twice once it has started, and evict too much.
+        """
+        capacity = self._store.capacity()
+        return capacity.with_pending(
+            min(
+                (
+                    need
+                    for need in list(self.space_needed.values())
+                    if capacity.free_for_replicas < need <= self._reclaimable
+                ),
+                default=0,
+            )
+        )
 
     def check(
         self, image_info: ImageInfo, manifest: bytes, fraction: float = 1.0
@@ -510,7 +534,7 @@ class CapacityChecker:
         need = (
             0 if image_info is None else self._needed(image_info, manifest)[0]
         )
-        capacity = self._store.capacity()
+        capacity = self.capacity()
         if need > capacity.free:
             raise errors.InsufficientSpace(
                 'not enough free space without evicting other replicas: '
@@ -540,28 +564,19 @@ class CapacityChecker:
     def find_fitting(self) -> list[str]:
         """Return the IDs of previously rejected images that now fit.
 
-        Also asks the store to free space for the smallest image that would fit
-        after eviction.
+        Also refreshes the estimate of the space that eviction can free.
         """
         if not self.space_needed:
-            self._store.awaited = 0
             return []
-        free, needed = (
-            self._store.capacity().free_for_replicas,
-            dict(self.space_needed),
-        )
         if self._clock.monotonic() >= self._due:
             self._due = self._clock.monotonic() + _CHECK_SECONDS
-            reclaimable = self._reclaimable_bytes()
-            self._store.awaited = min(
-                (
-                    need
-                    for need in needed.values()
-                    if free < need <= reclaimable
-                ),
-                default=0,
-            )
-        return [image for image, need in needed.items() if need <= free]
+            self._reclaimable = self._reclaimable_bytes()
+        free = self._store.capacity().free_for_replicas
+        return [
+            image
+            for image, need in self.space_needed.copy().items()
+            if need <= free
+        ]
 
     def _reclaimable_bytes(self) -> int:
         """Return the bytes available for replicas after all possible

@@ -174,7 +174,9 @@ class ChunkGarbageCollector:
             self.update_evictable(name)
         self._released()
         self._evictor.free_space(
-            self._evictable.images(), self._capacity.space_needed
+            self._evictable.images(),
+            self._capacity.space_needed,
+            self._capacity.capacity().pending,
         )
         # Run to refresh the statistics, which include the evictable bytes.
         always |= self._evictable_changed
@@ -263,12 +265,14 @@ class StoreMaintenance:
         runtime: Runtime,
         store: LocalChunks,
         collector: ChunkGarbageCollector,
+        capacity: CapacityChecker,
         interval: float,
         rate: float,
     ):
         self._clock = runtime.clock
         self._store = store
         self._collector = collector
+        self._capacity = capacity
         self._interval = interval
         self._rate = rate
         self.task = runtime.task('gc', self._round)
@@ -327,7 +331,9 @@ class StoreMaintenance:
                 rate and (self._is_upload_waiting or self._is_awaited)
             )
 
-        return self._store.compact(rate, stopped)
+        return self._store.compact(
+            rate, stopped, self._capacity.capacity().pending
+        )
 
     # -- disk pressure ----------------------------------------------------
     def free_space(self) -> bool:
@@ -363,7 +369,7 @@ class StoreMaintenance:
         """Start garbage collection early, with backoff, if the store is nearly
         full.
         """
-        if not self._store.has_disk_pressure():
+        if not self._capacity.capacity().is_under_pressure:
             self._failed_attempts = 0
         elif (
             self._clock.monotonic() - self._last_attempt

@@ -327,14 +327,19 @@ class ChunkStore(StoreState):
         return {manifest for manifest, _ in readers.locked(self)}
 
     def compact(
-        self, rate: float = 0, stopped: Callable[[], bool] = lambda: False
+        self,
+        rate: float = 0,
+        stopped: Callable[[], bool] = lambda: False,
+        pending: int = 0,
     ) -> compact.CompactionResult:
         """Rewrite packs that contain garbage, to free disk space.
 
         :param rate: maximum bytes copied per second; 0 for no limit
         :param stopped: polled regularly; return True to stop early
+        :param pending: bytes that a waiting download needs; if the store lacks
+            that space, packs with little garbage are rewritten too
         """
-        return compact.compact(self, rate, stopped)
+        return compact.compact(self, rate, stopped, pending)
 
     def scrub(self, max_bytes: int) -> ScrubProgress:
         """Check about ``max_bytes`` bytes of stored chunks for corruption.

@@ -57,7 +57,9 @@ class CompactionResult:
     freed_bytes: int = 0
 
 
-def _candidates(store: StoreState) -> list[tuple[int, int, Path]]:
+def _candidates(
+    store: StoreState, pending: int
+) -> list[tuple[int, int, Path]]:
     """Return (number, live bytes, path) of the packs to rewrite, most garbage
     first.
     """
@@ -66,7 +68,7 @@ def _candidates(store: StoreState) -> list[tuple[int, int, Path]]:
     small: list[tuple[float, int, int, Path]] = []
     threshold = (
         _GARBAGE_THRESHOLD_UNDER_PRESSURE
-        if store.has_disk_pressure()
+        if store.capacity().with_pending(pending).is_under_pressure
         else _GARBAGE_THRESHOLD
     )
     # Packs without live bytes are new, or contain only quarantined chunks.
@@ -317,7 +319,7 @@ def _remove(
 
 
 def compact(
-    store: StoreState, rate: float, stopped: Callable[[], bool]
+    store: StoreState, rate: float, stopped: Callable[[], bool], pending: int
 ) -> CompactionResult:
     """Rewrite the packs in which the last garbage collection left unused
     space.
@@ -329,6 +331,8 @@ def compact(
     :param rate: maximum bytes copied per second; 0 for no limit
     :param stopped: polled regularly; return True to leave the remaining packs
         for the next run
+    :param pending: bytes that a waiting download needs; if the store lacks
+        that space, packs with little garbage are rewritten too
     """
     result = CompactionResult()
     with exclusive(store, 0.0 if rate else LOCK_TIMEOUT_SECONDS) as is_locked:
@@ -339,7 +343,7 @@ def compact(
         copied: list[tuple[int, Path, int]] = []
         work = f'Compaction in chunk store {store.path}'
         try:
-            candidates = _candidates(store)
+            candidates = _candidates(store, pending)
             for pack, live, path in progress_context.track(
                 'packs', candidates
             ):

@@ -86,7 +86,7 @@ class NullChunkStore:
     Attempts to write raise StoreUnusable.
     """
 
-    limit = awaited = 0
+    limit = 0
 
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
         return _NullView()
@@ -166,9 +166,6 @@ class NullChunkStore:
     def capacity(self) -> Capacity:
         return Capacity(0, 0)
 
-    def has_disk_pressure(self) -> bool:
-        return False
-
     def statistics(self) -> dict[str, Any]:
         return {}
 
@@ -187,6 +184,6 @@ class NullChunkStore:
         return ScrubProgress()
 
     def compact(
-        self, rate: float, stopped: Callable[[], bool]
+        self, rate: float, stopped: Callable[[], bool], pending: int = 0
     ) -> CompactionResult:
         return CompactionResult()

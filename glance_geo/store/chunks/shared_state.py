@@ -72,8 +72,6 @@ class StoreState:
         a rebuild
     :param upload_share: fraction of the capacity that is reserved for uploads,
         which replicas from other sites must not use
-    :ivar awaited: bytes of pending replicas for which there is no free space
-        yet
     :ivar request_space: called when an upload does not fit; returns True if
         space was freed
     :ivar sweep_roots: while this process collects garbage, the (image id,
@@ -91,7 +89,6 @@ class StoreState:
         self.directory = StoreDirectory(path, owner)
         self.path = self.directory.path
         self.limit = limit
-        self.awaited = 0
         self.request_space: Callable[[], bool] = lambda: False
         self.sweep_roots: Container[tuple[str, bytes]] | None = None
         self._upload_share = upload_share
@@ -145,22 +142,15 @@ class StoreState:
     def capacity(self) -> Capacity:
         """Return the space usage and the limits of the store, in bytes.
 
-        The result has the used space, the maximum size, the space that only
-        uploads may use, and the size of the replicas that are waiting for free
-        space. The maximum is what the disk can hold, or the configured limit
-        if that is lower.
+        The result has the used space, the maximum size, and the space that
+        only uploads may use. The maximum is what the disk can hold, or the
+        configured limit if that is lower.
         """
         used = self.used_bytes()
         max_bytes = used + max(0, self.directory.free_bytes())
         if self.limit:
             max_bytes = min(max_bytes, self.limit)
-        return Capacity(
-            used, max_bytes, int(max_bytes * self._upload_share), self.awaited
-        )
-
-    def has_disk_pressure(self) -> bool:
-        """Return True if the store is nearly full."""
-        return self.capacity().is_under_pressure
+        return Capacity(used, max_bytes, int(max_bytes * self._upload_share))
 
     def statistics(self) -> dict[str, Any]:
         """Return the chunk, byte and image counts of the last garbage
