@@ -3,7 +3,8 @@
 
 Clients get correct data or a clear error, and traffic and disk contents stay
 within bounds. ``transfer_rounds`` defines the workload and checks, and
-``transfer_faults`` the faults.
+``transfer_faults`` the faults. Each fault runs once with real processes;
+``test_simulated_transfers`` repeats the faults with many seeds.
 """
 
 import pytest
@@ -19,11 +20,8 @@ from tests.faults.transfer_faults import (
 from tests.faults.transfer_rounds import Round
 from tests.faults.transfer_sites import Sites
 from tests.support.polling import poll
-from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
-
-_ROUNDS = pytest.mark.parametrize('rounds', variants((2, 10), (2,)))
 
 
 @pytest.fixture(scope='module')
@@ -41,12 +39,11 @@ def _run_rounds(kept, rng, rounds, choose):
         Round(kept.get(), seed).run(*faults)
 
 
-@_ROUNDS
 @pytest.mark.parametrize('fault', ALL, ids=lambda fault: fault.__name__)
-def test_images_move_while_something_fails(kept, rng, fault, rounds):
+def test_images_move_while_something_fails(kept, rng, fault):
     if fault in OF_DISKS and not kept.get().has_disk:
         pytest.skip('mounting a tmpfs needs root')
-    _run_rounds(kept, rng, rounds, lambda: [fault])
+    _run_rounds(kept, rng, 1, lambda: [fault])
 
 
 @pytest.mark.long

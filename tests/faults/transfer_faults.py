@@ -106,8 +106,10 @@ def wrong_bytes(stage):
 def stalls(stage):
     """The helper starts a response and stalls until the fault ends."""
 
+    clock = stage.sites.helper.agent.runtime.clock
+
     def frames(rogue, count):
-        rogue.over.wait(60)
+        clock.wait(rogue.over, 60)
         yield from itertools.repeat(b'', count)
 
     yield from _until_asked(stage, frames)

@@ -79,8 +79,8 @@ SHARDS = (
     ),
     Shard(
         'transfer-faults',
-        'faults while images are transferred',
-        ('faults/test_transfers.py',),
+        'real and simulated faults while images are transferred',
+        ('faults/test_transfers.py', 'faults/test_simulated_transfers.py'),
     ),
     Shard(
         'simulation',

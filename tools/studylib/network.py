@@ -182,6 +182,7 @@ class SimulatedTransport:
         pieces = list(response.pieces)
         yield response._replace(pieces=iter(pieces))
         reader = framing.FrameReader(pieces, framing.RECORD_MAXIMUM)
+        reader.accepts_stored = True
         if next(iter(reader), None) is not None:
             self._network.came(_node_at(self._here)[0], _node_at(host)[0])
 
