@@ -49,9 +49,9 @@ _SQL_ONLY_PREFIXES = ('_', 'get_session', 'session_for_', 'visit_', 'purge_')
 # Some of Glance's decorators do not preserve the wrapped function's module.
 _DECORATORS = 'glance.common.utils'
 _IGNORED = (
-    'A part of this process read the configuration of %s. It %s, and is '
-    'ignored. Filters of the paste file that have an oslo_config_project read '
-    'the default files: give them an oslo_config_file'
+    'The [glance_geo] options in %s are ignored, because this configuration '
+    '%s. Paste filters that set oslo_config_project read the default files; '
+    'set oslo_config_file for these filters'
 )
 
 
@@ -152,7 +152,7 @@ class ProcessDataAPI:
                 LOG.warning(
                     _IGNORED,
                     files,
-                    'names glance_geo, while Glance runs without it',
+                    'enables glance_geo, but Glance was started without it',
                 )
 
     def _compare(self, files: str, values: Mapping[str, Any]) -> None:
@@ -166,9 +166,8 @@ class ProcessDataAPI:
             LOG.warning(
                 _IGNORED,
                 files,
-                f'has other values '
-                f'({", ".join(differing)}) than the one of '
-                f'{self._files} that Glance runs with',
+                f'has different values ({", ".join(differing)}) from '
+                f'{self._files}, with which Glance was started',
             )
 
 

@@ -165,4 +165,4 @@ def _format_summary(store, outcomes):
         f'{len(sizes)} {state} ({cells.size(sum(sizes))})'
         for state, sizes in sorted(sizes_by_state.items())
     )
-    return f'Images of store {store}: {totals or "metadata lists none"}.'
+    return f'Images of store {store}: {totals or "none"}.'

@@ -71,7 +71,8 @@ class MetadataMigrate(output.ShowOne):
 
     The source is a metadata backend, whose conflicts and history are copied
     too, or the SQL database of a Glance. The source is not modified. Records
-    that already exist in the target are left unchanged.
+    from a metadata backend are merged with those in the target. An image from
+    a Glance database that the target already has gains only new locations.
 
     First stop all services that write to the source or the target. If the
     command is interrupted, run it again.

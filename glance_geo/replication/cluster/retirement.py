@@ -44,8 +44,8 @@ def find_sole_replicas(
     """Return the images whose data would be lost by retiring a site.
 
     These are images at that site for which no other member site has a complete
-    replica, and the other sites together have too few erasure-coded fragments
-    (shards) to rebuild the data. Images with an HTTP location are never lost.
+    replica, and the other sites together have too few shards to cover all
+    chunks. Images with an HTTP location are never lost.
 
     :param skip_unreadable: ignore unreadable records instead of failing
     :raises PeerRefused: a record is unreadable, so the result is unknown

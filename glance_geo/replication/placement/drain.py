@@ -62,8 +62,6 @@ from glance_geo.replication.runtime.runtime import Runtime
 
 LOG = logging.getLogger(__name__)
 
-"""RPC path by which a site asks another site to retire it."""
-
 # The delay between passes over the remaining images is at least this, or the
 # duration of the last pass. It backs off while there is no progress.
 _PAUSE_SECONDS = 1.0
