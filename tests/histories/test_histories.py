@@ -18,7 +18,8 @@ def _check_seeds(family, seeds):
         failure = history.run(family, seed)
         if failure is not None:
             pytest.fail(
-                f'{history.shrink(failure).script()}\nagain: python -m '
+                f'{history.shrink(failure).script()}\n'
+                'again: PYTHONPATH=tools python -m '
                 f'tests.histories {family!r} {seed}',
                 pytrace=False,
             )
