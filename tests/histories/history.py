@@ -100,7 +100,7 @@ def heal(world: World) -> None:
 
 
 def _resends_a_forgotten_record(world: World) -> bool:
-    """Return whether a pull carries a record that the receiver has replaced
+    """Return whether a pull carries a record that a member has replaced
     with a deletion marker, and that includes a write of a retired site.
 
     Only an audit ends this: see "Known limit" in ``doc/source/histories.rst``.
@@ -111,10 +111,11 @@ def _resends_a_forgotten_record(world: World) -> bool:
         if not any(other.retires(name) for other in world.sites.values())
     ]
     return any(
-        receiver.gc.is_marked(record.key, record.creation)
+        member.gc.is_marked(record.key, record.creation)
         and world.retired.intersection(map(incarnation_site, record.seen))
         for receiver, sender in itertools.permutations(members, 2)
         for record in sender.replication.newer(receiver.replication.vector())
+        for member in members
     )
 
 

@@ -391,3 +391,10 @@ def test_p4_regression_history_passes(name):
 )
 def test_p4_bootstrap_of_the_only_site_that_knew_of_a_deletion(family, seed):
     assert run(family, seed) is None
+
+
+def test_p4_an_audit_ends_the_resending_that_a_third_site_causes():
+    """A readmitted site cannot seal its former incarnation while another site
+    has a deletion marker in place of the tombstone with its last write.
+    """
+    assert run('everything on files', 3728263774) is None
