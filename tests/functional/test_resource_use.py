@@ -38,6 +38,11 @@ IDLE_SECONDS = 25
 # The memory that an idle agent may have gained since its start.
 AGENT_CACHE_MIB = 50
 
+SWARM_SITES = tuple(f'site{number}' for number in range(10))
+SWARM_IMAGE_BYTES = 16 * MIB
+# The bound that ARCHITECTURE.rst states for one image at ten sites.
+MAX_SWARM_THREADS = 49
+
 
 @dataclasses.dataclass(frozen=True)
 class Usage:
@@ -167,3 +172,39 @@ def test_resource_use_reaches_a_plateau(lab):
         print(f'after cycle {cycle + 1}:', usage)
         assert usage.keys() == at_start.keys()
         assert not excess(usage, limits)
+
+
+@pytest.fixture
+def swarm(tmp_path):
+    deployment = Lab(tmp_path / 'lab')
+    deployment.workers = 1
+    deployment.up(SWARM_SITES, apis=SWARM_SITES[:1])
+    yield deployment
+    deployment.down()
+
+
+def test_threads_stay_bounded_in_a_swarm_of_ten_sites(swarm, rng):
+    agents = {
+        service: pid
+        for pid, service in processes.running(swarm.folder).items()
+        if service.endswith('/agent')
+    }
+    peaks = dict.fromkeys(sorted(agents), 0)
+    incomplete = list(SWARM_SITES)
+    Client(swarm, SWARM_SITES[0]).create(
+        data=rng.randbytes(SWARM_IMAGE_BYTES), geo_policy='everywhere'
+    )
+
+    def sample_until_replicated():
+        for service, pid in agents.items():
+            threads = len(os.listdir(f'/proc/{pid}/task'))
+            peaks[service] = max(peaks[service], threads)
+        if figures(swarm, incomplete[-1]).unique_bytes >= SWARM_IMAGE_BYTES:
+            incomplete.pop()
+        return not incomplete
+
+    # An idle thread lives for 20 seconds, so the samples miss no peak.
+    assert poll(sample_until_replicated, 600, 1.0), incomplete
+    print('peak threads:', peaks)
+    assert len(peaks) == len(SWARM_SITES)
+    assert max(peaks.values()) <= MAX_SWARM_THREADS
