@@ -126,7 +126,8 @@ def test_p3_glance_with_other_files_serves_its_own_site(tmp_path, machine):
         )
         assert {site for _, site in workers} == {path.parts[-3]}
         warned = re.findall(
-            r' (\d+) WARNING glance_geo.* of /etc/glance/glance-api.conf\. ',
+            r' (\d+) WARNING glance_geo.* '
+            r'options in /etc/glance/glance-api\.conf are ignored',
             text,
         )
         # One warning per worker; a worker may have been stopped during
