@@ -24,7 +24,7 @@ from importlib import metadata
 
 import glance.tests.functional.v2 as v2
 import pytest
-from glance import async_
+from glance import async_, location
 from glance.api import common as api_common
 from glance.tests import functional
 from glance.tests.functional import ft_utils
@@ -81,6 +81,34 @@ def _getaddrinfo(host, *arguments, **options):
 def in_glance_work_folder(glance_work_folder, monkeypatch):
     monkeypatch.chdir(glance_work_folder)
     monkeypatch.setattr(socket, 'getaddrinfo', _getaddrinfo)
+
+
+@pytest.fixture(autouse=True)
+def hold_replacement_import(request, monkeypatch):
+    """Keep the second import of ``test_import_copy_bust_lock`` running until
+    the test has examined both tasks.
+
+    Glance 30's test expects that import to be unfinished, but does not delay
+    it. Later versions of the test also accept a finished import.
+    """
+    if request.node.name != 'test_import_copy_bust_lock':
+        return
+    examined = []
+    get_task = request.cls._get_image_import_task
+    upload = location.ImageProxy._upload_to_store
+
+    def get_and_record(test, image_id, task_id=None):
+        task = get_task(test, image_id, task_id)
+        examined.append(task_id)  # Only the last call names a task.
+        return task
+
+    def upload_later(*arguments, **options):
+        if examined:
+            until(lambda: any(examined), what='examination of the tasks')
+        return upload(*arguments, **options)
+
+    monkeypatch.setattr(request.cls, '_get_image_import_task', get_and_record)
+    monkeypatch.setattr(location.ImageProxy, '_upload_to_store', upload_later)
 
 
 @pytest.fixture(autouse=True)

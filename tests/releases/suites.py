@@ -58,7 +58,9 @@ def v2_api(run):
     regressions = [
         test for test in failed if test.replace(_OURS, '') not in stock
     ]
-    assert not regressions, result.stdout[-8000:]
+    # The end of the output has only warnings, and not the tracebacks.
+    print(result.stdout)
+    assert not regressions
 
 
 def servers(run):
