@@ -199,8 +199,8 @@ def test_p6_a_fill_stops_when_it_is_no_longer_required(sites, how):
     paris.records.update('image', IMAGE, lambda present: change)
     paris.agent.sync_service.written()
     wait(lambda: not fetches)
-    # Requests in flight may still complete.
-    slow(rennes, 50_000_000)
+    # Keep the limit: without it, the requests that are already waiting for
+    # bandwidth could deliver the whole image.
     wait(
         lambda: all(
             transfer.is_idle and not transfer.schedule._requests
