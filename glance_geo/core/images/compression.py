@@ -6,7 +6,7 @@ read.
 import dataclasses
 import threading
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import zstandard
 
@@ -20,6 +20,8 @@ RAW, ZSTD = 0, 1
 # A chunk is stored uncompressed unless it shrinks below this ratio.
 _MAX_RATIO = 0.94
 _BATCHES = 'multi_compress_to_buffer'
+
+_Stored = TypeVar('_Stored', bound=Data)
 
 _local = threading.local()
 
@@ -90,15 +92,18 @@ def compress_all(chunks: Sequence[Data]) -> list[tuple[int, Data]]:
     ]
 
 
-def unpack(name: bytes, codec: int, stored: bytes, raw: int) -> bytes:
+def unpack(
+    name: bytes, codec: int, stored: _Stored, raw: int
+) -> _Stored | bytes:
     """Decompress a stored chunk and verify it against its hash.
 
     :param name: expected hash of the uncompressed data
     :param raw: expected uncompressed size in bytes
+    :returns: the data, which is ``stored`` itself if it is not compressed
     :raises ChunkCorrupt: the codec is unknown, decompression fails, or the
         size or hash differs
     """
-    data = stored
+    data: _Stored | bytes = stored
     try:
         if codec == ZSTD:
             decompressor = getattr(_local, 'decompressor', None)

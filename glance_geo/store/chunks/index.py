@@ -215,12 +215,12 @@ class ChunkIndex(IndexDatabase):
                 f'({_placeholders(domains)})',
                 [*batch, *domains],
             ):
-                if any(type(number) is not int for number in location):
+                if set(map(type, location)) != {int}:
                     raise errors.StoreUnusable(
                         f'index {self.path} is damaged: chunk {name.hex()} '
                         f'has the invalid location {location}{REBUILD}'
                     )
-                locations[name] = ChunkLocation(*location)
+                locations[name] = ChunkLocation._make(location)
         return locations
 
     def protect_existing(

@@ -6,7 +6,6 @@ format. Each entry has a header with a checksum and the hash of its data, so
 the index can be rebuilt from the packs alone, even from damaged ones.
 """
 
-import dataclasses
 import errno
 import fcntl
 import os
@@ -17,7 +16,7 @@ import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import IO
+from typing import IO, NamedTuple
 
 from glance_geo import green
 from glance_geo.core import errors
@@ -43,8 +42,7 @@ _OPEN_PACKS = 64
 _BUFFER = 1024 * 1024
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class ChunkLocation:
+class ChunkLocation(NamedTuple):
     """The location of a chunk in a pack file.
 
     :ivar pack: the pack's number in the index
@@ -61,8 +59,7 @@ class ChunkLocation:
     codec: int
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class PackEntry:
+class PackEntry(NamedTuple):
     """The parsed header of one entry in a pack file.
 
     :ivar name: hash of the uncompressed data

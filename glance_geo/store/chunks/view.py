@@ -8,12 +8,14 @@ project stores the same data is not observable (guarantee P7).
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import operator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images import manifest
+from glance_geo.core.images import compression, manifest
+from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import (
     ChunkFilter,
@@ -36,31 +38,30 @@ _GAP = 1024
 _READ_MAXIMUM = 4 * 1024 * 1024
 _VERIFY_BATCH = 256
 
-_Verified = tuple[bytes, StoredChunk, bytes]
-"""The name, the stored form and the data of an intact chunk."""
+_Verified = tuple[bytes, ChunkLocation, Data, Data]
+"""The name, the location, the stored form and the data of an intact chunk."""
 
 
 def _runs(
-    requested: Iterable[tuple[bytes, ChunkLocation]],
+    locations: Mapping[bytes, ChunkLocation],
 ) -> Iterable[list[tuple[bytes, ChunkLocation]]]:
     """Group chunks that are adjacent in one pack, so that each group is one
     read.
     """
     run: list[tuple[bytes, ChunkLocation]] = []
+    pack = start = end = 0
     for name, location in sorted(
-        requested, key=lambda w: (w[1].pack, w[1].offset)
+        locations.items(), key=operator.itemgetter(1)
     ):
-        if run:
-            first, last = run[0][1], run[-1][1]
-            end = last.offset + last.stored
-            if (
-                location.pack != first.pack
-                or location.offset - end > _GAP
-                or location.offset + location.stored - first.offset
-                > _READ_MAXIMUM
-            ):
-                yield run
-                run = []
+        gap = location.offset - end
+        end = location.offset + location.stored
+        if run and (
+            location.pack != pack or gap > _GAP or end - start > _READ_MAXIMUM
+        ):
+            yield run
+            run = []
+        if not run:
+            pack, start = location.pack, location.offset
         run.append((name, location))
     if run:
         yield run
@@ -115,19 +116,36 @@ class LocalChunkView:
         :returns: (hash -> data, hashes of the missing or corrupt chunks)
         """
         requested = list(dict.fromkeys(names))
-        chunks = {name: data for name, _, data in self._read_all(requested)}
+        chunks = {
+            name: bytes(data) for name, _, _, data in self._read_all(requested)
+        }
         return chunks, [name for name in requested if name not in chunks]
 
     def load_stored(self, names: Sequence[bytes]) -> dict[bytes, StoredChunk]:
         """Like ``load``, but return the stored form of the intact chunks."""
-        return {name: chunk for name, chunk, _ in self._read_all(names)}
+        return {
+            name: StoredChunk(location.codec, bytes(stored), location.raw)
+            for name, location, stored, _ in self._read_all(names)
+        }
+
+    def load_located(
+        self, locations: Mapping[bytes, ChunkLocation]
+    ) -> dict[bytes, Data]:
+        """Read and verify chunks without looking them up or copying them.
+
+        :param locations: a result of ``locate``, which may be outdated
+        :returns: hash -> data for the chunks that are intact at their
+            location; call ``load`` to find or quarantine the other chunks
+        """
+        return {
+            name: data for name, _, _, data in self._read_intact(locations)
+        }
 
     def _read_all(self, names: Sequence[bytes]) -> Iterator[_Verified]:
         unread = self.locate(names)
-        for run in _runs(list(unread.items())):
-            for name, chunk, data in self._read_run(run):
-                del unread[name]
-                yield name, chunk, data
+        for name, location, stored, data in self._read_intact(dict(unread)):
+            del unread[name]
+            yield name, location, stored, data
         if unread:
             # These chunks were moved by a concurrent compaction, or are
             # damaged.
@@ -135,23 +153,28 @@ class LocalChunkView:
                 with suppress(errors.ChunkMissing):
                     yield self._read_or_quarantine(name, location)
 
-    def _read_run(
-        self, run: list[tuple[bytes, ChunkLocation]]
+    def _read_intact(
+        self, locations: Mapping[bytes, ChunkLocation]
     ) -> Iterator[_Verified]:
-        start = run[0][1].offset
-        end = run[-1][1].offset + run[-1][1].stored
-        try:
-            data = self._reader.read(run[0][1].pack, start, end - start)
-        except errors.ChunkMissing:
-            return
-        for name, location in run:
-            offset = location.offset - start
-            stored = data[offset : offset + location.stored]
-            chunk = StoredChunk(location.codec, stored, location.raw)
+        for run in _runs(locations):
+            first, last = run[0][1], run[-1][1]
+            length = last.offset + last.stored - first.offset
             try:
-                yield name, chunk, chunk.unpack(name)
-            except errors.ChunkCorrupt:
+                block = memoryview(
+                    self._reader.read(first.pack, first.offset, length)
+                )
+            except errors.ChunkMissing:
                 continue
+            for name, location in run:
+                offset = location.offset - first.offset
+                stored = block[offset : offset + location.stored]
+                try:
+                    data = compression.unpack(
+                        name, location.codec, stored, location.raw
+                    )
+                except errors.ChunkCorrupt:
+                    continue
+                yield name, location, stored, data
 
     def _read_or_quarantine(
         self, name: bytes, location: ChunkLocation
@@ -164,8 +187,10 @@ class LocalChunkView:
                 raise errors.ChunkCorrupt(
                     f'chunk {name.hex()} is incomplete: its pack is truncated'
                 )
-            chunk = StoredChunk(location.codec, stored, location.raw)
-            return name, chunk, chunk.unpack(name)
+            data = compression.unpack(
+                name, location.codec, stored, location.raw
+            )
+            return name, location, stored, data
         except (errors.ChunkCorrupt, errors.ChunkMissing) as error:
             # Quarantine the chunk, so that it can be downloaded again.
             message = f'{error}; the chunk was quarantined'
