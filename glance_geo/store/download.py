@@ -24,10 +24,12 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.images import manifest
+from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.manifest import Extent, Manifest, SegmentRef
 from glance_geo.core.interfaces.sources import ChunkSource, ReadPosition
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.chunks.packs import ChunkLocation
 from glance_geo.store.chunks.shared_state import LRUCache
 
 _WINDOW = 1024 * 1024
@@ -42,8 +44,9 @@ _END = 1 << 62
 # Downloaded chunks that could not be stored, buffered for two threads.
 _PASS_THROUGH_CHUNKS = 2 * _FETCH_MAXIMUM
 _ATTEMPTS = 3
-_ZEROS = bytes(1024 * 1024)
-_PIECE = 256 * 1024
+_ZEROS = bytes(_WINDOW)
+# Chunks per index lookup: about 10 MB of image data.
+_LOOKUP_CHUNKS = 256
 
 
 class ReadWindow(NamedTuple):
@@ -52,10 +55,13 @@ class ReadWindow(NamedTuple):
     :ivar start: byte offset in the image
     :ivar pieces: the content in order, as (extent, start, end); an extent is a
         chunk or a run of zeros, and the offsets select a slice of it
+    :ivar locations: hash -> pack location of chunks that were stored locally
+        when the window was planned; other chunks are looked up on loading
     """
 
     start: int
     pieces: Sequence[tuple[Extent, int, int]]
+    locations: Mapping[bytes, ChunkLocation]
 
     @property
     def names(self) -> list[bytes]:
@@ -63,6 +69,11 @@ class ReadWindow(NamedTuple):
         image.
         """
         return [extent.name for extent, _, _ in self.pieces if extent.name]
+
+    @property
+    def missing(self) -> list[bytes]:
+        """The hashes of the chunks without a known pack location."""
+        return [name for name in self.names if name not in self.locations]
 
 
 class NoSource:
@@ -123,8 +134,8 @@ class ImageReader:
         """Return hash -> verified data, downloading missing or corrupt chunks.
 
         :param start: image offset at which the chunks are needed
-        :param following: chunks that are needed next, to add to the same
-            request
+        :param following: missing chunks that are needed next, to add to the
+            same request
         """
         chunks: dict[bytes, bytes] = {}
         missing: Sequence[bytes] = names
@@ -137,11 +148,12 @@ class ImageReader:
             missing = self._take_pass_through(missing, chunks)
             if not missing:
                 return chunks
-            read_ahead = self._view.missing(
+            # The source skips the chunks that were stored in the meantime.
+            read_ahead = [
                 n
-                for n in following
+                for n in dict.fromkeys(following)
                 if n not in missing and self._pass_through.get(n) is None
-            )
+            ]
             # On the last attempt, bypass the store, which keeps corrupting the
             # chunk.
             bypass_store: dict[str, Any] = (
@@ -232,21 +244,25 @@ class ImageReader:
 
     def _extents(
         self, root: Manifest, start: int, stop: int
-    ) -> Iterator[tuple[int, Extent]]:
-        """Yield (image offset, extent) for each extent that overlaps [start,
-        stop).
+    ) -> Iterator[tuple[int, Extent, ChunkLocation | None]]:
+        """Yield (image offset, extent, pack location) for each extent that
+        overlaps [start, stop). Zeros and missing chunks have no location.
         """
         for offset, ref in manifest.segments_in_range(
             root.segments, start, stop
         ):
             extents, ends = self._segment(ref, max(start, offset))
             first = bisect.bisect_right(ends, start - offset)
+            last = bisect.bisect_left(ends, stop - offset)
             offset += ends[first - 1] if first else 0
-            for extent in itertools.islice(extents, first, None):
-                if offset >= stop:
-                    return
-                yield offset, extent
-                offset += extent.length
+            overlapping = iter(extents[first : last + 1])
+            while batch := list(itertools.islice(overlapping, _LOOKUP_CHUNKS)):
+                locations = self._view.locate(
+                    extent.name for extent in batch if extent.name
+                )
+                for extent in batch:
+                    yield offset, extent, locations.get(extent.name or b'')
+                    offset += extent.length
 
     def _segment(
         self, ref: SegmentRef, start: int
@@ -276,8 +292,11 @@ class ImageReader:
     ) -> Iterator[ReadWindow]:
         """Yield windows that cover the range in order."""
         window: list[tuple[Extent, int, int]] = []
+        locations: dict[bytes, ChunkLocation] = {}
         length = 0
-        for offset, extent in self._extents(root, start, stop):
+        for offset, extent, location in self._extents(root, start, stop):
+            if extent.name and location:
+                locations[extent.name] = location
             low = max(start - offset, 0)
             high = min(stop - offset, extent.length)
             while low < high:
@@ -287,17 +306,17 @@ class ImageReader:
                 length += part - low
                 low = part
                 if length >= _WINDOW:
-                    yield ReadWindow(start, window)
+                    yield ReadWindow(start, window, locations)
                     start += length
-                    window, length = [], 0
+                    window, locations, length = [], {}, 0
         if window:
-            yield ReadWindow(start, window)
+            yield ReadWindow(start, window, locations)
 
     def _split_first(self, window: ReadWindow) -> list[ReadWindow]:
         """Split the first window, so that streaming starts as soon as one
         chunk is available.
         """
-        missing = set(self._view.missing(window.names))
+        missing = set(window.missing)
         count = length = 0
         for extent, low, high in window.pieces:
             if extent.name in missing and count:
@@ -308,35 +327,31 @@ class ImageReader:
                 break
         if count == len(window.pieces):
             return [window]
+        locations = {
+            extent.name: window.locations[extent.name]
+            for extent, _, _ in window.pieces[count:]
+            if extent.name and extent.name in window.locations
+        }
         return [
-            ReadWindow(window.start, window.pieces[:count]),
-            ReadWindow(window.start + length, window.pieces[count:]),
+            ReadWindow(window.start, window.pieces[:count], {}),
+            ReadWindow(
+                window.start + length, window.pieces[count:], locations
+            ),
         ]
 
     def _load(
         self, window: ReadWindow, following: Sequence[bytes]
-    ) -> list[bytes]:
+    ) -> list[Data]:
+        """Return the verified content of a window, in order."""
         self._report_position(window.start)
-        chunks = self._chunks(window.names, window.start, following)
-        pieces: list[bytes] = []
-        batch: list[bytes] = []
-        size = 0
-
-        def close() -> None:
-            nonlocal size
-            if batch:
-                pieces.append(batch[0] if len(batch) == 1 else b''.join(batch))
-                batch.clear()
-                size = 0
-
+        chunks = self._view.load_located(window.locations)
+        self.hits += len(chunks)
+        if unread := [name for name in window.names if name not in chunks]:
+            chunks.update(self._chunks(unread, window.start, following))
+        pieces: list[Data] = []
         for extent, low, high in window.pieces:
             if extent.name is None:
-                # Reuse one buffer of zeros to avoid copying.
-                close()
-                pieces += [_ZEROS] * ((high - low) // len(_ZEROS))
-                rest = (high - low) % len(_ZEROS)
-                if rest:
-                    pieces.append(_ZEROS[:rest])
+                pieces.append(_ZEROS[: high - low])
                 continue
             data = chunks[extent.name]
             if len(data) != extent.length:
@@ -345,13 +360,7 @@ class ImageReader:
                     f'{extent.length} bytes for chunk {extent.name.hex()}, '
                     f'but the chunk has {len(data)} bytes'
                 )
-            if (low, high) != (0, len(data)):
-                data = data[low:high]
-            batch.append(data)
-            size += len(data)
-            if size >= _PIECE:
-                close()
-        close()
+            pieces.append(data[low:high])
         return pieces
 
     def read(
@@ -394,7 +403,9 @@ class ImageReader:
             pieces = first
             try:
                 while pieces is not None:
-                    yield from pieces
+                    # WSGI requires bytes. Joining in this thread leaves them
+                    # in the CPU cache for the write to the socket.
+                    yield b''.join(pieces)
                     pieces = prefetcher.take()
             finally:
                 prefetcher.close()
@@ -412,7 +423,7 @@ class _WindowPrefetcher:
     def __init__(
         self,
         windows: Iterator[ReadWindow],
-        load: Callable[[ReadWindow, Sequence[bytes]], list[bytes]],
+        load: Callable[[ReadWindow, Sequence[bytes]], list[Data]],
         first: Callable[[ReadWindow], list[ReadWindow]],
     ):
         self._windows = windows
@@ -421,10 +432,10 @@ class _WindowPrefetcher:
         for window in itertools.islice(windows, 1):
             self._planned.extend(first(window))
         self._is_divided = len(self._planned) > 1
-        self._loading: deque[Future[list[bytes]]] = deque()
+        self._loading: deque[Future[list[Data]]] = deque()
         self._pool = ThreadPoolExecutor(2, thread_name_prefix='geo-read')
 
-    def take(self) -> list[bytes] | None:
+    def take(self) -> list[Data] | None:
         """Return the data of the next window, or None at the end.
 
         :raises GeoError: see ``ImageReader.read``; the prefetcher is then
@@ -436,7 +447,7 @@ class _WindowPrefetcher:
                 # remote.
                 self._is_divided = False
                 return self._load(
-                    self._planned.popleft(), self._planned[0].names
+                    self._planned.popleft(), self._planned[0].missing
                 )
             while len(self._loading) < _READ_AHEAD_WINDOWS and self._plan():
                 window = self._planned.popleft()
@@ -444,7 +455,9 @@ class _WindowPrefetcher:
                     # A thread gains nothing for the only or last window.
                     return self._load(window, [])
                 following = [
-                    name for planned in self._planned for name in planned.names
+                    name
+                    for planned in self._planned
+                    for name in planned.missing
                 ]
                 self._loading.append(
                     self._pool.submit(self._load, window, following)
