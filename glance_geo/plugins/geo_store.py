@@ -30,6 +30,18 @@ from glance_geo.store.upload import upload
 LOG = logging.getLogger(__name__)
 
 
+def _raise_malloc_thresholds() -> None:
+    """Make glibc reuse the buffers of a download.
+
+    By default, malloc returns the buffers to the kernel after a few windows,
+    and the resulting page faults take up to a third of the CPU time. After a
+    larger block is freed, malloc keeps up to twice its size in each arena; see
+    "dynamic mmap threshold" in mallopt(3). Unlike a call to ``mallopt``, this
+    leaves the operator's ``MALLOC_*`` settings in effect.
+    """
+    bytes(4 * 1024 * 1024)
+
+
 class StoreLocation(SignedLocation):
     """Parses ``geo://`` image locations for glance_store."""
 
@@ -60,6 +72,7 @@ class Store(SignedStore):
     def _configure(self) -> None:
         self._url_prefix = f'{self.SCHEME}://{self.backend_group}/'
         self._chunks()
+        _raise_malloc_thresholds()
 
     def _chunks(self) -> ChunkStore:
         # Forking after the store is open is safe: its index handles that.
