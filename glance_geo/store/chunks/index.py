@@ -19,6 +19,15 @@ from glance_geo.store.chunks.packs import ChunkLocation, PackEntry
 from glance_geo.store.chunks.schema import SHARED
 
 _NAMES_PER_QUERY = 500
+# sqlite3 releases the interpreter lock for each row that it fetches and each
+# statement that it runs. In a busy process, waiting for the lock takes longer
+# than the SQL, so lookups return one row and inserts contain many.
+_ROWS_PER_INSERT = 32
+# quote() makes a damaged value of any other type invalid as an integer.
+_LOCATIONS_AS_TEXT = (
+    "group_concat(printf('%s %s %s %s %s %s', hex(name), quote(pack), "
+    'quote(offset), quote(stored), quote(raw), quote(codec)))'
+)
 
 
 def _placeholders(values: Sequence[Any]) -> str:
@@ -209,18 +218,22 @@ class ChunkIndex(IndexDatabase):
         if not domains:
             return locations
         for batch in _batches(names):
-            for name, *location in self.query(
-                'SELECT name, pack, offset, stored, raw, codec FROM '
-                f'chunks WHERE name IN ({_placeholders(batch)}) AND scope IN '
+            ((text,),) = self.query(
+                f'SELECT {_LOCATIONS_AS_TEXT} FROM chunks WHERE name IN '
+                f'({_placeholders(batch)}) AND scope IN '
                 f'({_placeholders(domains)})',
                 [*batch, *domains],
-            ):
-                if set(map(type, location)) != {int}:
+            )
+            for row in text.split(',') if text else ():
+                name, *numbers = row.split()
+                try:
+                    location = ChunkLocation._make(map(int, numbers))
+                except ValueError as error:
                     raise errors.StoreUnusable(
-                        f'index {self.path} is damaged: chunk {name.hex()} '
-                        f'has the invalid location {location}{REBUILD}'
-                    )
-                locations[name] = ChunkLocation._make(location)
+                        f'index {self.path} is damaged: chunk {name.lower()} '
+                        f'has the invalid location {numbers}{REBUILD}'
+                    ) from error
+                locations[bytes.fromhex(name)] = location
         return locations
 
     def protect_existing(
@@ -357,24 +370,19 @@ class ChunkIndex(IndexDatabase):
         # If two writers store the same chunk, the first row stays, and the
         # second copy is garbage until its pack is compacted. Inserting in key
         # order touches fewer B-tree pages.
-        connection.executemany(
-            'INSERT INTO chunks VALUES (?, ?, ?, ?, ?, ?, ?, ?) '
-            'ON CONFLICT (name, scope) DO UPDATE SET '
-            'epoch = max(epoch, excluded.epoch)',
-            sorted(
-                (
-                    e.name,
-                    domain,
-                    pack,
-                    e.offset,
-                    e.stored,
-                    e.raw,
-                    e.codec,
-                    epoch,
-                )
-                for e in entries
-            ),
+        rows = sorted(
+            (e.name, domain, pack, e.offset, e.stored, e.raw, e.codec, epoch)
+            for e in entries
         )
+        for start in range(0, len(rows), _ROWS_PER_INSERT):
+            batch = rows[start : start + _ROWS_PER_INSERT]
+            values = ','.join(['(?, ?, ?, ?, ?, ?, ?, ?)'] * len(batch))
+            connection.execute(
+                f'INSERT INTO chunks VALUES {values} '
+                'ON CONFLICT (name, scope) DO UPDATE SET '
+                'epoch = max(epoch, excluded.epoch)',
+                [value for row in batch for value in row],
+            )
 
     # -- garbage ----------------------------------------------------------
     @staticmethod
