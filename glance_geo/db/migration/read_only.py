@@ -11,7 +11,7 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend, Trait
-from glance_geo.core.records.record import Context
+from glance_geo.core.records.record import Context, Dot
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.replication_log import ReplicationLog
@@ -32,15 +32,15 @@ class _NoWriter:
             '' if entry is None else entry.values[0].decode().partition(' ')[0]
         )
 
-    def refresh(self) -> None:
-        pass
-
 
 class _ReadOnlyLog(ReplicationLog):
     """A replication log that creates no identity for the site."""
 
     def _make_writer(self, fence_dir: str | None) -> Any:
         return _NoWriter(self._backend, self._site)
+
+    def _own_position(self) -> Dot:
+        return self.incarnation, self._backend.last_number()
 
     def vector(self) -> Context:
         seen = super().vector()

@@ -13,7 +13,13 @@ from collections.abc import Iterator, Mapping
 from glance_geo.core.interfaces.backend import Range
 from glance_geo.core.records import validation, vectors
 from glance_geo.core.records.pages import RecordPage
-from glance_geo.core.records.record import Context, Record, Unreadable, join
+from glance_geo.core.records.record import (
+    Context,
+    Dot,
+    Record,
+    Unreadable,
+    join,
+)
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_site, pruned_key
 from glance_geo.db.records import index_terms, writers
@@ -87,15 +93,17 @@ class ReplicationLog:
         """
         if not self._records.numbered:
             return {CHANGED: wall_ms()}
-        # Another process may have detected a new database generation, whose
-        # numbers must not be attributed to the previous incarnation.
-        self.writer.refresh()
-        name = self.incarnation
         # Read the local number first. Concurrent writes are then sent twice,
         # whereas the opposite order would lose them.
-        own = self._backend.last_number()
+        name, own = self._own_position()
         # Only this site is authoritative for its current incarnation.
         return Vector({**self._local_state.get('vector'), name: own})
+
+    def _own_position(self) -> Dot:
+        assert isinstance(self.writer, writers.NumberingWriter)
+        # Another process may have detected a new database generation, whose
+        # numbers must not be attributed to the previous incarnation.
+        return self.writer.read_position()
 
     def advance(self, seen: Mapping[str, int]) -> None:
         """Advance this site's version vector to include the vector ``seen``.

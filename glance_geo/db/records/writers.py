@@ -17,7 +17,13 @@ from contextlib import contextmanager
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
 from glance_geo.core.records import codec
-from glance_geo.core.records.record import Record, assign_counter, renumber
+from glance_geo.core.records.record import (
+    Dot,
+    Record,
+    assign_counter,
+    renumber,
+)
+from glance_geo.db.backends.state import read_state
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.identity import Identity
@@ -117,13 +123,23 @@ class NumberingWriter:
 
         :raises BackendUnavailable: too many concurrent writes
         """
+        self.read_position()
+
+    def read_position(self) -> Dot:
+        """Return the site's writer ID and the last sequence number issued.
+
+        Both are read from the backend. After a restore or failover, a new ID
+        is created first.
+
+        :raises BackendUnavailable: too many concurrent writes
+        """
         for _ in range(_ATTEMPTS):
             # Read the fence first: its number is already visible in the
             # backend.
             fenced = self._fence.number()
-            generation = self._backend.generation()
-            entry = self._backend.get(self._key)
-            last = self._backend.last_number()
+            state = read_state(self._backend, self._key)
+            generation, entry = state.generation, state.entry
+            last = state.last_number
             stored = self._decode_identity(entry)
             lost = fenced > last
             if stored is not None and stored.generation == generation:
@@ -131,7 +147,7 @@ class NumberingWriter:
                     # A single assignment, because other threads are preparing
                     # writes.
                     self._identity = stored
-                    return
+                    return stored.incarnation, last
                 # Invalidate the writes that other processes have prepared.
                 self._backend.renew_generation()
                 generation = self._backend.generation()

@@ -37,6 +37,7 @@ from glance_geo.db.backends.redis.layout import (
     split,
 )
 from glance_geo.db.backends.redis.runner import ScriptRunner
+from glance_geo.db.backends.state import BackendState, StateReader
 
 LOG = logging.getLogger(__name__)
 
@@ -45,7 +46,7 @@ _MEMBERS_PER_CALL = 2000
 _BLOCK_SECONDS = 5.0
 
 
-class RedisBackend(MetadataBackend):
+class RedisBackend(MetadataBackend, StateReader):
     """Stores metadata in a Redis server, Sentinel group or Cluster.
 
     The constructor fails if the servers could lose acknowledged writes, unless
@@ -70,6 +71,22 @@ class RedisBackend(MetadataBackend):
         generation = self._runner.run(
             scripts.GENERATION, uuid.uuid4().hex[:12]
         ).decode()
+        self._note_generation(generation)
+        return generation
+
+    def read_state(self, key: str) -> BackendState:
+        generation, fields, last_number = self._runner.run(
+            scripts.STATE, uuid.uuid4().hex[:12], key
+        )
+        state = BackendState(
+            generation.decode(),
+            entry_of(key, fields) if fields else None,
+            last_number,
+        )
+        self._note_generation(state.generation)
+        return state
+
+    def _note_generation(self, generation: str) -> None:
         if generation != self._generation:
             # The server restarted or failed over.
             self._runner.invalidate()
@@ -83,7 +100,6 @@ class RedisBackend(MetadataBackend):
                     self._address,
                 )
             self._generation = generation
-        return generation
 
     def renew_generation(self) -> None:
         self._runner.run(scripts.RENEW_GENERATION, wait=True)

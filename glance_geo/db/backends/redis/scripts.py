@@ -36,11 +36,9 @@ local function life()
 end
 """
 
-# ARGV: a random ID to store if the data has none. Corrupt counters start a new
-# generation, because their numbers may already have been used.
-GENERATION = Script(
-    _LIFE
-    + """
+# ARGV[1]: a random ID to store if the data has none. Corrupt counters start a
+# new generation, because their numbers may already have been used.
+_CHECK_COUNTERS = """
 local counters = KEYS[1] .. ':n'
 if redis.call('TYPE', counters).ok ~= 'hash' then
   redis.call('DEL', counters)
@@ -54,9 +52,9 @@ end
 if redis.call('HEXISTS', KEYS[1] .. ':n', 'born') == 0 then
   redis.call('HSET', KEYS[1] .. ':n', 'born', ARGV[1])
 end
-return life()
 """
-)
+
+GENERATION = Script(_LIFE + _CHECK_COUNTERS + 'return life()')
 
 RENEW_GENERATION = Script(
     "return redis.call('HINCRBY', KEYS[1] .. ':n', 'life', 1)"
@@ -88,6 +86,17 @@ GET = Script(
 local result = {}
 for i, key in ipairs(ARGV) do result[i] = entry(key) end
 return result
+"""
+)
+
+# ARGV: a random ID as for GENERATION, and a key.
+STATE = Script(
+    _LIFE
+    + _ENTRY
+    + _CHECK_COUNTERS
+    + """
+return {life(), entry(ARGV[2]),
+        tonumber(redis.call('HGET', counters, 'put') or 0)}
 """
 )
 
