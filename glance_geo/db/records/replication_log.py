@@ -206,9 +206,10 @@ class ReplicationLog:
             ):
                 yield from self._records.stored_states(keys)
             return
-        for index in self._backend.indexes(index_terms.SEEN):
-            peer_counter = than.get(index[len(index_terms.SEEN) :], 0)
-            for _, record in self._of_index(index, peer_counter + 1, sent):
+        for name in self._incarnations_newer_than(than):
+            for _, record in self._of_index(
+                index_terms.SEEN + name, than.get(name, 0) + 1, sent
+            ):
                 yield record
 
     def _of_index(
