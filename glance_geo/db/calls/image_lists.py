@@ -189,6 +189,10 @@ class TagCalls(DataAPICalls):
 
     def image_tag_set_all(self, context, image_id, tags):
         snapshot, tags = read_snapshots.pop_last_save(image_id), list(tags)
+        # Glance calls this function after every save. If the caller changed no
+        # tag, the merge keeps the stored tags, so they need not be read.
+        if snapshot.tags == set(tags):
+            return
 
         def change(stored: Any) -> dict[str, Any] | None:
             if stored is None:

@@ -228,7 +228,7 @@ class ImageCalls(DataAPICalls):
             snapshot.remember_attempt(new_columns, properties, locations)
             raise
         snapshot.remember(new_columns, properties, locations)
-        snapshot.is_destroyed = destroys
+        snapshot.tombstone = record if destroys else None
         read_snapshots.remember_save(snapshot)
         image = self._access.to_row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
@@ -255,8 +255,8 @@ class ImageCalls(DataAPICalls):
         self._update_image(image_id, change)
 
     def image_destroy(self, context, image_id):
-        if read_snapshots.was_just_destroyed(image_id):
-            return self._access.to_row(context, self._access.find(image_id))
+        if (tombstone := read_snapshots.pop_tombstone(image_id)) is not None:
+            return self._access.to_row(context, tombstone)
 
         def change(stored: Any) -> dict[str, Any]:
             record = self._access.require_visible(context, image_id, stored)

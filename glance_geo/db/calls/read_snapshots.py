@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from glance_geo.core.records import image_fields
+from glance_geo.core.records.record import Record
 
 _MERGED = (*image_fields.PLAIN, *image_fields.DATA, 'status')
 _ABSENT = object()
@@ -35,8 +36,8 @@ class ImageSnapshot:
     def __init__(self, image_id: str):
         self.image_id = image_id
         self.tags: set[str] | None = None
-        # True if the last save deleted the image; see ``image_update``.
-        self.is_destroyed = False
+        # Set if the last save deleted the image; see ``image_update``.
+        self.tombstone: Record | None = None
         self._columns: dict[str, Any] = {}
         self._properties: dict[str, Any] | None = None
         self._locations: dict[int | str, Any] | None = None
@@ -289,10 +290,10 @@ def pop_last_save(image_id: str) -> ImageSnapshot:
     return _take(_just_saved, image_id)
 
 
-def was_just_destroyed(image_id: str) -> bool:
-    """Return True if the caller's last ``image_update`` already deleted this
-    image.
+def pop_tombstone(image_id: str) -> Record | None:
+    """Return an image's record if the caller's last ``image_update`` already
+    deleted the image, and otherwise None.
 
-    The remembered save is cleared, so a second call returns False.
+    The remembered save is cleared, so a second call returns None.
     """
-    return _take(_just_saved, image_id).is_destroyed
+    return _take(_just_saved, image_id).tombstone
