@@ -398,9 +398,12 @@ class RecordEntries:
         return self.backend.get_many(sorted(keys))
 
     # -- index --
-    def terms(self, record: Record) -> Sequence[Term]:
-        """Return the secondary index values that list a record."""
-        return index_terms.best_effort_terms(record, self.numbered)
+    def terms(self, record: Record, size: int | None = None) -> Sequence[Term]:
+        """Return the secondary index values that list a record.
+
+        :param size: the record's encoded size in bytes, if the caller knows it
+        """
+        return index_terms.best_effort_terms(record, self.numbered, size)
 
     def record_former_id(self, record: Record) -> None:
         """Record an image's former ID in local state, as a backup of the

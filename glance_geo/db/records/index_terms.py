@@ -141,11 +141,14 @@ def until(at_us: int) -> bytes:
     return at_us.to_bytes(8, 'big')
 
 
-def of(record: Record, numbered: bool = True) -> Iterator[Term]:
+def of(
+    record: Record, numbered: bool = True, size: int | None = None
+) -> Iterator[Term]:
     """Yield every secondary index entry (index and sort key) of a record.
 
     :param numbered: if True, index the record by the sequence numbers of its
         writes, for replication; if False, by the time of its last change
+    :param size: the record's encoded size in bytes, if the caller knows it
     """
     yield from minimal_terms(record, numbered)
     if record.is_marker:
@@ -159,21 +162,24 @@ def of(record: Record, numbered: bool = True) -> Iterator[Term]:
     by_kind = _BY_KIND.get(record.kind)
     if by_kind is not None:
         yield from by_kind(record)
-    yield from _of_project(record)
+    yield from _of_project(record, size)
 
 
-def _of_project(record: Record) -> Iterator[Term]:
+def _of_project(record: Record, size: int | None) -> Iterator[Term]:
     owner = record.fields.get('owner')
     if record.kind in _OWNED and owner:
         name = resolve('owner', owner)
         if name:
+            if size is None:
+                size = len(codec.encode(record))
             yield Term(
-                project_index(name),
-                b'%s/%08x' % (record.key.encode(), len(codec.encode(record))),
+                project_index(name), b'%s/%08x' % (record.key.encode(), size)
             )
 
 
-def best_effort_terms(record: Record, numbered: bool = True) -> list[Term]:
+def best_effort_terms(
+    record: Record, numbered: bool = True, size: int | None = None
+) -> list[Term]:
     """Return a record's secondary index entries, even if it is malformed.
 
     For a malformed record, log an error and return only the entries that
@@ -181,9 +187,10 @@ def best_effort_terms(record: Record, numbered: bool = True) -> list[Term]:
 
     :param numbered: if True, index the record by the sequence numbers of its
         writes; if False, by the time of its last change
+    :param size: the record's encoded size in bytes, if the caller knows it
     """
     try:
-        return list(of(record, numbered))
+        return list(of(record, numbered, size))
     except Exception as error:  # malformed fields can raise anything
         INCIDENTS.failed(
             f'Indexing {record.key} (the record is stored but not listed)',
@@ -397,8 +404,9 @@ def _listed(
             for member in members
             if not member['deleted']
         ]
+    suffix = ordered(values['created_at'], id)
     for key in IMAGE_SORT_KEYS:
-        term = ordered(values[key], values['created_at'], id)
+        term = ordered(values[key]) + suffix
         for scope in scopes:
             yield Term(f'image.{key}{scope}', term, descends=True)
 

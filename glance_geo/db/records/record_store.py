@@ -400,7 +400,7 @@ class RecordStore(RecordEntries):
                 key,
                 encoded,
                 entry.token if entry else None,
-                self.terms(merged),
+                self.terms(merged, len(encoded)),
             )
             self.unreadable.pop(key, None)
             self.notify_change(key)

@@ -342,12 +342,13 @@ class NumberingWriter:
         :raises StaleToken: the record or the generation has changed; read the
             record again and retry
         """
+        encoded = codec.encode(after)
         fenced = self._fence.number()
         result = self._backend.put(
             after.key,
-            codec.encode(after),
+            encoded,
             entry.token if entry else None,
-            index_terms.best_effort_terms(after),
+            index_terms.best_effort_terms(after, size=len(encoded)),
             numbered=True,
             generation=name.generation,
         )
