@@ -65,9 +65,12 @@ def entry_of(key: str, fields: list[Any]) -> Entry:
     placeholder value ``UNREADABLE``.
 
     :param fields: the hash's value, write sequence number, compare-and-set
-        token and checksum, in that order
+        token and checksum, in that order; a missing field is None, or False in
+        a MessagePack reply
     """
-    value, stamp, token, check = fields
+    value, stamp, token, check = [
+        None if field is False else field for field in fields
+    ]
     if (
         value is None
         or stamp is None

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import msgpack
 import redis
 import redis.exceptions
 
@@ -193,9 +194,10 @@ class ScriptRunner:
             return call
 
         try:
-            return self.call(by('EVALSHA', script.sha), idempotent)
+            reply = self.call(by('EVALSHA', script.sha), idempotent)
         except redis.exceptions.NoScriptError:
-            return self.call(by('EVAL', script.text), idempotent)
+            reply = self.call(by('EVAL', script.text), idempotent)
+        return msgpack.unpackb(reply, raw=True) if script.is_packed else reply
 
     def close(self) -> None:
         """Close this process's Redis connections."""

@@ -6,6 +6,7 @@ hash tag, so all are in the same Cluster slot.
 """
 
 import dataclasses
+import functools
 import hashlib
 
 
@@ -13,11 +14,15 @@ import hashlib
 class Script:
     """The source of a Lua script, and the SHA-1 under which Redis caches
     it.
+
+    :ivar is_packed: the script returns its result as one MessagePack string,
+        because redis-py parses each element of a nested reply in Python
     """
 
     text: str
+    is_packed: bool = False
 
-    @property
+    @functools.cached_property
     def sha(self) -> str:
         """The script's SHA-1 in hexadecimal, as EVALSHA expects it."""
         return hashlib.sha1(
@@ -85,8 +90,9 @@ GET = Script(
     + """
 local result = {}
 for i, key in ipairs(ARGV) do result[i] = entry(key) end
-return result
-"""
+return cmsgpack.pack(result)
+""",
+    is_packed=True,
 )
 
 # ARGV: a random ID as for GENERATION, and a key.
@@ -231,8 +237,9 @@ for i = 1, ranges do positions[i] = range(5 * i - 3) end
 for i = 5 * ranges + 2, #ARGV do
   entries[#entries + 1] = entry(ARGV[i])
 end
-return {positions, entries}
-"""
+return cmsgpack.pack({positions, entries})
+""",
+    is_packed=True,
 )
 
 FETCH = Script(
@@ -250,8 +257,9 @@ for at = 1, #ARGV, 5 do
   end
   all[#all + 1] = result
 end
-return all
-"""
+return cmsgpack.pack(all)
+""",
+    is_packed=True,
 )
 
 # Rebuilds the list of indexes if it is missing.
