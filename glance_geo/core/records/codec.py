@@ -27,6 +27,7 @@ from glance_geo.core.records.record import (
     Record,
     Sealed,
     Sibling,
+    Siblings,
     Unreadable,
     assign_counter,
 )
@@ -156,13 +157,7 @@ def _decode_current_version(value: bytes, stamp: int) -> Record:
         document['i'],
         None if document['b'] is None else Creation(*document['b']),
         {name: counter for name, counter in document['c']},
-        {
-            name: {
-                (incarnations[_check_index(site)], counter): Sibling(hlc, data)
-                for site, counter, hlc, data in siblings
-            }
-            for name, siblings in document['f'].items()
-        },
+        _decode_fields(document['f'], incarnations),
         {
             name: entry
             for name, entry in document.items()
@@ -196,12 +191,22 @@ def _verify(document: dict[str, Any], body: bytes) -> None:
         raise ValueError("the record's checksum is wrong")
 
 
-def _check_index(value: Any) -> int:
-    if type(value) is not int or value < 0:
-        raise ValueError(
-            f"{value!r} is not a valid index into the record's version vector"
-        )
-    return value
+def _decode_fields(
+    encoded: dict[str, Any], incarnations: list[str]
+) -> dict[str, Siblings]:
+    # Plain loops avoid two function calls for each field of each listed image.
+    fields = {}
+    for name, values in encoded.items():
+        siblings = {}
+        for index, counter, hlc, data in values:
+            if type(index) is not int or index < 0:
+                raise ValueError(
+                    f"{index!r} is not a valid index into the record's "
+                    'version vector'
+                )
+            siblings[incarnations[index], counter] = Sibling(hlc, data)
+        fields[name] = siblings
+    return fields
 
 
 def _check_shape(record: Record) -> None:

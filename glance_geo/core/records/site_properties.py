@@ -19,6 +19,7 @@ _GLANCE_PREFIX = 'os_glance_'
 # Such a field names no site, so it is ignored: otherwise a peer could set
 # Glance's internal properties at every site.
 _SHARED = PROPERTIES.field(_GLANCE_PREFIX)
+_PREFIXES = (PROPERTIES.prefix, SITE_PROPERTIES.prefix)
 
 
 def is_site_local(name: str) -> bool:
@@ -65,10 +66,12 @@ def property_fields(
     :param values: the image record's resolved values
     """
     for field, data in values.items():
+        if not field.startswith(_PREFIXES):
+            continue
         if PROPERTIES.has(field):
             if not field.startswith(_SHARED):
                 yield field, PROPERTIES.name(field), data
-        elif SITE_PROPERTIES.has(field) and site_of_field(field) == site:
+        elif site_of_field(field) == site:
             yield field, SITE_PROPERTIES.name(field).partition('@')[0], data
 
 

@@ -93,9 +93,7 @@ def locations(
         or _status(values) not in UPLOADING_STATUSES
         or values.get('home') in (None, site)
     )
-    for field, data in values.items():
-        if not LOCATIONS.has(field):
-            continue
+    for location_id, data in LOCATIONS.of(values):
         if not (show_global if data['site'] is None else data['site'] == site):
             continue
         is_removed = data['removed'] or image_deleted
@@ -115,7 +113,7 @@ def locations(
             (
                 tuple(data['order']),
                 {
-                    'id': int(LOCATIONS.name(field)),
+                    'id': int(location_id),
                     'url': data['url'],
                     'metadata': json.loads(data['metadata']),
                     'status': status,
@@ -200,6 +198,8 @@ def conflicts_text(record: Record) -> str | None:
             'id': {'moved_from': record.extra['moved_from']},
             **by_field,
         }
+    if not by_field:
+        return None
     included: dict[str, Any] = {}
     free_bytes = _MAX_CONFLICTS_BYTES - len(
         json.dumps({_OMITTED: len(by_field)})
@@ -211,11 +211,7 @@ def conflicts_text(record: Record) -> str | None:
             free_bytes -= size
     if len(included) < len(by_field):
         included[_OMITTED] = len(by_field) - len(included)
-    return (
-        json.dumps(included, sort_keys=True, default=repr)
-        if included
-        else None
-    )
+    return json.dumps(included, sort_keys=True, default=repr)
 
 
 def image_row(
