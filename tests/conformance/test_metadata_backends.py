@@ -13,6 +13,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Repair, Term, Trait
 from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.state import BackendState, read_state
 from tests.support import metadata_backends
 
 
@@ -402,3 +403,16 @@ def test_concurrent_clients_can_create_a_new_database(tmp_path, name, turns):
         for thread in threads:
             thread.join()
     assert not failures
+
+
+def test_the_state_equals_separate_reads(engine):
+    needs(engine, Trait.COMPARE_AND_SET)
+    before = read_state(engine, 'a')
+    assert before == BackendState(engine.generation(), None, 0)
+    engine.put('a', b'\0\xff', None, (), numbered=True)
+    engine.renew_generation()
+    after = read_state(engine, 'a')
+    assert after.generation != before.generation
+    assert after == BackendState(
+        engine.generation(), engine.get('a'), engine.last_number()
+    )
