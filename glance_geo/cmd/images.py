@@ -33,6 +33,7 @@ _PROGRESS_KEYS = (
     'missing_bytes',
     'total_bytes',
     'transferred_bytes',
+    'encoding',
     'source',
     'sources',
     'seconds_left',
@@ -133,6 +134,11 @@ def _format_sources(progress):
     return [f'{source} {cells.rate(rate)}' for source, rate in rates]
 
 
+def _format_encoding(progress):
+    encoding = progress.stats and progress.stats.encoding
+    return f'transfer encoding {encoding}' if encoding else ''
+
+
 def _format_next_event(progress, now):
     """Return the time until a replica is complete or its pull is retried."""
     if progress.seconds_left is not None:
@@ -156,6 +162,7 @@ def _format_log_line(replica, now):
         '' if is_absent else cells.percent(progress.percent),
         _format_present(progress),
         f'from {", ".join(sources)}' if sources else '',
+        _format_encoding(progress),
         _format_next_event(progress, now),
         # The last error is obsolete once the pull is running again.
         (progress.error or '')
@@ -185,13 +192,15 @@ def _format_warnings(status):
 
 
 def _format_notes(status):
-    """Yield the lines below the table: errors and placement reasons."""
+    """Yield the lines below the table: errors, encodings and placement."""
     if status.missing:
         yield status.missing
     sites_by_reason: dict[str, list[str]] = {}
     for replica in status.replicas:
         if replica.progress.error:
             yield f'{replica.name} ({replica.store}): {replica.progress.error}'
+        if encoding := _format_encoding(replica.progress):
+            yield f'{replica.name} ({replica.store}): {encoding}'
         sites_by_reason.setdefault(replica.reason, []).append(replica.site)
     for reason, sites in sites_by_reason.items():
         yield f'{", ".join(dict.fromkeys(sites))}: {reason}'

@@ -47,9 +47,10 @@ transfer_opts = [
         default=EncodingMode.AUTO.value,
         choices=[mode.value for mode in EncodingMode],
         help='How other sites encode the image data that this node '
-        'downloads. ``auto``: choose by the measured speed of each link and '
-        'its bandwidth limit. ``smallest``: use compression and deltas at '
-        'any speed, for a link that is billed by volume. ``stored``: send '
+        'downloads. ``auto``: choose by the measured speed of each link, its '
+        'bandwidth limit and the available CPU time. ``smallest``: use '
+        'compression and deltas at any speed, even if a download takes '
+        'longer, for a link that is billed by volume. ``stored``: send '
         'chunks as they are stored, which uses the least CPU time.',
     ),
 ]

@@ -141,9 +141,9 @@ class ChunkMissing(GeoError):
     """A chunk of image data is not in the store."""
 
 
-class DeltaBaseMissing(GeoError):
-    """A chunk cannot be delta-encoded or decoded, because its base chunk is
-    not in the local store.
+class DeltaUnusable(GeoError):
+    """This node cannot decode a delta, because its base is no longer in the
+    local store, or because the local zlib differs from the sender's.
     """
 
 

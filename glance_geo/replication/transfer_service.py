@@ -46,6 +46,9 @@ class MeteredSources:
     def tenant(self, image: str, manifest: bytes) -> str:
         return self._resolver.tenant(image, manifest)
 
+    def allows(self, image: str, manifest: bytes, site: str) -> bool:
+        return self._resolver.allows(image, manifest, site)
+
     def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
         """Return the possible download sources of an image, best first.
 

@@ -168,9 +168,17 @@ class Site:
 
     # -- what glance-api does ---------------------------------------------
     def create(self, size, **properties):
-        rng = self._cloud.rng
-        id = str(uuid.UUID(int=rng.getrandbits(128)))
-        data = rng.randbytes(size)
+        id = self._new_id()
+        return self._add(id, self._cloud.rng.randbytes(size), properties)
+
+    def upload(self, data, **properties):
+        return self._add(self._new_id(), data, properties)
+
+    def _new_id(self):
+        return str(uuid.UUID(int=self._cloud.rng.getrandbits(128)))
+
+    def _add(self, id, data, properties):
+        size = len(data)
         manifest = upload(
             self.store, id, '0' * 16, io.BytesIO(data), size, 'sha512'
         ).manifest

@@ -5,6 +5,9 @@
 ``nantes`` read it with different encodings. ``test_transfers`` runs each fault
 once with real processes. As there, a fault is a generator that yields the
 seconds until its next step.
+
+The image is unrelated to any other, or it is a raw or compressed update of an
+image that all sites have, so that every fault also meets deltas.
 """
 
 import dataclasses
@@ -22,7 +25,7 @@ from glance_geo.store.chunks import check
 from glance_geo.store.download import ImageReader, NoSource
 from tests.faults import simulated_cloud, transfer_faults
 from tests.faults.transfer_sites import HELPER, ORIGIN, READERS
-from tests.support.tiers import variants
+from tests.support import qcow2_images
 
 make_cloud = simulated_cloud.make_cloud  # a fixture
 
@@ -33,6 +36,12 @@ _RETRANSMIT_FRACTION = 0.3
 _ENCODINGS = dict(
     zip(READERS, (EncodingMode.STORED, EncodingMode.AUTO), strict=True)
 )
+_UPDATES = {
+    'no update': None,
+    'raw update': lambda data: bytes.fromhex(data.decode()),
+    'qcow2 update': qcow2_images.compress,
+}
+"""Functions that convert a disk to an incompressible image."""
 
 
 @dataclasses.dataclass
@@ -109,10 +118,20 @@ class Round:
                 read.received.clear()
                 self.cloud.clock.after(0, read.run, site.process)
 
-    def run(self, *faults):
+    def _create_image(self, convert):
+        origin = self.cloud[ORIGIN]
+        size = self.rng.randrange(3_000_000, 5_000_000)
+        if convert is None:
+            return origin.create(size)
+        disk = qcow2_images.disk(self.rng, 2 * size)
+        origin.upload(convert(disk), geo_policy='everywhere')
+        self.cloud.clock.run(30)
+        return origin.upload(convert(qcow2_images.update(self.rng, disk, 0.3)))
+
+    def run(self, *faults, update='no update'):
         cloud, clock, rng = self.cloud, self.cloud.clock, self.rng
-        size = rng.randrange(3_000_000, 5_000_000)
-        image = cloud[ORIGIN].create(size)
+        image = self._create_image(_UPDATES[update])
+        size = len(image.data)
         clock.run(5)
         Read(cloud[HELPER], image, size // 3, size // 3).run()
         for name in READERS:
@@ -251,31 +270,52 @@ _OF_LINKS = (one_way, flapping, delay_spikes)
 _KINDS = (_OF_PEERS, _OF_LINKS, (killed,), (store_full,))
 
 
-def _run_rounds(make_cloud, rng, rounds, choose_faults):
+def _rounds(fast, long):
+    """Return the (update, rounds) parameters for the three suites."""
+    plain, *updates = _UPDATES
+    return [
+        (plain, fast),
+        pytest.param(plain, long, marks=pytest.mark.long),
+        *(
+            pytest.param(update, rounds, marks=mark)
+            for update in updates
+            for rounds, mark in (
+                (fast, pytest.mark.system),
+                (long // 4, pytest.mark.long),
+            )
+        ),
+    ]
+
+
+def _run_rounds(make_cloud, rng, rounds, update, choose_faults):
     for _ in range(rounds):
         seed, faults = rng.getrandbits(32), choose_faults()
         print(f'Seed {seed}:', *(fault.__name__ for fault in faults))
         with make_cloud(seed) as cloud:
-            Round(cloud).run(*faults)
+            Round(cloud).run(*faults, update=update)
 
 
-@pytest.mark.parametrize('rounds', variants((1, 20), (1,)))
+@pytest.mark.parametrize('update, rounds', _rounds(1, 20))
 @pytest.mark.parametrize(
     'fault',
     [fault for kind in _KINDS for fault in kind],
     ids=lambda fault: fault.__name__,
 )
-def test_p2_p5_p6_reads_survive_a_fault(make_cloud, rng, fault, rounds):
-    _run_rounds(make_cloud, rng, rounds, lambda: [fault])
+def test_p2_p5_p6_reads_survive_a_fault(
+    make_cloud, rng, fault, update, rounds
+):
+    _run_rounds(make_cloud, rng, rounds, update, lambda: [fault])
 
 
-@pytest.mark.parametrize('rounds', variants((2, 60), (2,)))
-def test_p2_p5_p6_reads_survive_concurrent_faults(make_cloud, rng, rounds):
+@pytest.mark.parametrize('update, rounds', _rounds(2, 60))
+def test_p2_p5_p6_reads_survive_concurrent_faults(
+    make_cloud, rng, update, rounds
+):
     def choose_faults():
         kinds = rng.sample(_KINDS, rng.randint(2, len(_KINDS)))
         return [rng.choice(kind) for kind in kinds]
 
-    _run_rounds(make_cloud, rng, rounds, choose_faults)
+    _run_rounds(make_cloud, rng, rounds, update, choose_faults)
 
 
 @pytest.mark.system
@@ -286,3 +326,18 @@ def test_the_checks_detect_unverified_chunks(make_cloud, monkeypatch):
         for seed in range(8):
             with make_cloud(seed) as cloud:
                 Round(cloud).run(transfer_faults.wrong_bytes)
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    'update, encoding',
+    list(zip(_UPDATES, ('compressed', 'delta', 'qcow2-delta'), strict=True)),
+)
+def test_the_rounds_cover_every_encoding(make_cloud, update, encoding):
+    with make_cloud(1) as cloud:
+        Round(cloud).run(transfer_faults.lies, update=update)
+        trackers = [cloud[n].agent.transfers.traffic.tracker for n in READERS]
+        assert [
+            tracker.get_stats(cloud.images[-1].manifest).encoding
+            for tracker in trackers
+        ] == ['stored', encoding]

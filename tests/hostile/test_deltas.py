@@ -1,22 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
 """A peer that sends invalid deltas is bypassed (P2, P5)."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from glance_geo.core.images import deltas
-from glance_geo.core.transfer import encoding
-from glance_geo.replication.rpc.framing import delta_frame
+from glance_geo.core.transfer.delta_frames import (
+    BaseSlice,
+    DataPiece,
+    encode_frame,
+)
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.tiers import variants
-from tests.support.updates import UPDATED, Update, holders
+from tests.support.updates import UPDATED, Update, holders, with_deltas
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, with_deltas]
 
 authority = agents.authority  # fixtures
 sites = agents.sites
 
-PLACE = 0, 1, 0
+
+def delta_frame(data, places):
+    return encode_frame([DataPiece(data, [BaseSlice(*at) for at in places])])
+
+
+PLACE = 0, 0, 100
 FRAMES = {
     'garbage': delta_frame(b'no difference', [PLACE]),
     'another chunk': delta_frame(
@@ -28,7 +38,6 @@ FRAMES = {
 
 @pytest.mark.parametrize('what', variants(FRAMES, ['another chunk']))
 def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
-    monkeypatch.setattr(encoding, 'FAST_LINK_RATE', float('inf'))
     paris, rennes, nantes = sites
     update = Update(paris, rennes, nantes)
     assert update.read(nantes) == update.newer
@@ -36,20 +45,20 @@ def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
     update.begin(rennes)
     asked = []
 
-    def lie(manifest, wanted, bases, is_read, chunks):
-        asked.append(manifest)
-        return (FRAMES[what] for _ in chunks)
+    def lie(target, *options):
+        asked.append(target.manifest)
+        return SimpleNamespace(encode=lambda data, place: FRAMES[what])
 
     encoder = paris.agent.chunk_handlers._delta_encoder
-    monkeypatch.setattr(encoder, 'frames', lie)
+    monkeypatch.setattr(encoder, 'open', lie)
     # Delay nantes, or it could send everything before paris is asked.
     honest = nantes.agent.chunk_handlers._delta_encoder
 
-    def later(*given, tell=honest.frames):
+    def later(*given, tell=honest.open):
         wait(lambda: asked)
         return tell(*given)
 
-    monkeypatch.setattr(honest, 'frames', later)
+    monkeypatch.setattr(honest, 'open', later)
     update.rest(rennes)
     failures = rennes.agent.transfers.traffic.incoming.state().failures
     assert asked and set(failures['paris']) == {'invalid'}

@@ -10,25 +10,19 @@ import pytest
 from glance_geo.core.transfer import encoding
 from tests.support import agents
 from tests.support.agents import IMAGE
-from tests.support.updates import Update
+from tests.support.updates import Update, with_deltas
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, with_deltas]
 
 authority = agents.authority  # fixtures
 sites = agents.sites
-
-
-@pytest.fixture
-def slow(monkeypatch):
-    """Make every link count as slow after its first transfer."""
-    monkeypatch.setattr(encoding, 'FAST_LINK_RATE', float('inf'))
 
 
 def failures(site):
     return site.agent.transfers.traffic.incoming.state().failures
 
 
-def test_p5_an_updated_image_is_transferred_as_deltas(sites, slow):
+def test_p5_an_updated_image_is_transferred_as_deltas(sites):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     update.begin(rennes)
@@ -40,6 +34,7 @@ def test_p5_an_updated_image_is_transferred_as_deltas(sites, slow):
     assert not failures(rennes)
 
 
+@pytest.mark.agent_settings(transfer_encoding=encoding.EncodingMode.AUTO)
 def test_fast_links_transfer_full_chunks(sites, monkeypatch):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
@@ -48,7 +43,7 @@ def test_fast_links_transfer_full_chunks(sites, monkeypatch):
     assert update.rest(rennes) > 2_000_000
 
 
-def test_p2_losing_the_base_falls_back_to_full_chunks(sites, slow):
+def test_p2_losing_the_base_falls_back_to_full_chunks(sites):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     update.begin(rennes)
@@ -58,7 +53,7 @@ def test_p2_losing_the_base_falls_back_to_full_chunks(sites, slow):
     assert not failures(rennes)
 
 
-def test_a_source_without_the_base_sends_full_chunks(sites, slow):
+def test_a_source_without_the_base_sends_full_chunks(sites):
     paris, rennes, _ = sites
     update = Update(paris, rennes)
     # The peer dropped the base just after it reported the replica.
@@ -68,7 +63,7 @@ def test_a_source_without_the_base_sends_full_chunks(sites, slow):
     assert not failures(rennes)
 
 
-def test_p5_nodes_that_fetch_an_update_exchange_deltas(sites, slow):
+def test_p5_nodes_that_fetch_an_update_exchange_deltas(sites):
     paris, *readers = sites
     update = Update(paris, *readers)
     for site in readers:

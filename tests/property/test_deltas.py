@@ -26,7 +26,8 @@ def test_p5_a_modified_chunk_matches_its_base_and_has_a_small_delta(
 ):
     rng = random.Random(seed)
     base_chunks = {bytes([n]) * 32: rng.randbytes(32768) for n in range(32)}
-    index = deltas.SimilarityIndex(32)
+    index = deltas.SimilarityIndex()
+    index.allocate(32 * 32768)
     for name, data in base_chunks.items():
         index.add(name, data)
     name = bytes([which]) * 32
@@ -46,7 +47,8 @@ def test_p5_a_modified_chunk_matches_its_base_and_has_a_small_delta(
 
 
 def test_an_unrelated_chunk_matches_no_base():
-    index = deltas.SimilarityIndex(32)
+    index = deltas.SimilarityIndex()
+    index.allocate(32 * 32768)
     index.add(b'a' * 32, random.Random(1).randbytes(32768))
     assert index.find(random.Random(2).randbytes(32768)) == []
     assert index.find(b'') == []

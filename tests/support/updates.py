@@ -4,8 +4,10 @@
 import random
 import threading
 
+import pytest
 from geolab import uploads
 
+from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.store.download import ImageReader
 from tests.support.agents import (
     IMAGE,
@@ -18,6 +20,11 @@ from tests.support.agents import (
 UPDATED = '99999999-2222-3333-4444-555555555555'
 # An offset in the changed part of the update, and the size of the first reads.
 CHANGED, FIRST = 1_500_000, 200_000
+
+with_deltas = pytest.mark.agent_settings(
+    transfer_encoding=EncodingMode.SMALLEST
+)
+"""Marks a test whose agents use deltas although loopback is a fast link."""
 
 
 def newer(data):
@@ -68,8 +75,6 @@ class Update:
                     holders(site, IMAGE, self.base) >= len(takers)
                 )
             )
-            for peer in site.agent.peers.values():
-                peer._rate.value = 1.0
 
     def read(self, site, start=0, length=None):
         pieces, _ = ImageReader(
@@ -83,7 +88,7 @@ class Update:
         """
         for start in (CHANGED, CHANGED + FIRST):
             assert self.read(site, start, FIRST) == self.newer[start:][:FIRST]
-            wait(lambda: is_idle('bases', 'differences'))
+            wait(lambda: is_idle('delta-bases', 'delta-index'))
 
     def rest(self, site):
         """Read the whole update; return the number of bytes received."""

@@ -43,6 +43,6 @@ def test_p2_writer_continues_after_a_callback_fails(threaded_runtime, store):
         threaded_runtime, store, kept, lambda _, error: failures.put(error)
     )
     for data in (b'first', b'second'):
-        writer.put(name_of(data), data, '', None)
+        writer.put([(name_of(data), data)], '', None)
         assert isinstance(failures.get(timeout=60), errors.StoreFull)
     writer.close_idle_sessions(force=True)

@@ -9,12 +9,16 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images import similarity
 from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.transfer.encoding import Encoding
+from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.delta import (
     DeltaBaseFinder,
     DeltaBaseSelector,
+    DeltaTarget,
 )
 from glance_geo.replication.transfer.manifest_index import create_table_cache
+from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.upload import upload
 from tests.support import chunks
 
@@ -53,6 +57,10 @@ class Holders:
     def __init__(self):
         self.deleted = set()
         self.tenants = {}
+        self.forbidden = set()
+
+    def allows(self, image, manifest, site):
+        return (image, site) not in self.forbidden
 
     def tenant(self, image, manifest):
         return self.tenants.get(image, '')
@@ -75,13 +83,25 @@ def holders():
 @pytest.fixture
 def finder(runtime, store, holders):
     return DeltaBaseFinder(
-        runtime, store, holders, create_table_cache(runtime)
+        runtime,
+        store,
+        holders,
+        Seeder(runtime, 'brest/brest'),
+        create_table_cache(runtime),
+    )
+
+
+def offer(selector, node):
+    source = Candidate(node, None, SourceRank.COMPLETE)
+    return list(
+        selector.offer(source, Priority.READ, Encoding(9, deltas=True)).bases
     )
 
 
 def find_bases(finder, manifest, project=''):
     return [
-        base.replica.image for base in finder.find('wanted', manifest, project)
+        base.replica.image
+        for base in finder.find(DeltaTarget('wanted', manifest, project))
     ]
 
 
@@ -109,9 +129,11 @@ def test_concurrent_searches_sketch_each_image_once(
 
     monkeypatch.setattr(similarity, 'sketch', slow)
     for _ in range(2):
-        bases = DeltaBaseSelector(runtime.clock, finder, 'wanted', wanted, '')
+        bases = DeltaBaseSelector(
+            runtime.clock, finder, DeltaTarget('wanted', wanted, '')
+        )
         # Each of several requests asks for the bases.
-        assert bases.for_node('paris/paris') == bases.for_node('nantes') == []
+        assert offer(bases, 'paris/paris') == offer(bases, 'nantes') == []
     simulation.run(10)
     assert len(sketched) == 3
 
@@ -124,10 +146,12 @@ def test_search_is_repeated_until_a_base_is_found(
     monkeypatch.setattr(
         finder, 'find', lambda *image: searches.append(image) or find(*image)
     )
-    bases = DeltaBaseSelector(runtime.clock, finder, 'wanted', wanted, '')
+    bases = DeltaBaseSelector(
+        runtime.clock, finder, DeltaTarget('wanted', wanted, '')
+    )
 
     def offered(node, seconds):
-        images = [base.image for base in bases.for_node(node)]
+        images = [base.image for base in offer(bases, node)]
         simulation.run(seconds)
         return images
 
@@ -138,14 +162,14 @@ def test_search_is_repeated_until_a_base_is_found(
     assert offered('paris/paris', 10) == [] and len(searches) == 2
     assert offered('paris/paris', 10) == ['before']
     assert offered('nantes/nantes', 10) == []
-    bases.disable()
+    bases.disable('a base was deleted')
     assert offered('paris/paris', 1000) == [] and len(searches) == 2
 
 
 def test_only_complete_sources_are_offered_a_base(store, holders, finder):
     stored(store, 'other', with_other(0.1, 1))
     wanted = stored(store, 'wanted', DATA)
-    (base,) = finder.find('wanted', wanted, '')
+    (base,) = finder.find(DeltaTarget('wanted', wanted, ''))
     assert base.sources == {'paris/paris'}
 
 
@@ -167,3 +191,52 @@ def test_p7_project_isolation_holds_with_shared_chunks(store, holders, finder):
     assert find_bases(finder, wanted) == ['own', 'public']
     del holders.tenants['wanted']
     assert find_bases(finder, wanted) == ['public']
+
+
+def test_p7_only_permitted_images_are_compared_by_content(
+    store, holders, finder
+):
+    for number, image in enumerate(('own', 'foreign', 'public', 'zoned'), 1):
+        stored(store, image, with_other(1, number)[: -1000 * number])
+    target = DeltaTarget('wanted', stored(store, 'wanted', DATA), '')
+    holders.tenants = {'own': 'one', 'foreign': 'two', 'wanted': 'one'}
+    holders.forbidden = {('zoned', 'paris')}
+
+    def guesses(node):
+        return [
+            image.replica.image
+            for image in finder.candidates_by_size(target, node)
+        ]
+
+    assert guesses('paris/paris') == ['own', 'public']
+    assert guesses('nantes/nantes') == []
+    del holders.tenants['wanted']
+    assert guesses('paris/paris') == ['public']
+
+
+def test_p7_a_base_is_withdrawn_from_a_site_that_may_not_store_it(
+    runtime, simulation, store, holders, finder
+):
+    stored(store, 'other', with_other(0.1, 1))
+    target = DeltaTarget('wanted', stored(store, 'wanted', DATA), '')
+    bases = DeltaBaseSelector(runtime.clock, finder, target)
+    offer(bases, 'paris/paris')
+    simulation.run(1)
+    assert offer(bases, 'paris/paris')
+    holders.forbidden = {('other', 'paris')}
+    assert not offer(bases, 'paris/paris')
+
+
+def test_p5_blocked_searches_slow_a_download_only_briefly(
+    runtime, simulation, finder
+):
+    for owner in range(4):
+        finder.searches.spawn(
+            'blocked', lambda: runtime.clock.sleep(99), owner
+        )
+    bases = DeltaBaseSelector(runtime.clock, finder, DeltaTarget('a', b'', ''))
+    for _ in range(10):
+        offer(bases, 'paris/paris')
+    assert bases.is_preparing and finder.searches.counts() == (4, 1)
+    simulation.run(3)
+    assert not bases.is_preparing

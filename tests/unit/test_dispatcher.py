@@ -48,7 +48,7 @@ class Node:
         self.open_requests = self.peak_requests = 0
         self.dispatcher = Dispatcher(
             runtime,
-            lambda download, label, name, data: download.mark_stored([name]),
+            lambda download, label, chunks: download.mark_stored(dict(chunks)),
         )
 
     @contextlib.contextmanager

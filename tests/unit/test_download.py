@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.concurrency import ConcurrencyControl
 from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.core.transfer.requests import SwarmInfo
+from glance_geo.core.transfer.requests import DeltaOffer, SwarmInfo
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.transfer.download import (
     Download,
@@ -183,9 +183,10 @@ def test_p5_providers_are_registered_with_their_rank(standing):
 )
 def test_p5_segment_in_a_request_does_not_disable_deltas(places, bases):
     download = create_download(
-        candidates(), bases=SimpleNamespace(for_node=lambda node: ('a base',))
+        candidates(),
+        bases=SimpleNamespace(offer=lambda *_: DeltaOffer(('a base',))),
     )
     download.schedule.providers.register(PARIS, SourceRank.COMPLETE)
     download.schedule.demand.set_reader_window('a reader', places)
     request = download.schedule.next_request(PARIS, 9, 0.0)
-    assert download.build_request(request, print).bases() == bases
+    assert download.build_request(request, print).offer(None).bases == bases

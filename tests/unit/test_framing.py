@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.transfer import encoding
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.peer_client import direct_client
+from glance_geo.replication.rpc.wsgi import WSGIResponse
 
 
 def pieces(data, size):
@@ -78,13 +78,13 @@ def test_a_message_does_not_grow_when_it_is_unpacked(empty):
 
 def test_a_burst_does_not_make_a_link_seem_faster_than_it_is():
     """Otherwise a 100 Mbit/s link would not use delta encoding."""
-    client = direct_client('paris', '127.0.0.1', 1, None, 5)
-    client._measure(36_000_000, 3.0, False)
+    link = encoding.LinkEstimate()
+    link.record_transfer(36_000_000, 3.0, False)
     for is_least in (False, True, True):
-        client._measure(400_000, 0.01, is_least)
-    assert 12e6 < client.rate < 13e6 < encoding.FAST_LINK_RATE
-    client._measure(3_000_000, 3.0, False)
-    assert client.rate < 6e6
+        link.record_transfer(400_000, 0.01, is_least)
+    assert 12e6 < link.rate < 13e6 < encoding.FAST_LINK_RATE
+    link.record_transfer(3_000_000, 3.0, False)
+    assert link.rate < 6e6
 
 
 def test_the_level_of_compression_follows_the_link():
@@ -130,3 +130,24 @@ def test_a_second_iteration_continues_after_the_first():
     reader = framing.FrameReader(framing.frames([b'a', b'b'], b'end'), 100)
     assert next(iter(reader)) == b'a'
     assert list(reader) == [b'b'] and reader.last == b'end'
+
+
+def test_a_batch_has_the_stored_chunks_that_have_arrived():
+    """On a slow link, no chunk may wait for the rest of a batch."""
+    items = [framing.stored_frame(StoredChunk(0, b'x' * 91, 91))] * 10
+    stream = b''.join(framing.stored_frames(items, b'end'))
+    reader = framing.FrameReader([stream[:350], stream[350:]], 100)
+    reader.accepts_stored = True
+    assert [
+        (len(batch), reader.received)
+        for batch in framing.ChunkFrameReader(reader, ()).batches()
+    ] == [(3, 350), (7, len(stream))]
+
+
+def test_a_flush_sends_the_items_before_the_next_one_is_produced():
+    items = iter([b'first', b'second'])
+    stream = framing.frames(items, b'', is_flush_due=lambda: True)
+    response = WSGIResponse(lambda environ, start: stream, {})
+    decompressor = zstandard.ZstdDecompressor().decompressobj()
+    assert decompressor.decompress(response.first).endswith(b'first')
+    assert list(items) == [b'second']

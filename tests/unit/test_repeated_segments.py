@@ -10,9 +10,9 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of, parse_root
-from glance_geo.replication.api.delta_encoder import _Index
+from glance_geo.replication.api.delta_encoder import DeltaEncoder
 from glance_geo.replication.transfer import delta
-from glance_geo.replication.transfer.delta import LocalDeltaBase
+from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import chunks
@@ -58,9 +58,11 @@ def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
     (unlisted,) = seeder.find_unlisted(view, view._name, names)
     assert unlisted == names[-1]
     assert list(delta._names(view)) == [names[:2]]
-    base = LocalDeltaBase(IMAGE, view._name, view, seeder.tables)
-    list(_Index(0.0).fill(base.tables, [base]))
-    assert len(reads) < 20
+    base = LocalImage(IMAGE, view._name, view, seeder.tables)
+    encoder = DeltaEncoder(runtime, seeder)
+    assert encoder.open(base, {0: base}, True, may_defer=True)
+    assert encoder.rank(base, {0: base}) == []
+    assert len(reads) < 30
 
 
 def test_p7_segment_listed_with_different_sizes_is_rejected():

@@ -41,7 +41,14 @@ SITE = {
         {},
         {'source': 'lyon', 'data': 0, 'kept': 'layout', 'pull': PULL},
         {'cid': 'bafy', 'store': 'ipfs'},
-        {'movement': {'moved': 1, 'speed': 2, 'sources': {'lyon': 3}}},
+        {
+            'movement': {
+                'moved': 1,
+                'speed': 2,
+                'sources': {'lyon': 3},
+                'encoding': 'stored',
+            }
+        },
         {'newer': [1], 'pull': {**PULL, 'newer': 2}},
     ],
 )

@@ -5,7 +5,8 @@
 - ``manifest``: lists the chunks of an image
 - ``compression``: compresses chunks for storage, and verifies them
 - ``deltas``: encodes a chunk as its difference from similar chunks
-- ``similarity``: estimates how many chunks two images share
+- ``similarity``: estimates how much data two images share
+- ``qcow2``: finds, inflates and reproduces compressed qcow2 clusters
 - ``location``: the signed location URIs in an image's metadata
 - ``image_info``: the facts about an image's data in its record
 - ``site_local_stores``: locations in stores that only one site can access

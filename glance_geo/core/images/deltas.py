@@ -9,11 +9,10 @@ delta is a zstd frame that uses the similar chunks, called bases, as its
 dictionary.
 """
 
-import heapq
 import zlib
 from array import array
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Generic, TypeVar
 
 import pyfastcdc
@@ -25,7 +24,8 @@ from glance_geo.core.images.chunker import MAXIMUM, Data
 # Measured on a rebuilt Debian image: halving the piece size takes a third more
 # time and saves 2 %. A second base saves 20 %, and a third base 3 %.
 _PIECE = 512
-_HASHES = 16
+_MIN_HASHES = 16
+_BYTES_PER_HASH = 2048
 BASES = 2
 """The maximum number of base chunks for one delta."""
 # A higher zstd level takes 50 % longer and saves 1 %.
@@ -35,32 +35,35 @@ _CHUNK_NUMBER_BITS = 32
 Key = TypeVar('Key')
 
 
+_CUTTER = pyfastcdc.FastCDC(_PIECE, min_size=_PIECE // 4, max_size=_PIECE * 4)
+
+
+def fingerprint(data: Data) -> list[int]:
+    """Return the lowest 32-bit hashes of a chunk's pieces."""
+    hashes = {zlib.crc32(piece.data) for piece in _CUTTER.cut_buf(data)}
+    return sorted(hashes)[: max(_MIN_HASHES, len(data) // _BYTES_PER_HASH)]
+
+
 class SimilarityIndex(Generic[Key]):
     """An index of chunks that finds the chunks most similar to a given one,
     for use as delta bases.
 
-    One thread may add chunks while other threads search.
-
-    :param max_chunks: maximum number of chunks; each uses up to 256 bytes of
-        memory in addition to its key
+    One thread may allocate and fill the index while other threads search.
     """
 
-    def __init__(self, max_chunks: int) -> None:
-        self._cutter = pyfastcdc.FastCDC(
-            _PIECE, min_size=_PIECE // 4, max_size=_PIECE * 4
-        )
+    def __init__(self) -> None:
         self._keys: list[Key] = []
         # A hash table whose slots contain a piece's hash and the number of its
         # chunk. Colliding pieces are dropped, which costs 2 %.
-        self._pieces = array(
-            'Q', bytes(8 << (max_chunks * _HASHES).bit_length())
-        )
+        self._pieces = array('Q', [0])
 
-    def _hashes(self, data: Data) -> Iterable[int]:
-        return heapq.nsmallest(
-            _HASHES,
-            {zlib.crc32(piece.data) for piece in self._cutter.cut_buf(data)},
-        )
+    def allocate(self, size: int) -> None:
+        """Prepare an empty index for chunks of ``size`` bytes in total.
+
+        This takes up to 16 bytes of memory for each KiB.
+        """
+        hashes = max(_MIN_HASHES, size // _BYTES_PER_HASH)
+        self._pieces = array('Q', [0]) * (2 << hashes.bit_length())
 
     def add(self, key: Key, data: Data) -> None:
         """Index a chunk, so that similarity searches can find it.
@@ -70,7 +73,7 @@ class SimilarityIndex(Generic[Key]):
         :param data: content of the chunk
         """
         self._keys.append(key)
-        for piece_hash in self._hashes(data):
+        for piece_hash in fingerprint(data):
             slot = piece_hash % len(self._pieces)
             # Thousands of chunks can contain the same piece, and one entry is
             # enough.
@@ -86,7 +89,7 @@ class SimilarityIndex(Generic[Key]):
             first
         """
         matches = Counter[int]()
-        for piece_hash in self._hashes(data):
+        for piece_hash in fingerprint(data):
             piece = self._pieces[piece_hash % len(self._pieces)]
             if piece and piece >> _CHUNK_NUMBER_BITS == piece_hash:
                 matches[piece % (1 << _CHUNK_NUMBER_BITS)] += 1

@@ -1,16 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Estimates how many chunks two images share, without comparing all chunks.
+"""Estimates how much data two images share, without comparing all of it.
 
-Each image is represented by a MinHash sketch that contains its lowest chunk
-hashes (Broder, 1997).
+A MinHash sketch of the chunk names (Broder, 1997) needs only the manifests.
+Compressed images share no chunks, so they are compared by random samples of
+their inflated data instead.
 """
 
 import heapq
-from collections.abc import Iterable
+import math
+import random
+from array import array
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from glance_geo.core.images import deltas, qcow2
 from glance_geo.core.images.manifest import NAME_BYTES
+from glance_geo.core.images.qcow2 import Span
 
+MIN_SHARED_FRACTION = 0.1
+"""An image that shares less with another one is not used as its delta base."""
+
+# The expected number of spans in both samples of two equal images.
+_OVERLAP = 16
 _NAMES = 256
 _LAST = b'\xff' * NAME_BYTES
 
@@ -49,3 +60,42 @@ def shared_fraction(image: Sketch, other: Sketch) -> float:
         if comparable
         else 0.0
     )
+
+
+def choose_sample(
+    spans: Sequence[Span], rng: random.Random
+) -> tuple[list[Span], float]:
+    """Return a random selection of an image's spans, and its fraction of all.
+
+    By the birthday paradox, two samples overlap if their size is proportional
+    to the square root of the population. For 500 MB, that is about 5 %.
+    """
+    if not spans:
+        return [], 1.0
+    # A few large spans can contain most of the data, so count the equivalent
+    # number of equal spans (Kish's effective sample size).
+    sizes = [qcow2.inflated_size(span) for span in spans]
+    population = sum(sizes) ** 2 / sum(size**2 for size in sizes)
+    fraction = min(1.0, math.sqrt(_OVERLAP / population))
+    return rng.sample(spans, math.ceil(fraction * len(spans))), fraction
+
+
+class ContentSample:
+    """The fingerprints of a random part of an image's inflated data.
+
+    :param fraction: the size of that part, from 0 to 1
+    """
+
+    def __init__(self, slices: Iterable[bytes], fraction: float):
+        self._hashes = array(
+            'I',
+            {value for data in slices for value in deltas.fingerprint(data)},
+        )
+        self._fraction = fraction
+
+    def shared_fraction(self, other: 'ContentSample') -> float:
+        """Estimate the fraction of this image's data that another image also
+        contains. Sampling error can push the result above 1.
+        """
+        shared = len(set(self._hashes).intersection(other._hashes))
+        return shared / max(1, len(self._hashes)) / other._fraction

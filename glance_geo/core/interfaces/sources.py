@@ -3,13 +3,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+import abc
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import NamedTuple, Protocol
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from glance_geo.core.images.compression import Payload
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
+
+Item = TypeVar('Item')
+
+
+class Batches(abc.ABC, Generic[Item]):
+    """An iterable whose items arrive in groups.
+
+    A consumer that uses ``batches_of`` takes its locks once for each group.
+    """
+
+    @abc.abstractmethod
+    def batches(self) -> Iterator[Sequence[Item]]:
+        """Yield the items, grouping those that have already arrived."""
+
+    def __iter__(self) -> Iterator[Item]:
+        return itertools.chain.from_iterable(self.batches())
+
+
+def batches_of(items: Iterable[Item]) -> Iterator[Sequence[Item]]:
+    """Yield the groups of ``Batches``, or else each item as its own group."""
+    if isinstance(items, Batches):
+        return items.batches()
+    return ([item] for item in items)
 
 
 class ChunkProvider(Protocol):
@@ -32,8 +57,9 @@ class ChunkProvider(Protocol):
         their contents in the order of ``names``.
 
         A chunk that the provider does not send is represented by b''. The
-        iterable may have an attribute ``received``, the number of bytes
-        received over the network so far.
+        iterable may be ``Batches``. It may have the attributes ``received``,
+        the number of bytes received over the network so far, and ``encoding``,
+        an ``EncodingName``.
 
         :param names: content hashes of the chunks; may be a
             ``core.transfer.requests.PositionedNames``

@@ -90,6 +90,7 @@ def as_fields(progress: Progress, now: int) -> dict[str, Any]:
             else progress.total_bytes - progress.present_bytes
         ),
         'transferred_bytes': progress.stats and progress.stats.moved,
+        'encoding': progress.stats and progress.stats.encoding,
         'sources': progress.stats and dict(progress.stats.sources),
         'seconds_left': progress.seconds_left,
         'since': None
@@ -140,7 +141,8 @@ def compute_progress(
             reported_at,
             report.source,
             # The replica is complete, so drop the recent rate and sources.
-            stats=stats and TransferStats(stats.moved),
+            stats=stats
+            and TransferStats(stats.moved, encoding=stats.encoding),
         )
     present = _present_bytes(size, report)
     if required and decision.shard and report.shard_layout:

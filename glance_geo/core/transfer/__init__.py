@@ -10,6 +10,7 @@ a node, or IPFS, from which chunks can be downloaded.
 - ``arrivals``: which requests are late, and the budget for repeating them
 - ``concurrency``: request size and number of connections per provider
 - ``encoding``: whether chunks are sent as stored, recompressed or as deltas
+- ``delta_frames``: encodes and decodes chunks as deltas against other images
 - ``seeding_log``: the sender's record of which node received which chunks
 - ``requests``: chunk requests, and the information in their responses
 - ``bitmaps``: compact sets of chunk positions in a manifest

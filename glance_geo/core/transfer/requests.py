@@ -5,11 +5,13 @@ responses.
 
 import dataclasses
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import NamedTuple, Protocol, overload
+from typing import NamedTuple, overload
 
+from glance_geo.core.images.qcow2 import Layout
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
-from glance_geo.core.transfer.encoding import LinkPolicy
+from glance_geo.core.transfer.delta_frames import ImageFile
+from glance_geo.core.transfer.encoding import Encoding, LinkPolicy
 from glance_geo.core.transfer.priority import Priority
 
 MAX_REQUEST_CHUNKS = 4096
@@ -18,29 +20,48 @@ MEASUREMENT_SECONDS = 5.0
 """Length of the window over which the speed of a request is measured."""
 
 
-class DeltaBase(Protocol):
-    """A complete local image that serves as the base for delta compression.
+class DeltaOffer(NamedTuple):
+    """The images against which a provider may encode deltas.
 
-    A provider can send a chunk as a delta against a similar chunk of this
-    image.
+    :ivar bases: similar images that both ends have, best first
+    :ivar may_defer: the provider may respond without chunks until it has
+        indexed the bases
     """
 
-    @property
-    def image(self) -> str: ...
+    bases: Sequence[ImageFile] = ()
+    may_defer: bool = False
 
-    @property
-    def manifest(self) -> bytes: ...
 
-    def read(self, table: int, index: int) -> bytes:
-        """Read a chunk of the local image against which deltas are encoded.
+def no_offer(encoding: Encoding) -> DeltaOffer:
+    """Offer no delta bases, whatever the encoding."""
+    return DeltaOffer()
 
-        :param table: the manifest list that contains the chunk: 0 for the
-            top-level list of manifest sections, n + 1 for the chunk list of
-            section n
-        :param index: index of the chunk in that list
-        :raises ChunkMissing: the chunk is no longer stored on this node
-        :raises IndexError: the manifest has no such position
-        """
+
+class ComparisonRequest(NamedTuple):
+    """Asks a provider which images resemble a compressed or unknown image.
+
+    :ivar candidates: (image ID, manifest) of images that both ends have; empty
+        to request only the image's layout
+    """
+
+    image: str
+    manifest: bytes
+    candidates: Sequence[tuple[str, bytes]]
+    priority: Priority
+
+
+class Comparison(NamedTuple):
+    """The response to a ``ComparisonRequest``.
+
+    :ivar similar: indexes of the similar candidates, best first; None if the
+        provider needs more time, and the request should be repeated
+    :ivar layout: the image's compressed clusters, if deltas can be used
+    :ivar size: the size of the response in bytes
+    """
+
+    similar: Sequence[int] | None
+    layout: Layout
+    size: int
 
 
 class SwarmInfo(NamedTuple):
@@ -53,10 +74,12 @@ class SwarmInfo(NamedTuple):
         per sent chunk)
     :ivar seen: cursor into the peer's log of sent chunks, to pass with the
         next request
+    :ivar work_seconds: the time that the peer needed to encode the response
     """
 
     sent: Sequence[tuple[str, int, int]] = ()
     seen: int = 0
+    work_seconds: float = 0.0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -77,8 +100,7 @@ class PositionedNames(Sequence[bytes]):
     :ivar seen: cursor from the provider's last report about other nodes that
         download the image, or None to request no such report
     :ivar on_swarm_info: called with that report, if the provider sends one
-    :ivar bases: returns similar images that both ends have, best first, for
-        delta compression
+    :ivar offer: returns the delta bases for an encoding that uses deltas
     :ivar on_throttled: called if the requester's bandwidth limit does not
         allow all chunks at once
     :ivar policy: the operator's settings for the link to the provider
@@ -91,7 +113,7 @@ class PositionedNames(Sequence[bytes]):
     once: bool
     seen: int | None
     on_swarm_info: Callable[[SwarmInfo], None]
-    bases: Callable[[], Sequence[DeltaBase]] = tuple
+    offer: Callable[[Encoding], DeltaOffer] = no_offer
     on_throttled: Callable[[], None] = lambda: None
     policy: LinkPolicy = LinkPolicy()
 

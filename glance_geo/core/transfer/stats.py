@@ -23,11 +23,13 @@ class TransferStats(NamedTuple):
     :ivar speed: current rate in bytes of uncompressed image data per second; 0
         if idle or not known yet
     :ivar sources: network bytes per second from each currently active source
+    :ivar encoding: the ``EncodingName`` in which most of the data arrived
     """
 
     moved: int = 0
     speed: int = 0
     sources: Mapping[str, int] = {}  # noqa: RUF012 - never changed
+    encoding: str | None = None
 
     @classmethod
     def from_wire(cls, value: object) -> Self | None:
@@ -48,6 +50,7 @@ class TransferStats(NamedTuple):
             and len(self.sources) <= _SOURCES_MAXIMUM
             and all(map(fields.is_name, self.sources))
             and all(map(fields.is_count, self.sources.values()))
+            and (self.encoding is None or fields.is_name(self.encoding))
         )
 
 

@@ -17,11 +17,13 @@ from typing import NamedTuple, TypeVar
 from glance_geo.core import decisions, errors
 from glance_geo.core.images import chunker
 from glance_geo.core.images.image_info import ImageInfo, find_by_manifest
+from glance_geo.core.images.qcow2 import Layout
 from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.topology import node_name, site_of
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
+from glance_geo.core.transfer.delta_frames import ChunkPlace, FrameEncoder
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.replication.api.delta_encoder import DeltaEncoder
@@ -29,6 +31,8 @@ from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import (
     ChunksRequest,
+    CompareRequest,
+    CompareResponse,
     FrameStream,
     ImageDataRequest,
     PartsRequest,
@@ -36,8 +40,9 @@ from glance_geo.replication.rpc.messages import (
     SeedingLogPage,
     SwarmSize,
 )
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.transfer.delta import LocalDeltaBase
+from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.replication.transfer.manifest_index import ManifestIndex
 from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.replication.transfer.throttle import RateLimiter
@@ -47,6 +52,9 @@ _LOAD_BATCH = 32
 # A response can take long, so the caller's permission to store the image is
 # checked again at this interval.
 _CHECK_SECONDS = 1.0
+# Small deltas take long to fill a buffer. Data is sent after this much work,
+# so that the caller decodes in parallel and does not suspect a stall.
+_FLUSH_SECONDS = 0.1
 
 _Request = TypeVar('_Request', bound=ImageDataRequest)
 _PositionedName = tuple[int, int, bytes | None]
@@ -55,13 +63,43 @@ segment that lists the chunk is not stored locally.
 """
 
 
+class _WorkTimer:
+    """Measures the time that the production of one response takes, without
+    the waits for the link.
+    """
+
+    def __init__(self, clock: Clock):
+        self._clock = clock
+        self._before = self._flushed_at = 0.0
+        self._resumed_at = clock.monotonic()
+
+    @property
+    def seconds(self) -> float:
+        """The time so far. Valid only while a piece is being produced."""
+        return self._before + self._clock.monotonic() - self._resumed_at
+
+    def is_flush_due(self) -> bool:
+        return self.seconds - self._flushed_at >= _FLUSH_SECONDS
+
+    def measure(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the result of ``framing.frames``, and time its production."""
+        self._resumed_at = self._clock.monotonic()
+        for piece in pieces:
+            self._before = self.seconds
+            if not piece:
+                self._flushed_at = self._before
+            yield piece
+            self._resumed_at = self._clock.monotonic()
+
+
 class _ChunkRequest(NamedTuple):
     """An authorized request by a site for the data of one image.
 
     :ivar image: the image ID in the request
     :ivar view: the chunks of the image that this node stores
     :ivar level: zstd compression level that the caller requested
-    :ivar encode: converts chunks to response frames, for example to deltas
+    :ivar file: the same data, by byte range
+    :ivar deltas: encodes the chunks if the caller has offered delta bases
     :ivar is_stored: send the chunks as they are stored
     """
 
@@ -71,7 +109,9 @@ class _ChunkRequest(NamedTuple):
     image_info: ImageInfo
     view: ChunkView
     level: int
-    encode: Callable[[Iterator[bytes]], Iterator[bytes]] = iter
+    file: LocalImage
+    timer: _WorkTimer
+    deltas: FrameEncoder | None = None
     is_stored: bool = False
 
     def load(self, names: Sequence[bytes]) -> dict[bytes, bytes]:
@@ -96,11 +136,14 @@ class _ChunkRequest(NamedTuple):
         """
         if self.is_stored:
             return FrameStream(framing.stored_frames(frames, last))
-        return FrameStream(
-            framing.frames(
-                self.encode(frames), last, self.level, chunks * chunker.AVERAGE
-            )
+        pieces = framing.frames(
+            frames,
+            last,
+            self.level,
+            chunks * chunker.AVERAGE,
+            self.timer.is_flush_due,
         )
+        return FrameStream(self.timer.measure(pieces))
 
 
 class _RateLimitedBody:
@@ -177,7 +220,7 @@ class ChunkHandlers:
         self._records = records
         self._store = store
         self._seeder = seeder
-        self._delta_encoder = DeltaEncoder(runtime)
+        self._delta_encoder = DeltaEncoder(runtime, seeder)
         self.sent = 0
 
     def endpoints(self) -> list[PeerEndpoint]:
@@ -188,6 +231,9 @@ class ChunkHandlers:
             ),
             messages.PARTS.bind(
                 functools.partial(self._throttled, self._serve_by_position)
+            ),
+            messages.COMPARE.bind(
+                functools.partial(self._throttled, self._compare)
             ),
         ]
 
@@ -224,6 +270,24 @@ class ChunkHandlers:
                 check,
             )
         )
+
+    def _compare(self, caller: str, message: CompareRequest) -> FrameStream:
+        """Handle ``/v1/compare``: select delta bases among the caller's
+        images, and describe the compressed clusters of the requested image.
+
+        :raises PeerRefused: the image is unknown, or the site may not store it
+        """
+        site = site_of(caller)
+        request = self._authorize(site, message.image, message.manifest)
+        similar: list[int] | None = []
+        if candidates := self._bases(site, message.candidates):
+            similar = self._delta_encoder.rank(request.file, candidates)
+        sends_layout = similar or not message.candidates
+        response = CompareResponse.create(
+            similar,
+            self._seeder.layout(request.file) if sends_layout else Layout(),
+        )
+        return request.response(iter(()), 1, messages.encode(response))
 
     def _serve_by_name(
         self, caller: str, message: ChunksRequest
@@ -266,19 +330,8 @@ class ChunkHandlers:
         request = self._authorize(
             site_of(caller), message.image, message.manifest, message.level
         )
-        tables = ManifestIndex(lambda: request.view, self._seeder.tables)
-        if message.stored:
-            request = request._replace(is_stored=True)
-        elif message.bases is not None:
-            request = request._replace(
-                encode=functools.partial(
-                    self._delta_encoder.frames,
-                    request.manifest,
-                    tables,
-                    self._bases(site_of(caller), message.bases),
-                    message.priority <= Priority.READ,
-                )
-            )
+        tables = request.file.tables
+        request = request._replace(is_stored=message.stored)
         if message.start is not None:
             names = [request.manifest]
             with contextlib.suppress(errors.ChunkMissing):
@@ -298,10 +351,19 @@ class ChunkHandlers:
             tables,
             bitmaps.validate_positions(message.places, MAX_REQUEST_CHUNKS),
         )
+        if message.bases and not message.stored:
+            encoder = self._delta_encoder.open(
+                request.file,
+                self._bases(request.site, message.bases),
+                message.inflate,
+                message.may_defer,
+            )
+            if encoder is None:
+                return request.response(iter(()), 0)
+            request = request._replace(deltas=encoder)
         if message.seen is None:
             return request.response(
-                self._load(request, [name for _, _, name in requested]),
-                len(requested),
+                self._encode(request, requested), len(requested)
             )
         return self._serve_swarm_request(caller, request, requested, message)
 
@@ -355,6 +417,9 @@ class ChunkHandlers:
                         for entry in (*elsewhere, *new_entries)
                         if entry.node not in without
                     ],
+                    0
+                    if request.is_stored
+                    else round(request.timer.seconds * 1e6),
                 )
             )
 
@@ -375,13 +440,13 @@ class ChunkHandlers:
         sent.
         """
         unsent = dict(allocated)
-        names = [
-            name if allocated.get(part, 0) & bit else None
+        selected = [
+            (part, bit, name if allocated.get(part, 0) & bit else None)
             for part, bit, name in requested
         ]
         try:
             for (part, bit, _), data in zip(
-                requested, self._load(request, names), strict=True
+                requested, self._encode(request, selected), strict=True
             ):
                 if data:
                     bitmaps.remove(unsent, part, bit)
@@ -391,6 +456,19 @@ class ChunkHandlers:
                 with self._seeder.open_log(request.manifest) as seeding_log:
                     for position in unsent.items():
                         seeding_log.cancel_allocation(caller, *position)
+
+    def _encode(
+        self, request: _ChunkRequest, selected: Sequence[_PositionedName]
+    ) -> Iterator[bytes]:
+        """Yield the frame of each chunk, or b'' if the chunk is not sent."""
+        chunks = self._load(request, [name for _, _, name in selected])
+        if (encoder := request.deltas) is None:
+            return chunks
+        places = _places_of(request.file.tables, selected)
+        return (
+            data and encoder.encode(data, place)
+            for data, place in zip(chunks, places, strict=True)
+        )
 
     def _load(
         self, request: _ChunkRequest, names: Sequence[bytes | None]
@@ -427,7 +505,7 @@ class ChunkHandlers:
 
     def _bases(
         self, site: str, offered: Sequence[tuple[str, bytes]]
-    ) -> dict[int, LocalDeltaBase]:
+    ) -> dict[int, LocalImage]:
         """Return the delta bases in a request that the site is allowed to
         store.
 
@@ -436,10 +514,7 @@ class ChunkHandlers:
         bases = {}
         for position, (image, manifest) in enumerate(offered):
             with contextlib.suppress(errors.PeerRefused):
-                base_request = self._authorize(site, image, manifest)
-                bases[position] = LocalDeltaBase(
-                    image, manifest, base_request.view, self._seeder.tables
-                )
+                bases[position] = self._authorize(site, image, manifest).file
         return bases
 
     def _authorize(
@@ -471,7 +546,16 @@ class ChunkHandlers:
         if not 1 <= level <= framing.LEVEL_MAXIMUM:
             level = framing.LEVEL
         view = self._store.view(image_info.names | {image}, manifest)
-        return _ChunkRequest(site, image, manifest, image_info, view, level)
+        return _ChunkRequest(
+            site,
+            image,
+            manifest,
+            image_info,
+            view,
+            level,
+            LocalImage(image, manifest, view, self._seeder.tables),
+            _WorkTimer(self._clock),
+        )
 
 
 def _names_at(
@@ -496,3 +580,25 @@ def _names_at(
             ) from error
         named.append((part, bit, name))
     return named
+
+
+def _places_of(
+    tables: ManifestIndex, selected: Sequence[_PositionedName]
+) -> list[ChunkPlace | None]:
+    """Return the place of each chunk in the image; None for a segment of the
+    manifest, and for a chunk that is not sent.
+    """
+    places: list[ChunkPlace | None] = []
+    following = ChunkPlace(-1, -1)
+    for part, bit, name in reversed(selected):
+        if name is None or not bitmaps.table_of(part):
+            places.append(None)
+            continue
+        table = tables.table(bitmaps.table_of(part))
+        index = bitmaps.table_index(part, bit)
+        end = table.starts[index + 1] if index + 1 < len(table) else table.end
+        if end == following.offset:
+            end = following.contiguous_end
+        following = ChunkPlace(table.starts[index], end)
+        places.append(following)
+    return places[::-1]

@@ -371,6 +371,15 @@ class SourceResolver:
             self._find_image(image, manifest), site_wide=False
         )
 
+    def allows(self, image: str, manifest: bytes, site: str) -> bool:
+        """Return True if the placement policy lets a site store an image."""
+        return decisions.decide(
+            self._records,
+            self._find_image(image, manifest),
+            site,
+            include_prefetch=False,
+        ).allowed
+
     def order(self, image: str, manifest: bytes) -> list[PeerClient]:
         """Return the peers that may have an image's data, best source
         first.

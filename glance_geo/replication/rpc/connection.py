@@ -385,8 +385,8 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
     async def _send(self, response: wsgi.WSGIResponse) -> None:
         watch = self._connection.watch
         watch.begin(self._response_policy, SLOW_READER)
-        if self._connection.send_buffer is not None:
-            self._connection.send_buffer.begin()
+        if (tuner := self._connection.send_buffer) is not None:
+            tuner.begin()
         # Send the first slice with the headers: most responses fit in one
         # packet.
         part = response.first[:SLICE]
@@ -406,7 +406,9 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             watch.end()
             if response.is_live:
                 await self._pause(_LIVE_SECONDS)
-            piece = await self._work(response.more)
+            piece = await self._work(
+                lambda: response.more(tuner.bytes if tuner else 0)
+            )
             watch.resume()
         watch.end()
         self._finish()
@@ -512,7 +514,7 @@ class SendBufferTuner:
 
         Each write has a fixed cost, which dominates on a fast link.
         """
-        return max(SLICE, self.bytes // 4)
+        return max(SLICE, self.bytes // 2)
 
     @property
     def acknowledged(self) -> int:

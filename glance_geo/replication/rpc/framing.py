@@ -8,10 +8,7 @@ proves that the stream is complete. Receivers check every length against a
 limit before reading.
 
 A request for chunks may name images that both nodes store, the *bases*. Each
-non-empty response frame then starts with the number of base chunks used,
-followed by the position of each: the base image, the table of its manifest,
-and the index in that table. The rest of the frame is the delta, or the chunk
-itself if the number is 0.
+non-empty response frame then has the format of ``core.transfer.delta_frames``.
 
 A request may instead ask for chunks as they are stored. The response then
 starts with ``GGS1``, and its frames follow without stream compression. Each
@@ -20,7 +17,6 @@ bytes. A provider that lacks this encoding responds with a zstd stream.
 """
 
 import functools
-import io
 import itertools
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -30,10 +26,10 @@ import msgpack
 import zstandard
 
 from glance_geo.core import errors
-from glance_geo.core.images import deltas
 from glance_geo.core.images.compression import Payload, StoredChunk
-from glance_geo.core.transfer.encoding import DEFAULT_LEVEL
-from glance_geo.core.transfer.requests import DeltaBase
+from glance_geo.core.interfaces.sources import Batches
+from glance_geo.core.transfer.delta_frames import FrameDecoder, ImageFile
+from glance_geo.core.transfer.encoding import DEFAULT_LEVEL, EncodingName
 
 REQUEST_MAXIMUM = 4 * 1024 * 1024
 RECORD_MAXIMUM = 16 * 1024 * 1024
@@ -62,6 +58,7 @@ LEVEL_MAXIMUM = 12
 # Base-2 logarithms of the maximum zstd window and table sizes.
 _WINDOW_LOG = 22
 _TABLE_LOG = 20
+_MAX_BATCH = 128
 _STORED_MAGIC = b'GGS1'
 _STORED_HEADER = struct.Struct('<BI')
 
@@ -135,6 +132,7 @@ def frames(
     last: bytes | Callable[[], bytes],
     level: int = LEVEL,
     size: int | None = None,
+    is_flush_due: Callable[[], bool] = lambda: False,
 ) -> Iterator[bytes]:
     """Encode items as length-prefixed frames, and yield the zstd-compressed
     stream.
@@ -143,12 +141,14 @@ def frames(
         are consumed
     :param level: zstd compression level
     :param size: approximate total size of the items in bytes, if known
+    :param is_flush_due: called after each item. If it returns True, all data
+        so far is yielded, followed by b'' to make the server send that data.
     """
     pieces = _framed(items, last)
     head = bytearray()
     for piece in pieces:
         head += piece
-        if len(head) > _SHORT:
+        if len(head) > _SHORT or is_flush_due():
             break
     else:
         yield zstandard.ZstdCompressor(level=level).compress(head)
@@ -164,6 +164,9 @@ def frames(
         data = compressor.compress(piece)
         if data:
             yield data
+        if is_flush_due():
+            yield compressor.flush(zstandard.COMPRESSOBJ_FLUSH_BLOCK)
+            yield b''
     yield compressor.flush()
 
 
@@ -213,6 +216,12 @@ class _Body:
         """The number of compressed bytes read so far."""
         return self._source.bytes_read
 
+    def buffered_frame(self, maximum: int) -> bytes | None:
+        """See ``_Pieces.buffered_frame``; None for a compressed stream."""
+        if self._reader is self._source:
+            return self._source.buffered_frame(maximum)
+        return None
+
     def exactly(self, length: int) -> bytes:
         parts = []
         while length:
@@ -241,7 +250,7 @@ class _Pieces:
 
     def __init__(self, pieces: Iterable[bytes]):
         self._pieces = iter(pieces)
-        self._piece = io.BytesIO()
+        self._piece, self._position = b'', 0
         self.bytes_read = 0
 
     def _next(self) -> bytes:
@@ -254,14 +263,26 @@ class _Pieces:
         head = b''
         while len(head) < len(prefix) and (piece := self._next()):
             head += piece
-        self._piece = io.BytesIO(head.removeprefix(prefix))
+        self._piece = head.removeprefix(prefix)
         return head.startswith(prefix)
 
     def read(self, size: int) -> bytes:
-        if data := self._piece.read(size):
-            return data
-        self._piece = io.BytesIO(self._next())
-        return self._piece.read(size)
+        if self._position == len(self._piece):
+            self._piece, self._position = self._next(), 0
+        data = self._piece[self._position : self._position + size]
+        self._position += len(data)
+        return data
+
+    def buffered_frame(self, maximum: int) -> bytes | None:
+        """Consume and return the next frame, if it has arrived completely and
+        has at most ``maximum`` bytes.
+        """
+        start = self._position + _LENGTH.size
+        length = int.from_bytes(self._piece[self._position : start], 'little')
+        if length > maximum or start + length > len(self._piece):
+            return None
+        self._position = start + length
+        return self._piece[start : self._position]
 
 
 class FrameReader:
@@ -327,6 +348,16 @@ class FrameReader:
                 return
             yield data
 
+    def buffered(self) -> Iterator[bytes]:
+        """Continue an iteration, but only with the stored chunks that can be
+        read without waiting for the network.
+        """
+        while self.count != self.max_frames and (
+            (frame := self._body.buffered_frame(self._maximum)) is not None
+        ):
+            self.count += 1
+            yield frame
+
     def _check(self, count: int, length: int) -> None:
         if self._no_empty and not length:
             raise errors.PeerMisbehaved(
@@ -338,30 +369,6 @@ class FrameReader:
                 'the response contains more frames than the '
                 f'{self.max_frames} that were requested'
             )
-
-
-BasePosition = tuple[int, int, int]
-"""(number of the base image, table number, index in the table)"""
-_POSITION = struct.Struct('<BIH')
-
-
-def delta_frame(data: bytes, positions: Sequence[BasePosition] = ()) -> bytes:
-    """Encode one chunk, whole or as a delta, for a response to a peer.
-
-    A delta is the chunk's difference from similar chunks (base chunks) that
-    the peer already stores.
-
-    :param data: the chunk, or the delta if ``positions`` is not empty
-    :param positions: identifies each base chunk by its image and its position
-        in that image's manifest
-    """
-    return b''.join(
-        (
-            bytes([len(positions)]),
-            *(_POSITION.pack(*position) for position in positions),
-            data,
-        )
-    )
 
 
 def _parse_stored(frame: bytes) -> StoredChunk:
@@ -377,7 +384,7 @@ def _parse_stored(frame: bytes) -> StoredChunk:
     )
 
 
-class ChunkFrameReader:
+class ChunkFrameReader(Batches[Payload]):
     """Iterates over the chunks of a response in any encoding, unverified.
 
     Frames are read lazily. An empty result means that the peer did not send
@@ -385,56 +392,43 @@ class ChunkFrameReader:
 
     :param bases: the locally stored images that the request named as delta
         bases
-    :raises DeltaBaseMissing: a base chunk is no longer stored locally
-    :raises PeerMisbehaved: a frame is malformed, or refers to an unknown base
+    :ivar chunk_bytes: the size of the chunks from a compressed stream so far
+    :raises DeltaUnusable, PeerMisbehaved: see ``FrameDecoder.decode``
     """
 
-    def __init__(self, frames: FrameReader, bases: Sequence[DeltaBase]):
+    def __init__(self, frames: FrameReader, bases: Sequence[ImageFile]):
         self._frames = frames
-        self._bases = bases
+        self._decoder = FrameDecoder(bases) if bases else None
+        self.chunk_bytes = 0
 
     @property
     def received(self) -> int:
         """The number of compressed bytes received so far."""
         return self._frames.received
 
-    def __iter__(self) -> Iterator[Payload]:
+    @property
+    def inflated_bytes(self) -> int:
+        """The size of the qcow2 clusters that arrived inflated."""
+        return self._decoder.inflated_bytes if self._decoder else 0
+
+    @property
+    def encoding(self) -> EncodingName:
+        """The encoding of the chunks so far."""
+        if self._frames.is_stored:
+            return EncodingName.STORED
+        if self.inflated_bytes:
+            return EncodingName.QCOW2_DELTA
+        return EncodingName.DELTA if self._decoder else EncodingName.COMPRESSED
+
+    def batches(self) -> Iterator[Sequence[Payload]]:
         for frame in self._frames:
-            if frame and self._frames.is_stored:
-                yield _parse_stored(frame)
-            elif frame and self._bases:
-                yield self._apply_delta(frame)
-            else:
-                yield frame
-
-    def _apply_delta(self, frame: bytes) -> bytes:
-        count = frame[0]
-        end = 1 + count * _POSITION.size
-        if not count:
-            return frame[1:]
-        if count > deltas.BASES or len(frame) < end:
-            raise errors.PeerMisbehaved(
-                'cannot decode a delta-compressed chunk from the peer: the '
-                'frame is truncated or refers to too many base chunks (the '
-                f'limit is {deltas.BASES})'
-            )
-        return deltas.decode_delta(
-            frame[end:],
-            [
-                self._read(position)
-                for position in _POSITION.iter_unpack(frame[1:end])
-            ],
-        )
-
-    def _read(self, position: BasePosition) -> bytes:
-        base_number, table, index = position
-        try:
-            return self._bases[base_number].read(table, index)
-        except IndexError as error:
-            raise errors.PeerMisbehaved(
-                'cannot decode a delta-compressed chunk from the peer: it '
-                'refers to a chunk outside the bases named in the request '
-                '(the images offered for comparison)'
-            ) from error
-        except (errors.ChunkMissing, errors.StoreUnusable) as error:
-            raise errors.DeltaBaseMissing(str(error)) from error
+            if self._frames.is_stored:
+                more = itertools.islice(
+                    self._frames.buffered(), _MAX_BATCH - 1
+                )
+                yield [item and _parse_stored(item) for item in (frame, *more)]
+                continue
+            if frame and self._decoder:
+                frame = self._decoder.decode(frame)
+            self.chunk_bytes += len(frame)
+            yield [frame]

@@ -12,6 +12,7 @@ handler to the route. Clients use ``PeerClient.call``.
 
 import dataclasses
 import enum
+import itertools
 from collections.abc import Callable, Iterable
 from typing import (
     TYPE_CHECKING,
@@ -27,7 +28,9 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from glance_geo.core import errors
+from glance_geo.core.images import qcow2
 from glance_geo.core.images.manifest import NAME_BYTES
+from glance_geo.core.images.qcow2 import Layout
 from glance_geo.core.records import digests, fields
 from glance_geo.core.records.digest_tree import DEPTH, DIGITS, SUM_BYTES
 from glance_geo.core.transfer import bitmaps
@@ -48,6 +51,7 @@ MAX_RANGES = 64
 MAX_PROBED_SITES = 64
 MAX_DELTA_BASES = 4
 """Maximum number of images that a chunk request offers as delta bases."""
+MAX_COMPARED_IMAGES = 16
 
 Name = Annotated[str, Meta(pattern=rf'\A{fields.NAME.pattern}\Z')]
 """The name of a site or node: up to 255 characters, none a control code."""
@@ -329,6 +333,9 @@ class PartsRequest(ImageDataRequest, frozen=True, kw_only=True):
         against which the server may encode deltas
     :ivar stored: send the chunks at ``places`` as they are stored; ``bases``
         is then ignored
+    :ivar inflate: deltas may contain inflated qcow2 clusters
+    :ivar may_defer: while the server is indexing ``bases``, it responds
+        without any frames, and the caller repeats the request
     """
 
     places: dict[int, int] | None = None
@@ -344,6 +351,63 @@ class PartsRequest(ImageDataRequest, frozen=True, kw_only=True):
         | None
     ) = None
     stored: bool = False
+    inflate: bool = False
+    may_defer: bool = False
+
+
+class CompareRequest(ImageDataRequest, frozen=True, kw_only=True):
+    """See ``core.transfer.requests.ComparisonRequest``."""
+
+    candidates: Annotated[
+        list[tuple[ImageId, Hash]], Meta(max_length=MAX_COMPARED_IMAGES)
+    ]
+
+
+class CompareResponse(Message, frozen=True):
+    """See ``core.transfer.requests.Comparison``.
+
+    :ivar gaps: the number of bytes before each run of compressed clusters,
+        counted from the end of the previous run
+    :ivar lengths: the length of each run
+    """
+
+    similar: (
+        Annotated[list[Count], Meta(max_length=MAX_COMPARED_IMAGES)] | None
+    )
+    cluster_bits: Annotated[
+        int, Meta(ge=qcow2.MIN_CLUSTER_BITS, le=qcow2.MAX_CLUSTER_BITS)
+    ] = qcow2.MIN_CLUSTER_BITS
+    gaps: Annotated[
+        list[Annotated[int, Meta(ge=0, le=2**46)]],
+        Meta(max_length=qcow2.MAX_RUNS),
+    ] = []
+    lengths: Annotated[
+        list[Annotated[int, Meta(gt=0, le=qcow2.MAX_RUN_BYTES)]],
+        Meta(max_length=qcow2.MAX_RUNS),
+    ] = []
+
+    @classmethod
+    def create(
+        cls, similar: list[int] | None, layout: Layout
+    ) -> 'CompareResponse':
+        """Return a response that contains a layout."""
+        if not layout:
+            return cls(similar)
+        pairs = itertools.pairwise([qcow2.Span(0, 0), *layout])
+        return cls(
+            similar,
+            layout.cluster_bits,
+            [run.offset - previous.end for previous, run in pairs],
+            [run.length for run in layout],
+        )
+
+    def layout(self) -> Layout:
+        """Return the layout, whose runs may exceed the size of the image."""
+        runs, end = [], 0
+        for gap, length in zip(self.gaps, self.lengths, strict=False):
+            end += gap + length
+            runs.append((end - length, end))
+        return Layout(self.cluster_bits, runs)
 
 
 class SwarmSize(Message, frozen=True):
@@ -361,12 +425,15 @@ class SeedingLogPage(Message, frozen=True):
     :ivar given: (node, part, bit mask) for each group of chunks. Entries cost
         more to process than to send, so the limit is twice the number that one
         request can produce.
+    :ivar work_us: microseconds that the server needed to encode the response,
+        including waits for a CPU
     """
 
     seen: int
     given: Annotated[
         list[tuple[Name, int, int]], Meta(max_length=2 * MAX_REQUEST_CHUNKS)
     ]
+    work_us: Count = 0
 
     def __post_init__(self) -> None:
         for _, part, mask in self.given:
@@ -502,6 +569,9 @@ CHUNKS = PeerRoute(
 )
 PARTS = PeerRoute(
     '/v1/parts', PartsRequest, FrameStream, 256 * KIB, PeerPool.DATA
+)
+COMPARE = PeerRoute(
+    '/v1/compare', CompareRequest, FrameStream, 4 * KIB, PeerPool.DATA
 )
 
 PEER_ROUTES: dict[str, PeerRoute[Any, Any]] = {

@@ -11,15 +11,21 @@ from typing import Any, Protocol
 import msgspec
 
 from glance_geo.core import errors
-from glance_geo.core.rates import SmoothedRate
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName, node_name
-from glance_geo.core.transfer.encoding import choose_encoding, level_for
+from glance_geo.core.transfer.encoding import (
+    LinkEstimate,
+    choose_encoding,
+    level_for,
+    reference_seconds,
+)
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import (
-    DeltaBase,
+    Comparison,
+    ComparisonRequest,
+    DeltaOffer,
     FirstRequest,
     PositionedNames,
     SwarmInfo,
@@ -37,6 +43,8 @@ from glance_geo.replication.rpc.framing import ChunkFrameReader
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import (
     ChunksRequest,
+    CompareRequest,
+    CompareResponse,
     DigestRequest,
     DigestResponse,
     Empty,
@@ -82,8 +90,6 @@ _ERRORS_BY_STATUS: dict[int, type[errors.GeoError]] = {
     423: errors.TransferPaused,
 }
 _DEFAULT_PACE = MinimumRatePolicy()
-# Smaller transfers (in bytes) are too short to measure the link's rate.
-_MEASURABLE = 256 * 1024
 
 
 def parse_swarm_info(trailer: bytes) -> SwarmInfo:
@@ -96,7 +102,7 @@ def parse_swarm_info(trailer: bytes) -> SwarmInfo:
         SeedingLogPage,
         "the peer's list of chunks sent to other nodes",
     )
-    return SwarmInfo(page.given, page.seen)
+    return SwarmInfo(page.given, page.seen, page.work_us / 1e6)
 
 
 def _clock_offset(date_header: str | None, now: float) -> int | None:
@@ -173,6 +179,7 @@ class PeerClient:
         expired peer certificate
     :ivar rtt: round-trip time in seconds, including minimal processing; None
         before the first request
+    :ivar link: the measurements from which the encoding is chosen
     :ivar clock_ahead: seconds by which the peer's clock is ahead; None if
         unknown
     """
@@ -201,7 +208,7 @@ class PeerClient:
         self._clock = clock
         self._directory = directory
         self._rtt_samples: tuple[float, ...] = ()
-        self._rate = SmoothedRate()
+        self.link = LinkEstimate()
         self._failed_at = 0.0
         self._peer_vector = PeerVectorCache()
 
@@ -210,7 +217,7 @@ class PeerClient:
         """The smoothed download rate in bytes per second; None before the
         first measurement.
         """
-        return self._rate.value or None
+        return self.link.rate
 
     @property
     def certificate_days_left(self) -> int | None:
@@ -418,19 +425,25 @@ class PeerClient:
         """Request chunks of an image, and yield an iterator over their data.
 
         There is one item per name, in order. An empty item means that the peer
-        did not send that chunk.
+        did not send that chunk. There are no items if the peer has deferred
+        the request, which ``DeltaOffer.may_defer`` allows.
 
         :param names: hashes of the chunks
-        :raises DeltaBaseMissing: a delta cannot be decoded; request the
+        :raises DeltaUnusable: a delta cannot be decoded; request the
             remaining chunks without delta bases
         """
-        bases: Sequence[DeltaBase] = ()
+        offer = DeltaOffer()
         request: ChunksRequest | PartsRequest
         if isinstance(names, PositionedNames):
-            encoding = choose_encoding(self.rate, names.policy, priority)
+            encoding = choose_encoding(
+                self.rate,
+                names.policy,
+                priority,
+                self.link.cpu_speed(self._clock.monotonic()),
+            )
             level = encoding.level
             if encoding.deltas:
-                bases = names.bases()
+                offer = names.offer(encoding)
             request = PartsRequest(
                 image=image,
                 manifest=manifest,
@@ -444,8 +457,11 @@ class PeerClient:
                 without=sorted(names.excluded_nodes)
                 if names.once and names.seen is not None
                 else None,
-                bases=[(base.image, base.manifest) for base in bases] or None,
+                bases=[(base.image, base.manifest) for base in offer.bases]
+                or None,
                 stored=encoding.stored,
+                inflate=encoding.inflate and bool(offer.bases),
+                may_defer=offer.may_defer,
             )
         else:
             request = ChunksRequest(
@@ -455,15 +471,56 @@ class PeerClient:
                 level=level_for(self.rate),
                 names=list(names),
             )
+        cpu_before = self._clock.thread_time()
         with self._request_chunks(request, len(names)) as frames:
-            yield ChunkFrameReader(frames, bases)
-            if frames.last is not None and frames.count < len(names):
+            yield (reader := ChunkFrameReader(frames, offer.bases))
+            if frames.last is None or (offer.may_defer and not frames.count):
+                return
+            if frames.count < len(names):
                 raise errors.PeerMisbehaved(
                     f'{self.label} returned {frames.count} chunks, but '
                     f'{len(names)} were requested'
                 )
-            if isinstance(names, PositionedNames) and frames.last:
-                names.on_swarm_info(parse_swarm_info(frames.last))
+            if not (isinstance(names, PositionedNames) and frames.last):
+                return
+            names.on_swarm_info(swarm_info := parse_swarm_info(frames.last))
+        if reader.chunk_bytes and not frames.is_stored:
+            self.link.record_work(
+                reference_seconds(
+                    request.level,
+                    reader.chunk_bytes,
+                    bool(offer.bases),
+                    reader.inflated_bytes,
+                ),
+                max(
+                    swarm_info.work_seconds,
+                    self._clock.thread_time() - cpu_before,
+                ),
+                self._clock.monotonic(),
+            )
+
+    def compare(self, request: ComparisonRequest) -> Comparison:
+        """Ask the peer which images are useful as delta bases for an image."""
+        with self._frames(
+            messages.COMPARE,
+            CompareRequest(
+                image=request.image,
+                manifest=request.manifest,
+                purpose=request.priority.value,
+                candidates=list(request.candidates),
+            ),
+            framing.REQUEST_MAXIMUM,
+            max_frames=0,
+        ) as frames:
+            list(frames)  # The response consists of its trailer.
+        response = messages.decode(
+            frames.last or b'', CompareResponse, "the peer's image comparison"
+        )
+        if max(response.similar or [-1]) >= len(request.candidates):
+            raise errors.PeerMisbehaved(
+                f'{self.label} selected a delta base that was not offered'
+            )
+        return Comparison(response.similar, response.layout(), frames.received)
 
     @contextmanager
     def first_request(
@@ -515,23 +572,11 @@ class PeerClient:
             )
             started_at, before = self._clock.monotonic(), self.bytes_received
             yield frames
-            self._measure(
+            self.link.record_transfer(
                 self.bytes_received - before,
                 self._clock.monotonic() - started_at,
                 isinstance(request, PartsRequest) and bool(request.bases),
             )
-
-    def _measure(
-        self, received: int, seconds: float, is_lower_bound: bool
-    ) -> None:
-        """Update the estimate of the link's rate from a finished transfer.
-
-        :param is_lower_bound: the transfer used deltas and may not have filled
-            the link, so it cannot lower the estimate
-        """
-        if received >= _MEASURABLE and seconds > 0:
-            least = self._rate.value * seconds if is_lower_bound else 0
-            self._rate.add(max(received, least), seconds)
 
     def get_site_status(self) -> bytes:
         """Return the peer's copy of this site's membership record, encoded.

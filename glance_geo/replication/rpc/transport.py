@@ -33,6 +33,10 @@ _SLOW = 'the peer is too slow'
 _ENDLESS = 'the request exceeded its total time limit (rpc_timeout)'
 # Request data is buffered until it exceeds this many bytes.
 _BUFFER_BYTES = 16 * 1024
+# httpcore asks for 64 KiB at a time, and passes any amount on to its parser.
+# On a fast link, each larger read becomes one batch of chunks.
+_RECEIVE_BYTES = 512 * 1024
+_TLS_RECORD_BYTES = 16 * 1024
 # httpcore requires a context for each pool, but the node's own is used.
 _UNUSED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 # Maps httpcore exceptions to their httpx equivalents.
@@ -255,7 +259,7 @@ class _TimedStream(httpcore.NetworkStream):
         data: bytes = self._wait(
             self._timers.receive_allowance,
             timeout,
-            lambda: self._receive(max_bytes),
+            lambda: self._receive(max(max_bytes, _RECEIVE_BYTES)),
             len,
             (httpcore.ReadTimeout, httpcore.ReadError),
         )
@@ -267,13 +271,13 @@ class _TimedStream(httpcore.NetworkStream):
         ``recv`` returns one TLS record of at most 16 KiB. Passing each record
         through the HTTP parser costs more than decrypting it.
         """
-        parts = [self._socket.recv(max_bytes)]
+        parts = [self._socket.recv(_TLS_RECORD_BYTES)]
         remaining = max_bytes - len(parts[0])
         self._socket.setblocking(False)
         # If the connection has failed, the next read fails too.
         with contextlib.suppress(OSError):
-            while parts[-1] and remaining:
-                parts.append(self._socket.recv(remaining))
+            while parts[-1] and remaining > 0:
+                parts.append(self._socket.recv(_TLS_RECORD_BYTES))
                 remaining -= len(parts[-1])
         return b''.join(parts)
 

@@ -134,15 +134,17 @@ class WSGIResponse:
             headers.setdefault('Content-Length', str(len(self.first)))
         return headers
 
-    def more(self) -> bytes:
+    def more(self, size: int = 0) -> bytes:
         """Produce the next piece of the body, and set ``is_complete`` after
-        the last one.
+        the last one. An empty part from the application ends a piece early.
+
+        :param size: the preferred size in bytes, if more than 256 KiB
         """
-        parts, length = [], 0
+        parts, length, size = [], 0, max(size, _PIECE)
         for part in self._pieces:
             parts.append(part)
             length += len(part)
-            if length >= _PIECE or self.is_live:
+            if length >= size or self.is_live or (length and not part):
                 break
         else:
             self.is_complete = True

@@ -11,6 +11,7 @@ chunks can be downloaded.
 - ``writer``: stores received chunks in batches
 - ``manifest_index``: looks up chunks by position or by byte offset
 - ``delta``: finds similar local images for delta compression
+- ``local_image``: reads byte ranges of those images
 - ``seeder``: a sender's state about the images that peers download
 - ``throttle``: bandwidth limits and paused transfers
 - ``stats``: statistics and log messages of downloads and reads

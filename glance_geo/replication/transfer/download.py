@@ -12,7 +12,7 @@ import itertools
 import logging
 import math
 import threading
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from glance_geo.core import errors
@@ -30,6 +30,7 @@ from glance_geo.core.transfer.requests import (
     ChunkRequest,
     PositionedNames,
     SwarmInfo,
+    no_offer,
 )
 from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.runtime.clock import Clock
@@ -58,6 +59,9 @@ _MAX_READERS = 256
 # Limit on swarm members that are not known candidates. Beyond it, referrals
 # are switched off, and providers send all chunks themselves.
 _MAX_UNKNOWN_NODES = 256
+# A request that starts before the delta bases are known is served entirely
+# without deltas, so it is kept short.
+_CHUNKS_BEFORE_DELTAS = 8
 
 MAX_SWARM_REQUESTS = 24
 """The maximum number of open requests of all downloads that are part of a
@@ -420,6 +424,15 @@ class Download:
         """
         self._storing.add(name)
 
+    @property
+    def is_commit_urgent(self) -> bool:
+        """True if received chunks should not wait for a larger batch, because
+        no others will follow or a guest is waiting for a byte range.
+        """
+        return not self.schedule.demand or any(
+            waiter.priority is Priority.BOOT for waiter in self._waiters
+        )
+
     def mark_stored(self, names: Collection[bytes]) -> ChunkBitmaps:
         """Record that chunks are on disk, and notify the callers awaiting
         them.
@@ -498,6 +511,8 @@ class Download:
         if candidate is None:
             return None
         limit = concurrency.request_size(self.schedule.providers.is_sole(node))
+        if self._bases and self._bases.is_preparing:
+            limit = min(limit, _CHUNKS_BEFORE_DELTAS)
         request = self.schedule.next_request(node, limit, now)
         if request is None:
             return None
@@ -557,20 +572,24 @@ class Download:
             rank is SourceRank.COMPLETE and seen is not None,
             seen,
             on_swarm_info,
-            functools.partial(self._bases.for_node, request.provider)
+            functools.partial(
+                self._bases.offer,
+                self._candidates[request.provider],
+                request.priority,
+            )
             if self._bases and not is_of_segments
-            else tuple,
+            else no_offer,
             request.mark_throttled,
         )
 
-    def disable_deltas(self, request: ChunkRequest) -> None:
-        """Turn off delta compression because a local reference image is gone.
+    def disable_deltas(self, request: ChunkRequest, reason: str) -> None:
+        """Turn off delta compression because this node cannot decode a delta.
 
         :param request: the affected request. The chunks that it did not
             deliver are not treated as missing at its provider.
         """
         if self._bases:
-            self._bases.disable()
+            self._bases.disable(reason)
         request.skipped.clear()
 
     def finish_request(
@@ -630,19 +649,21 @@ class Dispatcher:
 
     Callers must hold ``lock`` to use this object or any ``Download``.
 
-    :param on_chunk: called without the lock for each received and verified
-        chunk, with (download, provider label, name, data)
+    :param on_chunks: called without the lock for each batch of verified
+        chunks, with (download, provider label, (name, data) pairs)
     :ivar downloads: by (image ID, manifest hash, True if into memory)
     """
 
     def __init__(
         self,
         runtime: Runtime,
-        on_chunk: Callable[[Download, str, bytes, Payload], object],
+        on_chunks: Callable[
+            [Download, str, Sequence[tuple[bytes, Payload]]], object
+        ],
     ):
         self._clock = runtime.clock
         self._scheduler = runtime.scheduler
-        self._on_chunk = on_chunk
+        self._on_chunks = on_chunks
         self.lock = threading.Lock()
         self.downloads: dict[tuple[str, bytes, bool], Download] = {}
         self._connections = Connections()
@@ -799,9 +820,9 @@ class Dispatcher:
                     count
                 )
             return error if count == 1 else None
-        except errors.DeltaBaseMissing:
+        except errors.DeltaUnusable as error:
             with self.lock:
-                download.disable_deltas(request)
+                download.disable_deltas(request, str(error))
         except FAILURES as error:
             return error
         except Exception as error:
@@ -839,25 +860,36 @@ class Dispatcher:
                     )
                 )
             return
-        for (name, data), position in zip(
-            fetch_verified(
-                provider, key.image, key.manifest, names, request.priority
-            ),
-            bitmaps.iter_positions(request.positions),
-            strict=False,
+        positions = bitmaps.iter_positions(request.positions)
+        for batch in fetch_verified(
+            provider, key.image, key.manifest, names, request.priority
         ):
-            now = self._clock.monotonic()
+            received: ChunkBitmaps = {}
+            skipped: ChunkBitmaps = {}
+            chunks = []
+            for chunk, position in zip(batch, positions, strict=False):
+                if chunk[1]:
+                    chunks.append(chunk)
+                    bitmaps.add(received, *position)
+                else:
+                    bitmaps.add(skipped, *position)
+            now, should_abort = self._clock.monotonic(), False
             with self.lock:
-                if not data:
+                for position in skipped.items():
                     download.schedule.record_skipped(request, *position, now)
+                if not chunks:
                     continue
                 self._connections.control(node).record_bytes(
-                    len(data), self._connections.count(node), now
+                    sum(len(data) for _, data in chunks),
+                    self._connections.count(node),
+                    now,
                 )
-                should_abort = download.schedule.record_received(
-                    request, *position, now
-                )
-                download.mark_received(name)
-            self._on_chunk(download, provider.label, name, data)
+                for position in received.items():
+                    should_abort = download.schedule.record_received(
+                        request, *position, now
+                    )
+                for name, _ in chunks:
+                    download.mark_received(name)
+            self._on_chunks(download, provider.label, chunks)
             if should_abort:
                 return

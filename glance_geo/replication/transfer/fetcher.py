@@ -33,6 +33,7 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.delta import (
     DeltaBaseFinder,
     DeltaBaseSelector,
+    DeltaTarget,
 )
 from glance_geo.replication.transfer.download import (
     ChunkPositions,
@@ -147,7 +148,7 @@ class Fetcher:
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         self._tables = create_table_cache(runtime)
         self._base_finder = DeltaBaseFinder(
-            runtime, store, sources, self._tables
+            runtime, store, sources, seeder, self._tables
         )
         self._writer = ChunkBatchWriter(
             runtime, store, self._on_batch_stored, self._on_batch_failed
@@ -157,7 +158,7 @@ class Fetcher:
         self._memory = ExpiringCache[tuple[str, bytes, bytes], bytes](
             runtime, _MEMORY_BYTES, _IDLE_DOWNLOAD_SECONDS, len
         )
-        self._dispatcher = Dispatcher(runtime, self._on_chunk)
+        self._dispatcher = Dispatcher(runtime, self._on_chunks)
         self._lock = self._dispatcher.lock
         self._manifest_requests = runtime.limit(math.inf, per_owner=1)
         self.chunks_received = self.chunks_passed_through = 0
@@ -403,7 +404,9 @@ class Fetcher:
                 lambda: self._store.view([image], manifest), self._tables
             ),
             DeltaBaseSelector(
-                self._clock, self._base_finder, image, manifest, project
+                self._clock,
+                self._base_finder,
+                DeltaTarget(image, manifest, project),
             ),
         )
 
@@ -664,8 +667,11 @@ class Fetcher:
                 with self._lock:
                     for _, name, _ in received:
                         download.mark_received(name)
-                for label, name, data in received:
-                    self._on_chunk(download, label, name, data)
+                self._on_chunks(
+                    download,
+                    received[0][0],
+                    [(name, data) for _, name, data in received],
+                )
             except BaseException:
                 with self._lock:
                     download.remove_waiter(waiter)
@@ -731,8 +737,8 @@ class Fetcher:
             for name in held:
                 download.mark_received(name)
             self._dispatcher.schedule_waiter(download, waiter)
-        for name, data in held.items():
-            self._on_chunk(download, None, name, data)
+        if held:
+            self._on_chunks(download, None, list(held.items()))
         return waiter
 
     def _read_ahead(
@@ -804,23 +810,25 @@ class Fetcher:
         )
 
     # -- received chunks --------------------------------------------------
-    def _on_chunk(
+    def _on_chunks(
         self,
         download: Download,
         source: str | None,
-        name: bytes,
-        payload: Payload,
+        chunks: Sequence[tuple[bytes, Payload]],
     ) -> None:
-        """Pass a verified chunk to the destination of its download."""
+        """Pass verified chunks to the destination of their download."""
         key = download.key
         if key.project is not None:
-            self._writer.put(name, payload, key.project, (key, source))
+            with self._lock:
+                is_urgent = download.is_commit_urgent
+            self._writer.put(chunks, key.project, (key, source), is_urgent)
             return
-        data = data_of(name, payload)
+        contents = {name: data_of(name, payload) for name, payload in chunks}
         with self._lock:
-            self.chunks_passed_through += 1
-            self._memory.put((key.image, key.manifest, name), data)
-            download.deliver(name, data)
+            self.chunks_passed_through += len(chunks)
+            for name, data in contents.items():
+                self._memory.put((key.image, key.manifest, name), data)
+                download.deliver(name, data)
 
     def _on_batch_stored(self, chunks: Sequence[ReceivedChunk]) -> None:
         """Notify listeners and waiters that chunks of one project are

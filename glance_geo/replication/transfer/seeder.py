@@ -9,16 +9,21 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple
 
 from glance_geo.core import errors
+from glance_geo.core.images import qcow2
+from glance_geo.core.images.qcow2 import Layout
 from glance_geo.core.interfaces.chunks import ChunkView
 from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.seeding_log import SeedingLog
 from glance_geo.replication.runtime.cache import ExpiringCache
 from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.replication.transfer.manifest_index import create_table_cache
 
 # The numbers of manifests for which a log and a set of chunk names are kept.
 _MAX_LOGS = 64
 _MAX_NAME_SETS = 4
+# The memory for each cache of layouts, for one layout, and for one run.
+_LAYOUT_CACHE_BYTES, _LAYOUT_BYTES, _RUN_BYTES = 9_000_000, 400, 16
 _IDLE_SECONDS = 120.0
 
 
@@ -48,6 +53,42 @@ class Seeder:
         self._listed = ExpiringCache[bytes, _ListedNames](
             runtime, _MAX_NAME_SETS, _IDLE_SECONDS
         )
+        self._layouts, self._reported_layouts = (
+            ExpiringCache[bytes, Layout](
+                runtime,
+                _LAYOUT_CACHE_BYTES,
+                _IDLE_SECONDS,
+                lambda layout: _LAYOUT_BYTES + _RUN_BYTES * len(layout),
+            )
+            for _ in range(2)
+        )
+        self._clock = runtime.clock
+        # Concurrent requests would each parse the same tables.
+        self._parsing = runtime.limit(2, per_owner=1)
+
+    def layout(self, image: LocalImage) -> Layout:
+        """Return the runs of compressed qcow2 clusters in an image.
+
+        :returns: if the qcow2 tables are not stored, the layout that a
+            provider reported, or else an empty one
+        """
+        with self._parsing.slot(self._clock, image.manifest):
+            layout = self._layouts.get(image.manifest)
+            if layout is None:
+                try:
+                    layout = qcow2.read_layout(image.read, image.size)
+                except errors.ChunkMissing:
+                    reported = self._reported_layouts.get(image.manifest)
+                    return reported or Layout()
+                self._layouts.put(image.manifest, layout)
+        return layout
+
+    def record_layout(self, manifest: bytes, layout: Layout) -> None:
+        """Keep a provider's layout of an image that this node is downloading.
+
+        This node can then send deltas before it has the qcow2 tables.
+        """
+        self._reported_layouts.put(manifest, layout)
 
     def open_log(self, manifest: bytes) -> AbstractContextManager[SeedingLog]:
         """Lock and yield the log of which peers were sent an image's chunks.

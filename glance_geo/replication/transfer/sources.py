@@ -16,9 +16,14 @@ from glance_geo.core.interfaces.sources import (
     Candidate,
     ChunkProvider,
     ReadPosition,
+    batches_of,
 )
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.requests import FirstRequest
+from glance_geo.core.transfer.requests import (
+    Comparison,
+    ComparisonRequest,
+    FirstRequest,
+)
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.transfer.manifest_index import ManifestTable
 
@@ -63,15 +68,21 @@ class ImageSources(Protocol):
     def tenant(self, image: str, manifest: bytes) -> str:
         """Return the project that owns the image, or '' if it is public."""
 
+    def allows(self, image: str, manifest: bytes, site: str) -> bool:
+        """Return True if the placement policy lets a site store the image."""
+
     def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
         """Return the possible sources of the image, best first."""
 
 
 @runtime_checkable
-class FirstRequestProvider(Protocol):
-    """A chunk provider that can send a manifest and the first chunks in one
-    response.
+class PeerProvider(Protocol):
+    """The requests that another agent supports in addition to those of every
+    chunk provider.
     """
+
+    def compare(self, request: ComparisonRequest) -> Comparison:
+        """Ask which images are useful as delta bases for an image."""
 
     def first_request(
         self, request: FirstRequest
@@ -86,16 +97,14 @@ class FirstRequestProvider(Protocol):
         """
 
 
-def as_first_request_provider(provider: ChunkProvider) -> FirstRequestProvider:
-    """Return ``provider`` if it can send a manifest and first chunks in one
-    response.
+def as_peer(provider: ChunkProvider) -> PeerProvider:
+    """Return ``provider`` if it is another agent.
 
-    :raises UnknownToPeer: the provider does not support such requests
+    :raises UnknownToPeer: the provider only sends chunks, as IPFS does
     """
-    if not isinstance(provider, FirstRequestProvider):
+    if not isinstance(provider, PeerProvider):
         raise errors.UnknownToPeer(
-            f'{provider.label} does not support fetching a manifest and its '
-            'first chunks in one request'
+            f'{provider.label} supports only requests for chunks'
         )
     return provider
 
@@ -124,27 +133,31 @@ def fetch_verified(
     manifest: bytes,
     names: Sequence[bytes],
     priority: Priority,
-) -> Iterator[tuple[bytes, Payload]]:
+) -> Iterator[list[tuple[bytes, Payload]]]:
     """Request chunks from a provider, and verify each one against its hash.
 
-    :returns: (name, data) pairs in the order of ``names``; the data is empty
-        for a chunk that the provider did not send
+    :returns: batches of (name, data) pairs in the order of ``names``; the data
+        is empty for a chunk that the provider did not send
     :raises PeerMisbehaved: a chunk does not match its hash, or the provider
         sent more chunks than requested
     :raises Unreachable, PeerRefused: the request failed
     """
+    count = 0
     with provider.chunks(image, manifest, names, priority) as frames:
-        for index, data in enumerate(frames):
-            if index >= len(names):
+        for batch in batches_of(frames):
+            start, count = count, count + len(batch)
+            if count > len(names):
                 raise errors.PeerMisbehaved(
                     f'{provider.label} sent more chunks than were requested'
                 )
-            if data and not _matches(names[index], data):
-                raise errors.PeerMisbehaved(
-                    f'{provider.label} sent data that does not match the '
-                    f'hash of chunk {names[index].hex()}'
-                )
-            yield names[index], data
+            chunks = list(zip(names[start:count], batch, strict=True))
+            for name, data in chunks:
+                if data and not _matches(name, data):
+                    raise errors.PeerMisbehaved(
+                        f'{provider.label} sent data that does not match the '
+                        f'hash of chunk {name.hex()}'
+                    )
+            yield chunks
 
 
 def fetch_manifest(
@@ -221,16 +234,14 @@ def _fetch_from(
             on_swarm_size,
         )
         try:
-            with as_first_request_provider(provider).first_request(
-                request
-            ) as frames:
+            with as_peer(provider).first_request(request) as frames:
                 yield from _verify_frames(
                     provider.label, manifest, reading.start, frames
                 )
             return
         except errors.UnknownToPeer:
             pass  # For example IPFS: fetch only the manifest.
-    for name, data in fetch_verified(
+    for ((name, data),) in fetch_verified(
         provider, image, manifest, [manifest], priority
     ):
         if data:

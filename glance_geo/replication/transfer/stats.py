@@ -15,6 +15,7 @@ import cachetools
 
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.status import ReadsStatus
+from glance_geo.core.transfer.encoding import EncodingName
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.stats import TransferStats, decode_read_report
 from glance_geo.replication.runtime.clock import Clock
@@ -65,10 +66,12 @@ class _Image:
 
     :ivar wire_bytes: bytes received over the network
     :ivar data_meter: rate of uncompressed image data
+    :ivar encodings: bytes of image data by the encoding in which they arrived
     """
 
     def __init__(self) -> None:
         self.wire_bytes = 0
+        self.encodings: Counter[str] = Counter()
         self.data_meter = RateMeter()
         self.sources: defaultdict[str, _Source] = defaultdict(_Source)
 
@@ -158,12 +161,12 @@ class TransferTracker:
     @contextlib.contextmanager
     def track_request(
         self, image: str, manifest: bytes, source: str, priority: Priority
-    ) -> Iterator[Callable[[int, int], None]]:
+    ) -> Iterator[Callable[[int, int, EncodingName | None], None]]:
         """Track the enclosed block as a request to ``source`` for chunks of an
         image.
 
         The context value is a callback. Call it with (bytes on the network,
-        bytes of uncompressed image data) whenever data arrives.
+        bytes of uncompressed image data, encoding) whenever data arrives.
         """
         label = _PURPOSE_LABELS[priority]
         with self._lock:
@@ -177,7 +180,9 @@ class TransferTracker:
             source_stats.open_requests += 1
             fetch.open_requests += 1
 
-        def on_received(size: int, data_bytes: int) -> None:
+        def on_received(
+            size: int, data_bytes: int, encoding: EncodingName | None = None
+        ) -> None:
             now = self._clock.monotonic()
             with self._lock:
                 stats.wire_bytes += size
@@ -185,6 +190,8 @@ class TransferTracker:
                 # A response without chunks does not make its sender a source.
                 if not data_bytes:
                     return
+                if encoding is not None:
+                    stats.encodings[encoding.value] += data_bytes
                 stats.data_meter.add(data_bytes, now)
                 source_stats.meter.add(size, now)
                 source_stats.last = fetch.last = now
@@ -223,6 +230,11 @@ class TransferTracker:
                 stats.wire_bytes,
                 stats.data_meter.steady_rate(now),
                 {source: rate for source, rate in rates.items() if rate},
+                max(
+                    stats.encodings,
+                    key=stats.encodings.__getitem__,
+                    default=None,
+                ),
             )
 
     # -- reads ------------------------------------------------------------

@@ -8,7 +8,6 @@ the token buckets in ``core.transfer.token_bucket``.
 import contextlib
 import dataclasses
 import datetime
-import itertools
 import math
 import threading
 from collections import Counter
@@ -27,16 +26,29 @@ from glance_geo.core import errors
 from glance_geo.core.images.chunker import AVERAGE
 from glance_geo.core.images.compression import Payload
 from glance_geo.core.interfaces.records import LocalState
-from glance_geo.core.interfaces.sources import ChunkProvider
+from glance_geo.core.interfaces.sources import (
+    Batches,
+    ChunkProvider,
+    batches_of,
+)
 from glance_geo.core.status import (
     TrafficStatus,
     TransferPause,
     TransfersStatus,
 )
-from glance_geo.core.transfer.encoding import EncodingMode, LinkPolicy
+from glance_geo.core.transfer.encoding import (
+    EncodingMode,
+    EncodingName,
+    LinkPolicy,
+)
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.core.transfer.requests import FirstRequest, PositionedNames
+from glance_geo.core.transfer.requests import (
+    Comparison,
+    ComparisonRequest,
+    FirstRequest,
+    PositionedNames,
+)
 from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
 from glance_geo.replication.rpc.local_messages import (
     PauseRequest,
@@ -44,7 +56,7 @@ from glance_geo.replication.rpc.local_messages import (
 )
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.tasks import Signal
-from glance_geo.replication.transfer.sources import as_first_request_provider
+from glance_geo.replication.transfer.sources import as_peer
 from glance_geo.replication.transfer.stats import TransferTracker
 
 STATE_KEY = 'paused'
@@ -439,6 +451,14 @@ def _by_site(
 _Frame = TypeVar('_Frame', bound=Payload)
 
 
+class _MeteredBatches(Batches[_Frame]):
+    def __init__(self, batches: Iterator[Sequence[_Frame]]):
+        self._batches = batches
+
+    def batches(self) -> Iterator[Sequence[_Frame]]:
+        return self._batches
+
+
 class _Exchange(NamedTuple):
     """One call to a ``MeteredProvider``.
 
@@ -490,7 +510,7 @@ class MeteredProvider:
         manifest: bytes,
         names: Sequence[bytes],
         priority: Priority = Priority.READ,
-    ) -> Iterator[Iterator[Payload]]:
+    ) -> Iterator[Iterable[Payload]]:
         """Download chunks from the provider within the bandwidth limits.
 
         :param names: hashes of the chunks
@@ -499,18 +519,18 @@ class MeteredProvider:
         :raises TransferPaused: an operator has paused this image or site
         """
         with self._open(image, manifest, priority) as exchange:
-            frames = (
+            batches = (
                 self._scheduled_frames(exchange, names)
                 if isinstance(names, PositionedNames)
                 else self._all_frames(exchange, names)
             )
-            with contextlib.closing(frames):
-                yield frames
+            with contextlib.closing(batches):
+                yield _MeteredBatches(batches)
 
     @contextlib.contextmanager
     def first_request(
         self, request: FirstRequest
-    ) -> Iterator[Iterator[bytes]]:
+    ) -> Iterator[Iterable[bytes]]:
         """Start reading an image in one round trip, within bandwidth limits.
 
         :param request: identifies the image and the byte range to read
@@ -519,15 +539,31 @@ class MeteredProvider:
         :raises UnknownToPeer: the wrapped provider does not support this
             request
         """
-        provider = as_first_request_provider(self._provider)
+        provider = as_peer(self._provider)
         with self._open(
             request.image, request.manifest, request.priority
         ) as exchange:
             granted = self._acquire(exchange, (request.limit + 2) * AVERAGE)
             with self._receive(
                 exchange, provider.first_request(request), granted
-            ) as frames:
-                yield frames
+            ) as batches:
+                yield _MeteredBatches(batches)
+
+    def compare(self, request: ComparisonRequest) -> Comparison:
+        """Ask for delta bases, and charge the response to the limits.
+
+        :raises UnknownToPeer: the wrapped provider does not support this
+            request
+        """
+        provider = as_peer(self._provider)
+        with self._open(
+            request.image, request.manifest, request.priority
+        ) as exchange:
+            self._check_paused(exchange)
+            comparison = provider.compare(request)
+            if exchange.ticket is not None:
+                self._limiter.record_bytes(exchange.ticket, comparison.size, 0)
+            return comparison
 
     @contextlib.contextmanager
     def _open(
@@ -553,7 +589,7 @@ class MeteredProvider:
 
     def _scheduled_frames(
         self, exchange: _Exchange, names: PositionedNames
-    ) -> Generator[Payload, None, None]:
+    ) -> Generator[Sequence[Payload], None, None]:
         """Yield only the chunks that the bandwidth limit allows now.
 
         The scheduler requests the rest again, possibly from another provider.
@@ -577,19 +613,22 @@ class MeteredProvider:
             if names.is_by_name
             else dataclasses.replace(names, limit=limit, policy=self._policy())
         )
-        received = skipped = 0
-        with self._request(exchange, request, granted) as frames:
-            for data in frames:
-                if not data:
-                    skipped += 1
-                    continue
-                yield from itertools.repeat(b'', skipped)
-                received, skipped = received + 1, 0
-                yield data
+        received = 0
+        # Empty frames are held back until a chunk follows: those after the
+        # limit do not mean that the provider lacks the chunks.
+        held: list[Payload] = []
+        with self._request(exchange, request, granted) as batches:
+            for batch in batches:
+                sent = [at for at, data in enumerate(batch, len(held)) if data]
+                held += batch
+                if sent:
+                    received += len(sent)
+                    yield held[: sent[-1] + 1]
+                    del held[: sent[-1] + 1]
             # Do this inside the block: the end of the response refers the
             # caller to other nodes for some of the skipped chunks.
-            if received < limit:
-                yield from itertools.repeat(b'', skipped)
+            if held and received < limit:
+                yield held
 
     def _policy(self) -> LinkPolicy:
         if self._site is None:
@@ -598,23 +637,23 @@ class MeteredProvider:
 
     def _all_frames(
         self, exchange: _Exchange, names: Sequence[bytes]
-    ) -> Generator[Payload, None, None]:
+    ) -> Generator[Sequence[Payload], None, None]:
         """Yield all chunks, in as many requests as the limit requires."""
         while names:
             granted = self._acquire(exchange, len(names) * AVERAGE)
             batch = names[: max(1, granted // AVERAGE)]
             received = 0
-            with self._request(exchange, batch, granted) as frames:
-                for data in frames:
-                    received += 1
-                    yield data
+            with self._request(exchange, batch, granted) as batches:
+                for chunks in batches:
+                    received += len(chunks)
+                    yield chunks
             if received < len(batch):
                 return
             names = names[len(batch) :]
 
     def _request(
         self, exchange: _Exchange, names: Sequence[bytes], granted: int
-    ) -> AbstractContextManager[Iterator[Payload]]:
+    ) -> AbstractContextManager[Iterator[Sequence[Payload]]]:
         response = self._provider.chunks(
             exchange.image, exchange.manifest, names, exchange.priority
         )
@@ -626,7 +665,7 @@ class MeteredProvider:
         exchange: _Exchange,
         response: AbstractContextManager[Iterable[_Frame]],
         granted: int,
-    ) -> Iterator[Iterator[_Frame]]:
+    ) -> Iterator[Iterator[Sequence[_Frame]]]:
         """Open a response, for which ``granted`` bytes are already granted."""
         source = self.label.removeprefix('site ').removeprefix('node ')
         with (
@@ -645,24 +684,28 @@ class MeteredProvider:
         exchange: _Exchange,
         frames: Iterable[_Frame],
         granted: int,
-        on_received: Callable[[int, int], None],
-    ) -> Generator[_Frame, None, None]:
+        on_received: Callable[[int, int, EncodingName | None], None],
+    ) -> Generator[Sequence[_Frame], None, None]:
         """Count and yield the frames, waiting for more bandwidth when they
         exceed the grant.
         """
         size = 0
         try:
-            for data in frames:
+            for batch in batches_of(frames):
                 # Count the compressed size, if the provider reports it.
-                counted = size
-                size = getattr(frames, 'received', size + len(data))
-                on_received(size - counted, len(data))
+                counted, data_bytes = size, sum(map(len, batch))
+                size = getattr(frames, 'received', size + data_bytes)
+                on_received(
+                    size - counted,
+                    data_bytes,
+                    getattr(frames, 'encoding', None),
+                )
                 self._check_paused(exchange)
                 while size > granted:
                     granted += self._acquire(exchange, size - granted)
-                yield data
+                yield batch
             counted, size = size, getattr(frames, 'received', size)
-            on_received(size - counted, 0)
+            on_received(size - counted, 0, None)
         finally:
             if exchange.ticket is not None:
                 self._limiter.record_bytes(exchange.ticket, size, granted)

@@ -19,6 +19,9 @@ from glance_geo.replication.runtime.runtime import Runtime
 # The maximum chunks per disk sync, and the maximum bytes in the write queue.
 BATCH = 512
 _MAX_QUEUED_BYTES = 8 * 1024 * 1024
+# On a fast disk, almost every chunk would be committed alone. The writer waits
+# this long for more chunks, unless a batch is full or urgent.
+_COMMIT_DELAY_SECONDS = 0.05
 _IDLE_SECONDS = 5.0
 _SESSION_SECONDS = 60.0
 
@@ -83,6 +86,7 @@ class ChunkBatchWriter:
         self._queued_bytes = 0
         self._has_space = threading.Event()
         self._has_space.set()
+        self._commit_due = threading.Event()
         self._is_writing = False
         # A separate lock, so that chunks can be queued during a disk sync.
         self._sessions_lock = threading.Lock()
@@ -94,43 +98,65 @@ class ChunkBatchWriter:
         return self._is_writing
 
     def put(
-        self, name: bytes, data: Payload, project: str, owner: Any
+        self,
+        chunks: Iterable[tuple[bytes, Payload]],
+        project: str,
+        owner: Any,
+        is_urgent: bool = True,
     ) -> None:
-        """Queue a verified chunk for writing, compressing it if necessary.
+        """Queue verified chunks for writing, compressing them if necessary.
         Blocks while the queue is full.
 
-        :param owner: an opaque value that is passed to the callbacks with the
+        :param chunks: (name, data) pairs
+        :param owner: an opaque value that is passed to the callbacks with each
             chunk
+        :param is_urgent: False to wait up to 50 ms for a larger batch
         """
-        packed = (
-            (data.codec, data.stored)
-            if isinstance(data, StoredChunk)
-            else compression.compress(data)
-        )
-        chunk = ReceivedChunk(name, project, owner, packed, len(data))
-        while not self._enqueue(chunk):
+        received = [
+            ReceivedChunk(
+                name,
+                project,
+                owner,
+                (data.codec, data.stored)
+                if isinstance(data, StoredChunk)
+                else compression.compress(data),
+                len(data),
+            )
+            for name, data in chunks
+        ]
+        while not self._enqueue(received, is_urgent):
             self._clock.wait(self._has_space, None)
 
-    def _enqueue(self, chunk: ReceivedChunk) -> bool:
-        """Queue a chunk and start writing; return False if the queue is
+    def _enqueue(self, chunks: list[ReceivedChunk], is_urgent: bool) -> bool:
+        """Queue chunks and start writing; return False if the queue is
         full.
         """
         with self._queue_lock:
             if self._queued_bytes > _MAX_QUEUED_BYTES:
                 self._has_space.clear()
                 return False
-            self._queue.append(chunk)
-            self._queued_bytes += len(chunk.stored)
+            self._queue += chunks
+            self._queued_bytes += sum(len(chunk.stored) for chunk in chunks)
+            if (
+                is_urgent
+                or len(self._queue) >= BATCH
+                or self._queued_bytes >= _MAX_QUEUED_BYTES // 2
+            ):
+                self._commit_due.set()
             should_start, self._is_writing = not self._is_writing, True
         if should_start:
             self._scheduler.spawn('chunk-writer', self._write)
         return True
 
     def _take(self) -> list[ReceivedChunk]:
+        if self._queue:
+            self._clock.wait(self._commit_due, _COMMIT_DELAY_SECONDS)
         with self._queue_lock:
             batch = self._queue[:BATCH]
             del self._queue[:BATCH]
             self._queued_bytes -= sum(len(chunk.stored) for chunk in batch)
+            if not self._queue:
+                self._commit_due.clear()
             self._is_writing = bool(batch)
             self._has_space.set()
             return batch
