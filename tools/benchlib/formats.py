@@ -63,6 +63,7 @@ class RemoteRead:
 
     :ivar seconds: duration of the first download
     :ivar plain_seconds: duration of a plain HTTP download of the same file
+    :ivar updated_seconds: duration of the download of the update
     :ivar first_bytes: bytes on the link, as a fraction of the file size
     :ivar updated_bytes: the same for the update
     :ivar cpu_per_gb: CPU seconds of both agents per GB of the first file
@@ -71,6 +72,7 @@ class RemoteRead:
 
     seconds: float
     plain_seconds: float
+    updated_seconds: float
     first_bytes: float
     updated_bytes: float
     cpu_per_gb: float
@@ -173,6 +175,7 @@ def _read_remotely(
     return RemoteRead(
         first_read.seconds,
         plain_read.seconds,
+        updated_read.seconds,
         sum(first_read.bytes.values()) / size,
         sum(updated_read.bytes.values()) / updated.stat().st_size,
         cpu / size * 1e9,
@@ -192,7 +195,10 @@ def _read_locally(lab: Lab, path: Path, store: str) -> LocalRead:
 
 
 def _shape(link: str) -> str:
-    return 'delay=0ms' if link == _UNSHAPED else f'delay=5ms,rate={link}'
+    if link == _UNSHAPED:
+        return 'delay=0ms'
+    rate, _, delay = link.partition('@')
+    return f'delay={delay or "5ms"},rate={rate}'
 
 
 def _measure(
@@ -263,7 +269,7 @@ def run(
                     _convert(source, work / f'{name}-{number}', name)
                     for number, source in enumerate(sources)
                 ]
-                for name in _FORMATS
+                for name in options.formats
             }
             lab.up(
                 _SITES,
@@ -287,14 +293,14 @@ def table(results: dict[str, Any]) -> str:
     lines = [
         'First download at another site',
         '',
-        f'{"":22}{"seconds":>18}{"bytes / file":>18}{"CPU s / GB":>18}',
-        f'{"link":10}{"format":12}{"geo":>9}{"plain":>9}{"first":>9}'
-        f'{"update":>9}{"agents":>9}{"minimal":>9}',
+        f'{"":26}{"seconds":>27}{"bytes / file":>18}{"CPU s / GB":>18}',
+        f'{"link":14}{"format":12}{"geo":>9}{"plain":>9}{"update":>9}'
+        f'{"first":>9}{"update":>9}{"agents":>9}{"minimal":>9}',
     ]
     for link, reads in results['remote'].items():
         for name, read in reads.items():
             cells = ''.join(f'{value:9.2f}' for value in read.values())
-            lines.append(f'{link:10}{name:12}{cells}')
+            lines.append(f'{link:14}{name:12}{cells}')
     lines += [
         '',
         'Local download',
@@ -325,10 +331,17 @@ def add(commands: Any) -> argparse.ArgumentParser:
     )
     parser.add_argument(
         '--links',
-        default=f'20mbit,100mbit,1gbit,{_UNSHAPED}',
+        default=f'10mbit,20mbit,100mbit,1gbit,{_UNSHAPED}',
         metavar='RATE,RATE',
-        help='link speeds; shaped links have a delay of 5 ms each way '
-        '(default: %(default)s)',
+        help='link speeds; shaped links have a delay of 5 ms each way, '
+        'or the delay that follows, as in 100mbit@50ms (default: %(default)s)',
+    )
+    parser.add_argument(
+        '--formats',
+        nargs='+',
+        choices=list(_FORMATS),
+        default=list(_FORMATS),
+        help='the image formats to measure (default: all)',
     )
     parser.add_argument(
         '--encoding',
