@@ -12,8 +12,8 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Repair, Term, Trait
+from glance_geo.core.interfaces.backend_state import BackendState, read_state
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.state import BackendState, read_state
 from tests.support import metadata_backends
 
 

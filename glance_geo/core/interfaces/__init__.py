@@ -2,6 +2,7 @@
 """Interfaces through which the layers of the package use each other.
 
 - ``backend``: the key-value store that holds metadata
+- ``backend_state``: the values that reveal a restored metadata backend
 - ``records``: the replicated metadata records of a site
 - ``chunks``: the chunk store of a node
 - ``sources``: providers of chunks that are missing locally

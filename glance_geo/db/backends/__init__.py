@@ -2,11 +2,11 @@
 """Metadata backends, one per database product, selected by URL scheme.
 
 The backends are ``memory``, ``sqlite``, ``redis``, ``riak`` and
-``cockroachdb``. ``state`` reads the values that reveal a restored database.
+``cockroachdb``.
 
-Each backend provides ``open_backend(url, **requirements)``. Other packages can
-add a backend by registering such a function, named after its URL scheme, in
-the entry point group ``glance_geo.metadata_backends``.
+Each provides ``open_backend(url, **requirements)``. Other packages can add a
+backend by registering such a function, named after its URL scheme, in the
+entry point group ``glance_geo.metadata_backends``.
 """
 
 import functools

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 
 from glance_geo.core import errors, topology
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
+from glance_geo.core.interfaces.backend_state import read_state
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import (
     Dot,
@@ -23,7 +24,6 @@ from glance_geo.core.records.record import (
     assign_counter,
     renumber,
 )
-from glance_geo.db.backends.state import read_state
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.identity import Identity

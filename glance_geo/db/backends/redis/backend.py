@@ -28,6 +28,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
+from glance_geo.core.interfaces.backend_state import BackendState, StateReader
 from glance_geo.db.backends.redis import durability, scripts
 from glance_geo.db.backends.redis.address import RedisAddress, parse
 from glance_geo.db.backends.redis.layout import (
@@ -37,7 +38,6 @@ from glance_geo.db.backends.redis.layout import (
     split,
 )
 from glance_geo.db.backends.redis.runner import ScriptRunner
-from glance_geo.db.backends.state import BackendState, StateReader
 
 LOG = logging.getLogger(__name__)
 
