@@ -27,5 +27,5 @@ def modules(package: Path) -> set[str]:
 )
 def test_package_docstring_names_exactly_its_modules(package):
     text = ast.get_docstring(ast.parse((package / '__init__.py').read_text()))
-    named = set(re.findall(r'``([a-z_]+)``', text or ''))
+    named = set(re.findall(r'``([a-z_][a-z0-9_]*)``', text or ''))
     assert named == modules(package)

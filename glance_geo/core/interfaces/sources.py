@@ -27,6 +27,7 @@ class Batches(abc.ABC, Generic[Item]):
         """Yield the items, grouping those that have already arrived."""
 
     def __iter__(self) -> Iterator[Item]:
+        """Yield the items one at a time."""
         return itertools.chain.from_iterable(self.batches())
 
 

@@ -5,6 +5,7 @@ A chunk counts as present only when it is durable. A single thread writes the
 chunks from all connections, so each disk sync covers many chunks.
 """
 
+import bisect
 import dataclasses
 import itertools
 import threading
@@ -19,6 +20,8 @@ from glance_geo.replication.runtime.runtime import Runtime
 # The maximum chunks per disk sync, and the maximum bytes in the write queue.
 BATCH = 512
 _MAX_QUEUED_BYTES = 8 * 1024 * 1024
+# A full store discards the whole batch that does not fit.
+_BATCH_BYTES = 2_000_000
 # On a fast disk, almost every chunk would be committed alone. The writer waits
 # this long for more chunks, unless a batch is full or urgent.
 _COMMIT_DELAY_SECONDS = 0.05
@@ -140,7 +143,7 @@ class ChunkBatchWriter:
             if (
                 is_urgent
                 or len(self._queue) >= BATCH
-                or self._queued_bytes >= _MAX_QUEUED_BYTES // 2
+                or self._queued_bytes >= _BATCH_BYTES
             ):
                 self._commit_due.set()
             should_start, self._is_writing = not self._is_writing, True
@@ -152,8 +155,12 @@ class ChunkBatchWriter:
         if self._queue:
             self._clock.wait(self._commit_due, _COMMIT_DELAY_SECONDS)
         with self._queue_lock:
-            batch = self._queue[:BATCH]
-            del self._queue[:BATCH]
+            sizes = itertools.accumulate(
+                len(chunk.stored) for chunk in self._queue[:BATCH]
+            )
+            count = max(1, bisect.bisect_right(list(sizes), _BATCH_BYTES))
+            batch = self._queue[:count]
+            del self._queue[:count]
             self._queued_bytes -= sum(len(chunk.stored) for chunk in batch)
             if not self._queue:
                 self._commit_due.clear()
