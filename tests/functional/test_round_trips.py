@@ -30,6 +30,8 @@ def fill(data_api):
 def redis(tmp_path):
     data_api = api.load(metadata_backends.url('redis', tmp_path))
     fill(data_api)
+    # The first use of a script on a server needs another call, to load it.
+    data_api.image_get(ADMIN, ID)
     client = metadata_backends.server('redis').client()
 
     def cost(call, *arguments, **options):
