@@ -17,6 +17,8 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import progress
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.requests import ComparisonRequest
 from glance_geo.operations import images
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas import remote_progress
@@ -25,6 +27,7 @@ from glance_geo.replication.rpc import messages
 from glance_geo.replication.sync import anti_entropy
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
+from tests.support import qcow2_images
 from tests.support.agents import IMAGE, data_of, post, read
 
 pytestmark = pytest.mark.system
@@ -39,6 +42,13 @@ def sample(rng, cases, share):
     """Return a random fraction of the cases."""
     cases = list(cases)
     return rng.sample(cases, min(len(cases), int(len(cases) * share)))
+
+
+def compare(peer, manifest):
+    """Ask a peer to compare the image with itself."""
+    peer.compare(
+        ComparisonRequest(IMAGE, manifest, [(IMAGE, manifest)], Priority.READ)
+    )
 
 
 def culprit(cases, hurts):
@@ -80,6 +90,7 @@ def test_p7_malformed_requests_do_no_harm(met, share, rng):
     exchange(nantes.agent.syncs['paris'])
     read(nantes, manifest)
     peer = nantes.agent.peers['paris']
+    compare(peer, manifest)
     for number, (path, description, make) in enumerate(
         sample(rng, mutated_requests(paris.heard), share * 4)
     ):
@@ -114,7 +125,10 @@ def watch(site, peer):
 def test_p7_malformed_responses_do_no_harm(met, share, rng):
     paris, rennes, nantes = met
     sync = paris.agent.syncs['nantes']
-    manifest = nantes.create(data_of(100_000))
+    # A compressed image, so that the comparison's response has a layout.
+    manifest = nantes.create(
+        qcow2_images.compress(qcow2_images.disk(rng, 200_000))
+    )
     queued = f'4{ordinary.IMAGE[1:]}'
     nantes.data_api.image_create(
         ordinary.ADMIN, {'id': queued, 'status': 'queued'}
@@ -135,6 +149,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),
             by_name,
+            lambda: compare(sync.peer.client, manifest),
             lambda: anti_entropy.audit(paris.records, sync.peer.client),
             lambda: client.acquire(
                 LeaseNeed(IMAGE, manifest), [sync.peer.client]

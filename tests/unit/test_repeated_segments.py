@@ -61,8 +61,10 @@ def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
     base = LocalImage(IMAGE, view._name, view, seeder.tables)
     encoder = DeltaEncoder(runtime, seeder)
     assert encoder.open(base, {0: base}, True, may_defer=True)
+    assert len(reads) < 20
+    reads.clear()
     assert encoder.rank(base, {0: base}) == []
-    assert len(reads) < 30
+    assert len(reads) < 5
 
 
 def test_p7_segment_listed_with_different_sizes_is_rejected():
