@@ -9,6 +9,7 @@ from glance_geo.core.transfer.encoding import (
     LinkEstimate,
     LinkPolicy,
     choose_encoding,
+    reference_seconds,
 )
 from glance_geo.core.transfer.priority import Priority
 
@@ -75,3 +76,13 @@ def test_a_false_cpu_measurement_is_bounded_and_expires():
     link.record_work(expected=1, actual=1e12, now=100)
     assert 0.25 <= link.cpu_speed(159) < 0.5
     assert link.cpu_speed(160) == 1
+
+
+@pytest.mark.parametrize('level', [1, 3, 4, 6])
+def test_p5_an_idle_server_keeps_using_deltas_at_100_mbit(level):
+    """Such a receiver needs about 15 ms for each MB, whatever the level."""
+    link = LinkEstimate()
+    link.record_work(reference_seconds(level, 10**7, False, 0), 0.15, now=100)
+    assert choose_encoding(
+        GIGABIT / 10, LinkPolicy(), Priority.READ, link.cpu_speed(100)
+    ) == Encoding(6, deltas=True)

@@ -36,6 +36,8 @@ _SMALLEST_LEVEL = 9
 # by zstd level, for finding their deltas, and for each MB of qcow2 clusters.
 _REQUEST_COST = 0.003
 _STREAM_COST = {1: 0.004, 3: 0.005, 4: 0.006, 6: 0.012, 9: 0.02, 12: 0.05}
+# For each MB at any level: TLS, verification, and compression for the store.
+_CHUNK_COST = 0.012
 _DELTA_COST = 0.008
 _INFLATE_COST = 0.045
 _MIN_CPU_SPEED = 0.25
@@ -98,7 +100,7 @@ def reference_seconds(
 
     :param inflated_bytes: the size of the qcow2 clusters that were inflated
     """
-    per_megabyte = _STREAM_COST[level] + has_deltas * _DELTA_COST
+    per_megabyte = _CHUNK_COST + _STREAM_COST[level] + has_deltas * _DELTA_COST
     return (
         _REQUEST_COST
         + (chunk_bytes * per_megabyte + inflated_bytes * _INFLATE_COST) / 1e6
