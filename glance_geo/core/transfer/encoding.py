@@ -6,7 +6,8 @@ size. Deltas can save half of an update, and two thirds if compressed qcow2
 clusters are inflated for them. Each step costs CPU time at both ends, so it
 shortens a transfer only up to the link speed with which the CPUs can keep up.
 The speeds here are for an idle reference core. Both ends measure their work,
-and slower or busier nodes lower the speeds in proportion. See decision 0066.
+and slower or busier nodes lower the speeds for the high zstd levels and for
+qcow2 deltas in proportion. See decision 0066.
 
 Rates are in bytes per second.
 """
@@ -21,8 +22,6 @@ FAST_LINK_RATE = 15e6
 """From this rate upwards, chunks are sent as they are stored."""
 INFLATE_RATE = 8e6
 """Below this rate, compressed qcow2 clusters are sent as inflated deltas."""
-# The rate at which a reference core can produce even the cheapest stream.
-_STREAM_RATE = 40e6
 DEFAULT_LEVEL = 3
 """The zstd level for a link that has not been measured."""
 # (minimum rate, zstd level). Each level compresses faster on one core than the
@@ -41,8 +40,7 @@ _CHUNK_COST = 0.012
 _DELTA_COST = 0.008
 _INFLATE_COST = 0.045
 _MIN_CPU_SPEED = 0.25
-# Stored chunks say nothing about the speed of compression, so a measurement
-# that selected them has to expire.
+# The load of a node changes, so an old measurement is ignored.
 _CPU_SPEED_SECONDS = 60.0
 # Smaller responses (in bytes) are too short to measure the link's rate.
 _MEASURABLE = 256 * 1024
@@ -179,7 +177,9 @@ def choose_encoding(
     rate = min(filter(None, (measured_rate, policy.limit)), default=None)
     # To a CPU of half the speed, a link appears twice as fast.
     relative_rate = (rate or 0.0) / cpu_speed
-    level = level_for(relative_rate or None)
+    # Below the level for FAST_LINK_RATE, a stream gets larger but hardly
+    # cheaper.
+    level = level_for(rate and max(rate, min(relative_rate, FAST_LINK_RATE)))
     is_background = priority > Priority.READ
     smallest = Encoding(level, deltas=True, inflate=True, awaits_deltas=True)
     if policy.mode is EncodingMode.STORED:
@@ -190,7 +190,7 @@ def choose_encoding(
         return smallest
     if rate is None:
         return Encoding(level)
-    if rate < FAST_LINK_RATE and relative_rate < _STREAM_RATE:
+    if rate < FAST_LINK_RATE:
         inflate = relative_rate < INFLATE_RATE
         return smallest._replace(
             inflate=inflate, awaits_deltas=inflate and is_background
