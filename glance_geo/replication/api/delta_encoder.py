@@ -38,6 +38,7 @@ _IDLE_SECONDS = 60.0
 # after this time.
 _WAIT_SECONDS = 0.5
 _TESTED_RUNS = 4
+_LOAD_BATCH = 16
 # Size of the table of seen chunks. Names are hashes, so 22 bits distinguish
 # nearly all of them.
 _MARKS = 1 << 22
@@ -248,9 +249,14 @@ class DeltaEncoder:
             index.slices.allocate(
                 sum(qcow2.inflated_size(span) for _, span in spans)
             )
-            for base, span in spans:
-                # Postpone the expiry, or a request would start a second build.
-                self._indexes.get(key)
+            for position, (base, span) in enumerate(spans):
+                if not position % _LOAD_BATCH:
+                    # Postpone the expiry, or a second build would start.
+                    self._indexes.get(key)
+                    batch = spans[position : position + _LOAD_BATCH]
+                    base.preload(
+                        later for image, later in batch if image is base
+                    )
                 with contextlib.suppress(errors.ChunkMissing):
                     slices = delta_frames.read_slices(base, span)
                     for number, data in enumerate(slices):

@@ -2,7 +2,7 @@
 """Read byte ranges of a locally stored image, for delta compression."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import cachetools
 
@@ -15,7 +15,7 @@ from glance_geo.replication.transfer.manifest_index import (
 )
 
 # Consecutive ranges usually share a chunk.
-_CACHED_CHUNKS = 8
+_CACHED_CHUNKS = 16
 
 
 class LocalImage:
@@ -65,13 +65,7 @@ class LocalImage:
         end = offset + length
         if end > self.size:
             raise IndexError(end)
-        listed = []
-        for number in self.tables.table(0).between(offset, end):
-            table = self.tables.table(number + 1)
-            listed += [
-                (table.starts[index], table[index])
-                for index in table.between(offset, end)
-            ]
+        listed = list(self._chunks_between(offset, end))
         chunks = self._load([name for _, name in listed])
         data = bytearray(length)  # Holes remain zero.
         for start, name in listed:
@@ -79,6 +73,25 @@ class LocalImage:
             position = max(0, start - offset)
             data[position : position + len(part)] = part
         return bytes(data)
+
+    def preload(self, spans: Iterable[Span]) -> None:
+        """Cache the first chunks of some spans, with one index query."""
+        with contextlib.suppress(errors.ChunkMissing):
+            names = dict.fromkeys(
+                name
+                for span in spans
+                for _, name in self._chunks_between(span.offset, span.end)
+            )
+            self._load(list(names)[:_CACHED_CHUNKS])
+
+    def _chunks_between(
+        self, start: int, end: int
+    ) -> Iterator[tuple[int, bytes]]:
+        """Yield the offset and the name of each chunk in a byte range."""
+        for number in self.tables.table(0).between(start, end):
+            table = self.tables.table(number + 1)
+            for index in table.between(start, end):
+                yield table.starts[index], table[index]
 
     def _load(self, names: list[bytes]) -> dict[bytes, bytes]:
         chunks = {
