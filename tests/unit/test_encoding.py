@@ -56,9 +56,9 @@ def test_the_option_overrides_the_measurement(rate, priority):
     'rate, cpu_speed, expected',
     [
         (5e6, 1.0, Encoding(6, deltas=True, inflate=True)),
-        (5e6, 0.25, Encoding(4, deltas=True)),
+        (5e6, 0.25, Encoding(6, deltas=True)),
         # The CPUs, and not the link, may be the cause of this rate.
-        (11e6, 0.25, Encoding(4, deltas=True)),
+        (11e6, 0.25, Encoding(6, deltas=True)),
     ],
 )
 def test_busy_nodes_use_a_cheaper_encoding(rate, cpu_speed, expected):

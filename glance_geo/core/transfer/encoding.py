@@ -6,8 +6,8 @@ size. Deltas can save half of an update, and two thirds if compressed qcow2
 clusters are inflated for them. Each step costs CPU time at both ends, so it
 shortens a transfer only up to the link speed with which the CPUs can keep up.
 The speeds here are for an idle reference core. Both ends measure their work,
-and slower or busier nodes lower the speeds for the high zstd levels and for
-qcow2 deltas in proportion. See decision 0066.
+and slower or busier nodes lower the speed for qcow2 deltas in proportion.
+See decision 0066.
 
 Rates are in bytes per second.
 """
@@ -175,11 +175,7 @@ def choose_encoding(
     :param cpu_speed: see ``LinkEstimate.cpu_speed``
     """
     rate = min(filter(None, (measured_rate, policy.limit)), default=None)
-    # To a CPU of half the speed, a link appears twice as fast.
-    relative_rate = (rate or 0.0) / cpu_speed
-    # Below the level for FAST_LINK_RATE, a stream gets larger but hardly
-    # cheaper.
-    level = level_for(rate and max(rate, min(relative_rate, FAST_LINK_RATE)))
+    level = level_for(rate)
     is_background = priority > Priority.READ
     smallest = Encoding(level, deltas=True, inflate=True, awaits_deltas=True)
     if policy.mode is EncodingMode.STORED:
@@ -191,7 +187,7 @@ def choose_encoding(
     if rate is None:
         return Encoding(level)
     if rate < FAST_LINK_RATE:
-        inflate = relative_rate < INFLATE_RATE
+        inflate = rate < INFLATE_RATE * cpu_speed
         return smallest._replace(
             inflate=inflate, awaits_deltas=inflate and is_background
         )

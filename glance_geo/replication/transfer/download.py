@@ -60,8 +60,10 @@ _MAX_READERS = 256
 # are switched off, and providers send all chunks themselves.
 _MAX_UNKNOWN_NODES = 256
 # A request that starts before the delta bases are known is served entirely
-# without deltas, so it is kept short.
-_CHUNKS_BEFORE_DELTAS = 8
+# without deltas, so it is kept short. The limit is a time, because a fixed
+# small size would leave a fast link with a long delay idle.
+_SECONDS_BEFORE_DELTAS = 1.0
+_MIN_CHUNKS_BEFORE_DELTAS = 8
 
 MAX_SWARM_REQUESTS = 24
 """The maximum number of open requests of all downloads that are part of a
@@ -512,7 +514,9 @@ class Download:
             return None
         limit = concurrency.request_size(self.schedule.providers.is_sole(node))
         if self._bases and self._bases.is_preparing:
-            limit = min(limit, _CHUNKS_BEFORE_DELTAS)
+            speed = self.schedule.providers[node].speed
+            short = round(speed * _SECONDS_BEFORE_DELTAS)
+            limit = min(limit, max(short, _MIN_CHUNKS_BEFORE_DELTAS))
         request = self.schedule.next_request(node, limit, now)
         if request is None:
             return None
