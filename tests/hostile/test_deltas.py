@@ -49,10 +49,10 @@ def test_p2_invalid_deltas_are_rejected(sites, monkeypatch, what):
         asked.append(target.manifest)
         return SimpleNamespace(encode=lambda data, place: FRAMES[what])
 
-    encoder = paris.agent.chunk_handlers._delta_encoder
+    encoder = paris.agent.chunk_handlers._delta_indexer
     monkeypatch.setattr(encoder, 'open', lie)
     # Delay nantes, or it could send everything before paris is asked.
-    honest = nantes.agent.chunk_handlers._delta_encoder
+    honest = nantes.agent.chunk_handlers._delta_indexer
 
     def later(*given, tell=honest.open):
         wait(lambda: asked)

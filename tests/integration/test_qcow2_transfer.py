@@ -16,7 +16,7 @@ from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import ComparisonRequest
-from glance_geo.replication.api.delta_encoder import DeltaEncoder
+from glance_geo.replication.api.delta_indexer import DeltaIndexer
 from glance_geo.replication.transfer.writer import ChunkBatchWriter
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import PackReader, PackWriter
@@ -135,11 +135,11 @@ def test_p2_a_receiver_with_another_zlib_falls_back(
 def test_p5_the_wait_for_a_slow_sender_is_bounded(
     cloud, old, new, monkeypatch, seconds, uses_deltas
 ):
-    def build_slowly(*arguments, build=DeltaEncoder._build_index):
+    def build_slowly(*arguments, build=DeltaIndexer._build_index):
         cloud.clock.wait(seconds)
         build(*arguments)
 
-    monkeypatch.setattr(DeltaEncoder, '_build_index', build_slowly)
+    monkeypatch.setattr(DeltaIndexer, '_build_index', build_slowly)
     transfer(cloud, compress(old))
     started_at = cloud.clock.now
     assert (transfer(cloud, compress(new))[1] < 0.15) == uses_deltas

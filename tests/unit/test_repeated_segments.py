@@ -10,7 +10,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of, parse_root
-from glance_geo.replication.api.delta_encoder import DeltaEncoder
+from glance_geo.replication.api.delta_indexer import DeltaIndexer
 from glance_geo.replication.transfer import delta
 from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.replication.transfer.seeder import Seeder
@@ -59,7 +59,7 @@ def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
     assert unlisted == names[-1]
     assert list(delta._names(view)) == [names[:2]]
     base = LocalImage(IMAGE, view._name, view, seeder.tables)
-    encoder = DeltaEncoder(runtime, seeder)
+    encoder = DeltaIndexer(runtime, seeder)
     assert encoder.open(base, {0: base}, True, may_defer=True)
     assert len(reads) < 20
     reads.clear()

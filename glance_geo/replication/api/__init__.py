@@ -4,6 +4,6 @@
 - ``peer_server``: authorizes and dispatches requests from other nodes
 - ``record_handlers``, ``chunk_handlers``: serve records and image data
 - ``local_server``: handles requests from glance-api and commands on this node
-- ``delta_encoder``: compares images, and indexes delta bases
+- ``delta_indexer``: compares images, and indexes delta bases
 - ``listeners``: binds the sockets and starts the servers
 """

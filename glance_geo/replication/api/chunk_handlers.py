@@ -26,7 +26,7 @@ from glance_geo.core.transfer.bitmaps import ChunkBitmaps
 from glance_geo.core.transfer.delta_frames import ChunkPlace, FrameEncoder
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
-from glance_geo.replication.api.delta_encoder import DeltaEncoder
+from glance_geo.replication.api.delta_indexer import DeltaIndexer
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import (
@@ -220,7 +220,7 @@ class ChunkHandlers:
         self._records = records
         self._store = store
         self._seeder = seeder
-        self._delta_encoder = DeltaEncoder(runtime, seeder)
+        self._delta_indexer = DeltaIndexer(runtime, seeder)
         self.sent = 0
 
     def endpoints(self) -> list[PeerEndpoint]:
@@ -281,7 +281,7 @@ class ChunkHandlers:
         request = self._authorize(site, message.image, message.manifest)
         similar: list[int] | None = []
         if candidates := self._bases(site, message.candidates):
-            similar = self._delta_encoder.rank(request.file, candidates)
+            similar = self._delta_indexer.rank(request.file, candidates)
         sends_layout = similar or not message.candidates
         response = CompareResponse.create(
             similar,
@@ -352,7 +352,7 @@ class ChunkHandlers:
             bitmaps.validate_positions(message.places, MAX_REQUEST_CHUNKS),
         )
         if message.bases and not message.stored:
-            encoder = self._delta_encoder.open(
+            encoder = self._delta_indexer.open(
                 request.file,
                 self._bases(request.site, message.bases),
                 message.inflate,

@@ -88,7 +88,7 @@ def _within_limits(spans: Iterable[_ImageSpan]) -> list[_ImageSpan]:
     return selected
 
 
-class DeltaEncoder:
+class DeltaIndexer:
     """Prepares deltas against images that the requester has. Thread-safe."""
 
     def __init__(self, runtime: Runtime, seeder: Seeder):
