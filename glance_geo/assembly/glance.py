@@ -36,6 +36,7 @@ from glance_geo.conf import (
     store_options,
 )
 from glance_geo.core import errors
+from glance_geo.core.interfaces.keys import RecordKeys
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
@@ -188,6 +189,17 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
         group.fence_dir,
         bool(agent_options.peers(conf)),
         limit_options.limits(group),
+        record_keys(conf),
+    )
+
+
+def record_keys(conf: cfg.ConfigOpts) -> RecordKeys:
+    """Return this node's keys for records. No file is read yet."""
+    from glance_geo.replication.pki.record_keys import FileRecordKeys
+
+    group = conf[options.GROUP]
+    return FileRecordKeys(
+        group.site_name, group.ca_file, group.cert_file, group.key_file
     )
 
 

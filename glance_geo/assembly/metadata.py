@@ -173,7 +173,10 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
         sql.count_events(conf)
         url = conf.database.connection
         _sql_records = SQLRecords(
-            open_backend(url), conf[options.GROUP].site_name, SQLSource(url)
+            open_backend(url),
+            conf[options.GROUP].site_name,
+            SQLSource(url),
+            glance.record_keys(conf),
         )
     return _sql_records
 

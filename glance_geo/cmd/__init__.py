@@ -8,11 +8,12 @@ formats the result.
   (glance-geo-agent) and ``configuration`` (reading glance-api.conf)
 - Arguments and output: ``arguments``, ``overview`` (the list of commands),
   ``output`` (base classes), ``cells`` (value formatting), ``console``
-  (errors), ``progress_bars``, ``screen`` and ``status_summary``
+  (errors), ``confirmation``, ``progress_bars``, ``screen`` and
+  ``status_summary``
 - Monitoring commands: ``agent_status``, ``check`` and ``links``
 - Image commands: ``images``, ``prefetch``, ``pulls``, ``transfers``,
   ``bundle``, ``conflicts`` and ``trash``
-- Site commands: ``sites``, ``join``, ``drain`` and ``nodes``
+- Site commands: ``sites``, ``join``, ``drain``, ``revert`` and ``nodes``
 - Certificate and key commands: ``ca``, ``keys`` and ``location_keys``
 - Storage commands: ``store``, ``adoption``, ``backup`` and ``ipfs``
 - Metadata commands: ``metadata``, ``metadefs``, ``quarantine`` and

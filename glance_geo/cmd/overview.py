@@ -94,7 +94,6 @@ TOPICS = {
         'keys renew',
         'keys revoke',
         'keys rotate',
-        'site writes',
         'site revert',
     ),
     'CockroachDB': (

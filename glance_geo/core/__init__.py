@@ -28,4 +28,5 @@ option.
 - ``units``: formatting of sizes and times
 - ``progress_context``: progress reports from deeply nested calls
 - ``sql_events``: the SQL database problems that are counted in metrics
+- ``roles``: core and edge sites, and the credential that proves a role
 """

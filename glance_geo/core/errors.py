@@ -121,6 +121,22 @@ class RecordInvalid(GeoError):
     """
 
 
+class RecordUnauthorized(RecordInvalid):
+    """A record from a peer is unsigned or forged, or its signer exceeded its
+    authority.
+    """
+
+
+class WriteForbidden(GeoError):
+    """This edge site may not make a change. The message says why."""
+
+
+class WideningForbidden(WriteForbidden):
+    """A change would allow more sites to store an image, which needs the
+    image's home site.
+    """
+
+
 class BackupInvalid(GeoError):
     """A directory does not contain a complete backup, or the backup's files
     are corrupt.

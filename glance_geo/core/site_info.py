@@ -21,6 +21,7 @@ _KEYS = {
     'peers': 'peers',
     'release': 'release',
     'address': 'address',
+    'role': 'role',
     'zone': 'zone',
     'free_bytes': 'free',
     'nodes': 'nodes',
@@ -38,6 +39,7 @@ class SiteInfo:
     :ivar peers: the sites that this site is configured with or has invited
     :ivar release: the installed version of glance_geo
     :ivar address: ``host:port`` of the agent on ``node``
+    :ivar role: ``core`` or ``edge``; receivers check it against the signature
     :ivar zone: the placement zone; empty if the site has none
     :ivar free_bytes: the space that is available for new replicas
     :ivar nodes: node name -> address; empty for a site with one node
@@ -51,6 +53,7 @@ class SiteInfo:
     peers: tuple[str, ...] = ()
     release: str | None = None
     address: str | None = None
+    role: str | None = None
     zone: str = ''
     free_bytes: int | None = None
     nodes: Mapping[str, str] = dataclasses.field(default_factory=dict)

@@ -65,6 +65,9 @@ class NoAgent:
             'configured at this site'
         )
 
+    def widen_placement(self, image_id: str, changes: dict[str, Any]) -> None:
+        raise errors.HomeUnreachable('no agent is configured at this site')
+
 
 def _with_http_errors(
     call: Callable[..., Any], records: RecordStore

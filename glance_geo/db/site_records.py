@@ -4,6 +4,7 @@
 from typing import Any
 
 from glance_geo.core.interfaces.agent import NodeAgent
+from glance_geo.core.interfaces.keys import RecordKeys
 from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
@@ -17,6 +18,7 @@ def open_records(
     fence_dir: str | None,
     has_peers: bool,
     limits: MetadataLimits | None,
+    keys: RecordKeys | None = None,
     **options: Any,
 ) -> RecordStore:
     """Open the metadata backend at a URL and return the site's record store.
@@ -32,6 +34,7 @@ def open_records(
         rollbacks
     :param has_peers: whether this site replicates metadata with other sites
     :param limits: size limits for user writes; None selects the defaults
+    :param keys: sign and verify replicated records
     :param options: passed to the backend
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
@@ -44,6 +47,7 @@ def open_records(
         check=node_agent.check_member,
         has_peers=has_peers,
         limits=limits,
+        keys=keys,
     )
     backend.close_idle()  # some servers fork after this without notice
     return records

@@ -18,7 +18,7 @@ format the results. The package itself does not parse arguments or print.
 - ``sites``: listing, admitting, retiring and bootstrapping sites
 - ``join``: inviting a new site, and accepting the invitation
 - ``drain``: copying a site's only replicas elsewhere before a shutdown
-- ``site_writes``: listing and reverting the writes of a compromised site
+- ``site_revert``: recovering from a compromised site
 - ``links``: latency and replication backlog between sites
 - ``nodes``: listing and removing the nodes of this site
 - ``agents``: status, health, synchronization and audit of the local agent

@@ -248,12 +248,13 @@ def _preview(
     node: ImportTarget,
     images: Iterable[BundleImage],
     frames: Mapping[str, list[bytes]],
+    sender: str,
 ) -> RecordStore:
     """Return an in-memory store with the images' records as after the
     import.
     """
     keys = [f'site/{node.site}', *itertools.chain(*map(_keys, images))]
-    preview = RecordStore(MemoryBackend(), node.site)
+    preview = RecordStore(MemoryBackend(), node.site, keys=node.records.keys)
     for record in node.records.states(keys):
         if isinstance(record, Record):
             preview.merge(record)
@@ -261,7 +262,7 @@ def _preview(
         record = codec.decode_frame(frame)
         assert isinstance(record, Record)
         with contextlib.suppress(errors.RecordInvalid):
-            preview.merge(record)
+            preview.receive(record, sender)
     return preview
 
 
@@ -317,7 +318,7 @@ def _prepare(
         # Previewing all records at once would use ten times as much memory.
         batch = images[start : start + _BATCH_SIZE]
         accepted, batch_rejected = _select_images(
-            node, batch, _preview(node, batch, frames)
+            node, batch, _preview(node, batch, frames, source.site)
         )
         selected += accepted
         rejected |= batch_rejected

@@ -318,7 +318,7 @@ class BundleBuilder:
 
         def encoded() -> Iterator[bytes]:
             nonlocal count
-            for frame in encode_for_peer(page.records, base):
+            for frame in encode_for_peer(page.records, base, records.sign):
                 count += 1
                 progress('records', count, None)
                 yield frame

@@ -24,6 +24,7 @@ from glance_geo.core.records.quarantine import (
     DAMAGED,
     REFUSED,
     TAKEN_OUT,
+    UNAUTHORIZED,
     QuarantineEntry,
 )
 from glance_geo.core.records.record import Record, Unreadable
@@ -248,6 +249,8 @@ def suggest_action(entry: QuarantineEntry) -> str:
     """
     if entry.kind == UNREADABLE:
         return 'audit, or discard'
+    if entry.kind == UNAUTHORIZED:
+        return 'check whether the peer is compromised, then discard'
     if entry.kind == REFUSED:
         return 'discard, to ignore it from now on'
     if entry.kind == TAKEN_OUT:

@@ -248,11 +248,16 @@ class Agent:
             self.claim_home(request.image)
             return messages.Empty()
 
+        def widen(request: messages.PlacementRequest) -> messages.Empty:
+            home.forward(self._records, self.peers, self.site, request)
+            return messages.Empty()
+
         return LocalServer(
             [
                 *self._actions().endpoints(),
                 routes.FETCH.bind(functools.partial(fetch, storage)),
                 routes.CLAIM_HOME.bind(claim_home),
+                routes.WIDEN_PLACEMENT.bind(widen),
                 routes.STATUS.bind(lambda request: self.status()),
                 routes.INVITE.bind(self.sync_service.invitations.offer),
                 routes.LATEST_WRITE.bind(

@@ -22,6 +22,7 @@ _STATUSES = {
     errors.Unreachable: 503,
     errors.DiskFull: 503,
     errors.RecordTooLarge: 413,
+    errors.WriteForbidden: 403,
     errors.SiteRetired: 409,
     Exception: 500,
 }

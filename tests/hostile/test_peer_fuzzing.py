@@ -159,7 +159,9 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
                 [sync.peer.client],
             ),
             lambda: membership.learn(
-                paris.records, sync.peer.client.get_site_status()
+                paris.records,
+                sync.peer.client.get_site_status(),
+                sync.peer.site,
             ),
             lambda: paris.agent.sync_service.liveness._confirm(['metz']),
             lambda: watch(paris, sync.peer.client),

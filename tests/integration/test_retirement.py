@@ -289,7 +289,7 @@ def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
         paris.update(kind, id, lambda present: {'name': 'x'})
         sent = codec.encode(paris.get(kind, id))
     with pytest.raises(errors.PeerMisbehaved):
-        membership.learn(nantes, sent)
+        membership.learn(nantes, sent, 'paris')
     assert nantes.replication.vector() == before
     assert resolved_values(nantes.get('site', 'nantes')).keys() == {'site'}
 

@@ -281,6 +281,7 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
         for frame in record_handlers.encode_for_peer(
             paris.replication.newer(rennes.replication.vector()),
             rennes.replication.vector(),
+            paris.sign,
         )
     ]
     assert [type(result) for result in sent] == [Unreadable, Record]

@@ -8,6 +8,7 @@ import types
 import pytest
 from geolab import uploads
 
+from glance_geo.core.roles import Role
 from glance_geo.core.topology import Address, node_name
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
@@ -16,6 +17,7 @@ from glance_geo.replication.agent import Agent
 from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.cluster import trust
 from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.record_keys import FileRecordKeys
 from glance_geo.replication.pki.tls import Credentials, create_context
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.replicas.glance_backend import NO_STORES
@@ -77,20 +79,33 @@ class Site:
     local_stores = NO_STORES
 
     def __init__(
-        self, name, folder, authority, node=None, engine=None, **settings
+        self,
+        name,
+        folder,
+        authority,
+        node=None,
+        engine=None,
+        role=Role.CORE,
+        **settings,
     ):
         self.settings = settings
         self.name = name
         self.node = node
         self.folder = folder / (f'{name}-{node}' if node else name)
         self.keys = self.folder / 'keys'
-        ca.create_node(authority, self.keys, name, node or name, ['127.0.0.1'])
-        self.records = RecordStore(engine or MemoryBackend(), name)
+        ca.create_node(
+            authority, self.keys, name, node or name, ['127.0.0.1'], role=role
+        )
         self.shares = engine is not None
         self.store = ChunkStore(self.folder / 'chunks')
         self.files = [
             str(self.keys / f) for f in ('ca.crt', 'site.crt', 'site.key')
         ]
+        self.records = RecordStore(
+            engine or MemoryBackend(),
+            name,
+            keys=FileRecordKeys(name, *self.files),
+        )
         self.authority = authority
         self.credentials = Credentials(SystemClock(), name, *self.files)
         self.serving = None
@@ -176,6 +191,7 @@ class Site:
             self.name,
             ['127.0.0.1'],
             overwrite=True,
+            role=self.records.role,
         )
         assert self.credentials.reload(immediately=True)
 

@@ -10,4 +10,5 @@
 - ``nodes``: the nodes of a site and their leader election
 - ``agent``: requests from the other processes of a node to its agent
 - ``progress``: progress reports of long operations
+- ``keys``: the keys that sign and verify records
 """

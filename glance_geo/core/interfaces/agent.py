@@ -34,6 +34,13 @@ class NodeAgent(Protocol):
             cannot be reached
         """
 
+    def widen_placement(self, image_id: str, changes: dict[str, Any]) -> None:
+        """Have an image's home site write placement fields, and merge them.
+
+        :raises HomeUnreachable: the home site cannot be reached
+        :raises PeerRefused: this site may not request the change
+        """
+
 
 class AgentCalls(Protocol):
     """The calls that operator commands make to the node's agent."""

@@ -24,7 +24,9 @@ from glance_geo.core.records.record import (
     Record,
     Unreadable,
 )
+from glance_geo.core.records.revert import UndoEntry
 from glance_geo.core.records.stability_rounds import Round
+from glance_geo.core.roles import Role
 
 
 class RecordReader(Protocol):
@@ -100,6 +102,7 @@ class RecordWriter(RecordReader, Protocol):
         change: Callable[[Any], Mapping[str, Any] | None],
         *,
         extra: Mapping[str, Any] | None = ...,
+        is_limited: bool = True,
     ) -> Any:
         """Create or change a record with an atomic read-modify-write.
 
@@ -111,6 +114,7 @@ class RecordWriter(RecordReader, Protocol):
             concurrent write
         :param extra: entries to add to the data that the record stores outside
             its fields
+        :param is_limited: False to ignore the size limits and quotas
         :returns: the resulting record, or None if it still does not exist
         :raises RecordTooLarge: the record would exceed the size limit
         :raises IdTaken: an image or task has used this ID before
@@ -118,13 +122,35 @@ class RecordWriter(RecordReader, Protocol):
             can write
         """
 
-    def merge(self, incoming: Record) -> bool:
-        """Merge a record that was received from another site into the local
-        record.
+    def receive(
+        self, incoming: Record, sender: str, is_bootstrap: bool = False
+    ) -> bool:
+        """Verify the signatures of a well-formed record, and merge it.
 
+        :param sender: the site that delivered the record
+        :param is_bootstrap: this site is copying all metadata from the sender
         :returns: True if the local record changed
-        :raises RecordInvalid: the two records cannot be merged
+        :raises RecordInvalid: all or part of the record was rejected
         """
+
+
+class RecordUndoLog(Protocol):
+    """The changes that a core site has received from edge sites."""
+
+    def find(self, site: str, since_us: int) -> Mapping[str, Sequence[str]]:
+        """Return the IDs of a site's entries by record key, oldest first.
+
+        :param since_us: the earliest arrival time, in microseconds since 1970
+        """
+
+    def get(self, id: str) -> UndoEntry | None:
+        """Return an entry, or None if it was discarded or is unreadable."""
+
+    def discard(self, id: str) -> None:
+        """Remove an entry, if it exists."""
+
+    def expire(self, before_us: int) -> None:
+        """Remove the entries before a time, in microseconds since 1970."""
 
 
 class RecordReplication(Protocol):
@@ -515,6 +541,20 @@ class SiteRecords(RecordWriter, Protocol):
     """All operations that the agent performs on the metadata records of its
     site.
     """
+
+    @property
+    def role(self) -> Role:
+        """The role in this node's certificate."""
+
+    @property
+    def undo_log(self) -> RecordUndoLog:
+        """The changes of edge sites that can be reverted."""
+
+    def sign(self, record: Record) -> Record:
+        """Return a stored record in the form that other sites accept."""
+
+    def is_locked(self, record: Record) -> bool:
+        """Return True if an image is read-only at edge sites."""
 
     @property
     def replication(self) -> RecordReplication:

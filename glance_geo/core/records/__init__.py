@@ -22,4 +22,6 @@ merged.
 - ``lifetimes``: expiry of tasks
 - ``quarantine``: records that are kept for an operator to inspect
 - ``revert``: reverts the writes of an untrusted site
+- ``authority``: the changes that an edge site may make
+- ``versions``: computes a record from its signed versions
 """

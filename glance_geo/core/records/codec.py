@@ -23,21 +23,25 @@ from glance_geo.core.records.record import (
     PENDING,
     REVOKED,
     UNTIL,
+    Context,
     Creation,
     Record,
     Sealed,
     Sibling,
     Siblings,
+    SignedVersion,
     Unreadable,
     assign_counter,
+    covers,
 )
+from glance_geo.core.roles import Credential, Role
 
 VERSION = 1
 MAX_RECORD_BYTES = 4 * 1024 * 1024
 """Maximum encoded size that a write may produce. Merging can exceed it, so
 larger records are accepted from peers.
 """
-_KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'h'))
+_KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'v', 'h'))
 # Top-level entries that this release understands. Some are interpreted by
 # other modules.
 _UNDERSTOOD = frozenset(
@@ -55,6 +59,10 @@ _UNREADABLE = b'\0'
 _CHECK_BYTES = 8
 NUMBER_END = 1 << 63
 """Exclusive upper bound for write counters and clock readings."""
+MAX_VERSION_COST = 4_000_000
+"""Upper bound for ``version_cost``."""
+# Versions are compared in pairs, so each has a cost without any value.
+_VERSION_BASE_COST = 2000
 
 
 def _pack(document: Any) -> bytes:
@@ -114,9 +122,108 @@ def encode(record: Record | Unreadable) -> bytes:
         document['p'] = pending
     if record.sealed:
         document['s'] = [part.value for part in record.sealed]
+    if record.versions:
+        document['v'] = [
+            _encode_version(version, record) for version in record.versions
+        ]
     document['h'] = bytes(_CHECK_BYTES)
     body = _pack(document)[:-_CHECK_BYTES]
     return bytes([VERSION]) + body + _checksum(body)
+
+
+def signed_text(state: Record, for_home: bool, endorsed: Context) -> bytes:
+    """Return the bytes that the signature of a ``SignedVersion`` covers."""
+    return _pack([encode(state), for_home, endorsed])
+
+
+def version_cost(record: Record, count: int | None = None) -> int:
+    """Estimate the work of decoding a record's versions, in field values.
+
+    :param count: the number of versions, if they are not decoded yet
+    """
+    values = sum(map(len, record.fields.values()))
+    count = len(record.versions) if count is None else count
+    return (count - 1) * (values + _VERSION_BASE_COST)
+
+
+def _values_seen(record: Record, context: Context) -> dict[str, Siblings]:
+    """Return the values of a record that a version vector covers."""
+    return {
+        name: {
+            dot: value
+            for dot, value in siblings.items()
+            if covers(context, dot)
+        }
+        for name, siblings in record.fields.items()
+    }
+
+
+def _is_identical(first: Siblings, second: Siblings) -> bool:
+    # Equal values, such as 1 and True, can differ in the bytes that are
+    # signed.
+    return first == second and all(
+        value is second[dot] or _pack(value.data) == _pack(second[dot].data)
+        for dot, value in first.items()
+    )
+
+
+def _encode_version(version: SignedVersion, record: Record) -> list[Any]:
+    """Encode a signed version as its difference from the record."""
+    state = version.state
+    header = [
+        *version.signer,
+        version.signature,
+        version.for_home,
+        version.endorsed,
+    ]
+    is_same_context = state.context == record.context
+    seen = (
+        record.fields
+        if is_same_context
+        else _values_seen(record, state.context)
+    )
+    differing = {
+        name: siblings
+        for name, siblings in state.fields.items()
+        if not _is_identical(siblings, seen.get(name, {}))
+    }
+    absent = sorted(n for n in seen.keys() - state.fields.keys() if seen[n])
+    if (
+        is_same_context
+        and not (differing or absent)
+        and state.sealed == record.sealed
+        and _pack(state.extra) == _pack(record.extra)
+    ):
+        return header
+    patch = Record(
+        '', '', None, state.context, differing, state.extra, state.sealed
+    )
+    return [*header, encode(patch), absent]
+
+
+def _decode_version(items: list[Any], record: Record) -> SignedVersion:
+    """Decode the result of ``_encode_version``; raise if it is malformed."""
+    types = [str, str, int, bytes, bytes, bytes, bool, dict, bytes, list]
+    if [*map(type, items)] not in (types[:-2], types):
+        raise TypeError('a signed version is malformed')
+    site, role, issued, key, ca_signature, signature, *rest = items
+    for_home, endorsed, *difference = rest
+    if not all(type(counter) is int for counter in endorsed.values()):
+        raise TypeError('a signed version has a malformed version vector')
+    state = record.content
+    if difference:
+        state = _decode_current_version(difference[0], PENDING, is_patch=True)
+        absent = set(difference[1])
+        state.kind, state.id = record.kind, record.id
+        state.creation = record.creation
+        _check_shape(state)
+        state.fields = {
+            name: siblings
+            for name, siblings in _values_seen(record, state.context).items()
+            if siblings and name not in absent
+        } | state.fields
+    signer = Credential(site, Role(role), issued, key, ca_signature)
+    return SignedVersion(state, for_home, endorsed, signer, signature)
 
 
 def _checksum(body: bytes) -> bytes:
@@ -148,7 +255,9 @@ def decode(value: bytes, stamp: int = 0) -> Record:
         ) from error
 
 
-def _decode_current_version(value: bytes, stamp: int) -> Record:
+def _decode_current_version(
+    value: bytes, stamp: int, is_patch: bool = False
+) -> Record:
     document = msgpack.unpackb(value[1:], raw=False, strict_map_key=False)
     _verify(document, value[1:])
     incarnations = [name for name, _ in document['c']]
@@ -170,6 +279,12 @@ def _decode_current_version(value: bytes, stamp: int) -> Record:
     )
     pending = document.get('p')
     _check_shape(record)
+    if signed := document.get('v'):
+        if is_patch or version_cost(record, len(signed)) > MAX_VERSION_COST:
+            raise ValueError('the record has too many signed versions')
+        record.versions = tuple(
+            _decode_version(items, record) for items in signed
+        )
     if pending is not None:
         assign_counter(record, pending, stamp)
     return record

@@ -185,7 +185,7 @@ def displace(loser: Record, fork: Creation | None = None) -> Record:
         own creation
     """
     assert loser.creation is not None
-    moved = loser.copy()
+    moved = loser.content.copy()
     origin = loser.extra.get(MOVED_FROM, loser.id)
     head, attempt = _next_place(loser, fork or loser.creation)
     # Skip the key that was just lost and the original key. Creations of one
@@ -245,37 +245,6 @@ def _derive_key(
     return origin[: max(0, _NAME_MAXIMUM - len(suffix))] + suffix
 
 
-def resolve(
-    incoming: Record, present: Callable[[str], Record | None]
-) -> dict[str, Record]:
-    """Merge a record from a peer, and resolve any key collisions.
-
-    If two sites independently created the same key, one record is moved to a
-    new key, where it may collide again.
-
-    :param present: returns the stored record for a key, or None; called once
-        per key
-    :returns: the resulting record for each affected key, in the order in which
-        they must be stored. A moved record comes before the record that takes
-        its old key, so that a crash in between loses nothing.
-    """
-    after: dict[str, Record | None] = {}
-    moving = [incoming]
-    while moving:
-        record = moving.pop()
-        if record.key not in after:
-            after[record.key] = present(record.key)
-        # A displaced record may return to a key that was reassigned earlier in
-        # this loop.
-        after[record.key], *losers = reconcile(after[record.key], record)
-        moving += losers
-    return {
-        key: stored
-        for key, stored in reversed(after.items())
-        if stored is not None
-    }
-
-
 def reconcile(local: Record | None, incoming: Record) -> list[Record]:
     """Merge an incoming record with the local record that has the same key.
 
@@ -296,3 +265,40 @@ def reconcile(local: Record | None, incoming: Record) -> list[Record]:
     if fork is None:
         return [first]  # the second record was replaced by the first
     return [first, displace(second, fork)]
+
+
+Reconciler = Callable[[Record | None, Record], list[Record]]
+"""A function with the contract of ``reconcile``."""
+
+
+def resolve(
+    incoming: Record,
+    present: Callable[[str], Record | None],
+    reconciler: Reconciler = reconcile,
+) -> dict[str, Record]:
+    """Merge a record from a peer, and resolve any key collisions.
+
+    If two sites independently created the same key, one record is moved to a
+    new key, where it may collide again.
+
+    :param present: returns the stored record for a key, or None; called once
+        per key
+    :returns: the resulting record for each affected key, in the order in which
+        they must be stored. A moved record comes before the record that takes
+        its old key, so that a crash in between loses nothing.
+    """
+    after: dict[str, Record | None] = {}
+    moving = [incoming]
+    while moving:
+        record = moving.pop()
+        if record.key not in after:
+            after[record.key] = present(record.key)
+        # A displaced record may return to a key that was reassigned earlier in
+        # this loop.
+        after[record.key], *losers = reconciler(after[record.key], record)
+        moving += losers
+    return {
+        key: stored
+        for key, stored in reversed(after.items())
+        if stored is not None
+    }

@@ -58,7 +58,9 @@ def digest(record: Record | Unreadable) -> bytes:
     """
     if isinstance(record, Unreadable):
         return UNREADABLE
-    return hashlib.blake2b(codec.encode(record), digest_size=BYTES).digest()
+    return hashlib.blake2b(
+        codec.encode(record.content), digest_size=BYTES
+    ).digest()
 
 
 @dataclasses.dataclass(frozen=True)

@@ -247,6 +247,7 @@ _FIELDS: dict[str, dict[str, Check]] = {
         'os_hidden': _flag,
         'deactivated': _flag,
         'accepted': _flag,
+        'requested_by': is_name,
         **_DATES,
         'data': _map(
             size=_optional(is_count),
@@ -300,6 +301,7 @@ _FIELDS: dict[str, dict[str, Check]] = {
                 peers=_names,
                 address=_optional(is_name),
                 release=_optional(is_name),
+                role=_optional(is_name),
                 zone=_optional(is_name),
                 free=_optional(is_count),
                 nodes=_optional(_texts),

@@ -5,10 +5,14 @@ import dataclasses
 
 REFUSED = 'refused'
 """A record from a peer failed validation."""
+UNAUTHORIZED = 'unauthorized'
+"""A record from a peer was unsigned or forged, or had a forbidden change."""
+FROM_PEERS = (REFUSED, UNAUTHORIZED)
 DAMAGED = 'damaged'
 """A local record was unreadable, and a readable copy has replaced it."""
 DROPPED = 'dropped'
-"""A local record was dropped because another site had permanently deleted it.
+"""A local record was dropped because another site had permanently deleted it,
+or a local change was dropped because a concurrent change forbids it.
 """
 
 TAKEN_OUT = 'taken out'
@@ -21,7 +25,7 @@ class QuarantineEntry:
     inspect.
 
     :ivar id: identifies the entry in the ``quarantine`` commands
-    :ivar kind: ``REFUSED``, ``DAMAGED``, ``DROPPED`` or ``TAKEN_OUT``
+    :ivar kind: one of the constants in this module, such as ``REFUSED``
     :ivar peer: site that sent the record, or None for a local record
     :ivar key: key of the record, as far as it is known
     :ivar reason: explanation for the operator

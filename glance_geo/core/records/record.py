@@ -19,6 +19,9 @@ import dataclasses
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from glance_geo.core.roles import Credential, Role
+from glance_geo.core.topology import incarnation_site
+
 Dot = tuple[str, int]
 """The unique ID of one write: (site incarnation, counter)."""
 
@@ -128,6 +131,35 @@ class Sealed:
         return dict(self.seen)
 
 
+@dataclasses.dataclass(frozen=True, eq=False)
+class SignedVersion:
+    """The state of a record that one site signed after writing to it.
+
+    Versions compare by identity. See ``core.records.versions``.
+
+    :ivar for_home: an edge signer claims that it wrote as the record's home;
+        a core signer states that the home is a core site
+    :ivar endorsed: the signer's earlier writes that an authoritative version
+        includes; this version is invalid without such a version
+    """
+
+    state: Record
+    for_home: bool
+    endorsed: Context
+    signer: Credential
+    signature: bytes
+
+    @property
+    def is_core(self) -> bool:
+        """Whether a core site signed the version."""
+        return self.signer.role is Role.CORE
+
+    @property
+    def is_authoritative(self) -> bool:
+        """Whether the signature also covers the writes of other sites."""
+        return self.is_core or self.for_home
+
+
 @dataclasses.dataclass
 class Record:
     """One replicated metadata document, such as an image or a task.
@@ -143,6 +175,9 @@ class Record:
         from newer releases
     :ivar sealed: states in a newer format that this release cannot read,
         sorted
+    :ivar versions: the signed states from which the record was computed,
+        apart from later local writes; not compared, because they can differ
+        between sites that have equal records
     """
 
     kind: str
@@ -152,6 +187,22 @@ class Record:
     fields: dict[str, Siblings] = dataclasses.field(default_factory=dict)
     extra: dict[str, Any] = dataclasses.field(default_factory=dict)
     sealed: tuple[Sealed, ...] = ()
+    versions: tuple[SignedVersion, ...] = dataclasses.field(
+        default=(), compare=False, repr=False
+    )
+
+    @property
+    def content(self) -> Record:
+        """The part of the record that signatures and digests cover."""
+        return Record(
+            self.kind,
+            self.id,
+            self.creation,
+            self.context,
+            self.fields,
+            self.extra,
+            self.sealed,
+        )
 
     @property
     def seen(self) -> Context:
@@ -304,6 +355,12 @@ def renumber(record: Record, old: str, above: int, new: str) -> Record | None:
     if record.context.get(old, 0) <= above:
         return None
     after = record.copy()
+    after.versions = tuple(
+        version
+        for version in record.versions
+        if version.state.context.get(old, 0) <= above
+        or version.signer.site != incarnation_site(old)
+    )
     more = False
     for siblings in after.fields.values():
         ambiguous = sorted(

@@ -77,6 +77,7 @@ _AUTO_RESOLVED = (
     'placement_',
     PREFETCHES.prefix,
     'accepted',
+    'requested_by',
 )
 
 

@@ -4,12 +4,16 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import webob.exc
 from glance.common import exception, utils
 from oslo_utils import timeutils
 
+from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.backend import Entry
+from glance_geo.core.placement import access
 from glance_geo.core.records import image_fields, resolution
+from glance_geo.core.roles import Role
 from glance_geo.db.calls.new_locations import (
     LocationVerifier,
     skip_verification,
@@ -71,12 +75,46 @@ class DataAPICalls:
         with knowledge of the deletion.
         """
 
+        placement: dict[str, Any] = {}
+
         def acknowledged_change(stored: Any) -> Mapping[str, Any] | None:
             changes = change(stored)
             if changes is None or stored is None:
                 return changes
+            if self._records.role is Role.EDGE and self._records.is_locked(
+                stored
+            ):
+                # A copy into a site-local store remains possible.
+                changes = dict(changes)
+                changes.pop('updated_at', None)
+            placement.clear()
+            placement.update(
+                (name, changes[name]) for name in access.FIELDS & {*changes}
+            )
             return resolution.acknowledge_deletion(stored, changes)
 
-        return self._records.update(
-            'image', image_id, acknowledged_change, entry
-        )
+        try:
+            return self._records.update(
+                'image', image_id, acknowledged_change, entry
+            )
+        except errors.WideningForbidden as error:
+            self._forward_placement(image_id, placement, error)
+        return self._records.update('image', image_id, acknowledged_change)
+
+    def _forward_placement(
+        self, image_id: str, changes: dict[str, Any], denial: Exception
+    ) -> None:
+        """Have the image's home site make a change that widens placement."""
+        reason = str(denial)[0].upper() + str(denial)[1:]
+        try:
+            self._node_agent.widen_placement(image_id, changes)
+        except errors.HomeUnreachable as error:
+            raise webob.exc.HTTPConflict(
+                explanation=f'{reason}, and the home site is unreachable. '
+                'Try again later, or use a core site.'
+            ) from error
+        except errors.PeerRefused as error:
+            raise webob.exc.HTTPForbidden(
+                explanation=f'{reason}. The home site accepts such a request '
+                'only from a site that may already store the image.'
+            ) from error

@@ -21,6 +21,7 @@ _HTTP_ERRORS = {
     errors.DiskFull: webob.exc.HTTPServiceUnavailable,
     errors.RecordTooLarge: webob.exc.HTTPRequestEntityTooLarge,
     errors.RecordInvalid: webob.exc.HTTPBadRequest,
+    errors.WriteForbidden: webob.exc.HTTPForbidden,
     errors.SiteRetired: webob.exc.HTTPConflict,
     Exception: webob.exc.HTTPInternalServerError,
 }

@@ -13,6 +13,7 @@ from glance.common import exception
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
+from glance_geo.core.records import authority
 from glance_geo.core.records.families import SITE_PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import (
@@ -40,7 +41,7 @@ def _user_visible_values(record: Record | None) -> dict[str, Any]:
         else {
             name: value
             for name, value in resolved_values(record).items()
-            if name not in ('home', 'updated_at')
+            if name not in ('home', 'updated_at', authority.REQUESTED_BY)
             and not SITE_PROPERTIES.has(name)
         }
     )

@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Data API functions that add, update or delete a single image location."""
 
+import contextlib
 from typing import Any
 
 from glance.common import exception
 
+from glance_geo.core import errors
 from glance_geo.db.calls import location_scope
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
 from glance_geo.db.calls.location_changes import LocationChanges
@@ -91,4 +93,7 @@ class LocationCalls(DataAPICalls):
                 else changes
             )
 
-        self._update_image(image_id, change)
+        # Glance removes all locations before it deletes an image. An edge site
+        # must leave the shared ones, so that the deletion can be reverted.
+        with contextlib.suppress(errors.WriteForbidden):
+            self._update_image(image_id, change)

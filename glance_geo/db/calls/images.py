@@ -12,6 +12,7 @@ from glance.common import exception
 from glance.db import utils as db_utils
 
 from glance_geo.core import errors
+from glance_geo.core.placement import policy
 from glance_geo.core.records import image_fields, validation
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
@@ -194,6 +195,8 @@ class ImageCalls(DataAPICalls):
             preserved = {
                 *(atomic_props or ()),
                 *snapshot.untouched_properties(properties, names),
+                # The restrictions also apply to the data in the trash.
+                *(policy.PROPERTIES if sets_deleted_status else ()),
             }
             changes.update(
                 image_fields.property_changes(

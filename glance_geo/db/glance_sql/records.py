@@ -18,6 +18,7 @@ from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend
+from glance_geo.core.interfaces.keys import RecordKeys
 from glance_geo.core.records import codec, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Context, Record, Unreadable, write
@@ -129,9 +130,15 @@ class SQLRecords(RecordStore):
     the indexes of any other kind of record raises ConfigurationInvalid.
     """
 
-    def __init__(self, backend: MetadataBackend, site: str, source: SQLSource):
+    def __init__(
+        self,
+        backend: MetadataBackend,
+        site: str,
+        source: SQLSource,
+        keys: RecordKeys | None = None,
+    ):
         self._source = source
-        super().__init__(backend, site)
+        super().__init__(backend, site, keys=keys)
 
     def _create_log(self, fence_dir: str | None) -> ReplicationLog:
         return SQLChangeLog(self, self._source)

@@ -13,4 +13,6 @@
 - ``local_state`` stores unreplicated documents, among them the
   ``node_registry`` (with leader election) and the ``quarantine``.
 - ``change_feed`` polls for changes on backends without sequence numbers.
+- ``signatures`` signs and verifies replicated records, and ``undo_log`` keeps
+  the values that edge sites replace.
 """

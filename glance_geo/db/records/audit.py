@@ -114,7 +114,8 @@ class RecordAuditor:
             site's unreplicated data
         """
         if key.startswith('local/'):
-            return self._records.quarantine.terms(key, entry)
+            logged = self._records.undo_log.terms(key)
+            return logged or self._records.quarantine.terms(key, entry)
         if len(entry.values) > 1:
             return None
         decoded = next(

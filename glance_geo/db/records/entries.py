@@ -16,6 +16,7 @@ from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.db.records import incarnations, index_terms
 from glance_geo.db.records.local_state import LocalStateStore, load_round
 from glance_geo.db.records.quarantine import QuarantineStore
+from glance_geo.db.records.undo_log import UndoLog
 
 LOG = logging.getLogger(__name__)
 
@@ -58,6 +59,7 @@ class RecordEntries:
         self.quarantine = QuarantineStore(
             backend, site, self.local_state, self.seen_at
         )
+        self.undo_log = UndoLog(backend, self.local_state)
         self._on_change: Callable[[str], None] = lambda key: None
 
     def watch(self, on_change: Callable[[str], None]) -> None:

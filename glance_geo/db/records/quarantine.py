@@ -16,6 +16,7 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
 from glance_geo.core.records import codec, validation
 from glance_geo.core.records.quarantine import (
+    FROM_PEERS,
     REFUSED,
     TAKEN_OUT,
     QuarantineEntry,
@@ -121,7 +122,7 @@ class QuarantineStore:
             logging.ERROR,
         )
         max_bytes = (
-            _MAX_PEER_VALUE_BYTES if kind == REFUSED else _MAX_VALUE_BYTES
+            _MAX_PEER_VALUE_BYTES if kind in FROM_PEERS else _MAX_VALUE_BYTES
         )
         self._local_state.change(
             f'aside/{id}',
@@ -239,7 +240,7 @@ class QuarantineStore:
         A record rejected from a peer is remembered, so that it is not
         quarantined again if the peer resends it.
         """
-        if entry.kind != REFUSED:
+        if entry.kind not in FROM_PEERS:
             self._backend.delete(self._local_state.key(f'aside/{entry.id}'))
             return
         self._local_state.change(

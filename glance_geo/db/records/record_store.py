@@ -16,11 +16,14 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Trait
+from glance_geo.core.interfaces.keys import RecordKeys
 from glance_geo.core.records import (
+    authority,
     codec,
     collisions,
     deletion_markers,
     validation,
+    versions,
 )
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.limits import MetadataLimits
@@ -32,6 +35,7 @@ from glance_geo.core.records.record import (
     join_extra,
     write,
 )
+from glance_geo.core.roles import Role
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
 from glance_geo.db.records.entries import RecordEntries, key_of
@@ -40,6 +44,7 @@ from glance_geo.db.records.limits import WriteLimiter
 from glance_geo.db.records.local_state import wall_ms
 from glance_geo.db.records.replication_log import ReplicationLog
 from glance_geo.db.records.rollbacks import RollbackDetector
+from glance_geo.db.records.signatures import RecordSignatures, SignedMerge
 from glance_geo.db.records.stability_rounds import StabilityTracker
 from glance_geo.disk import free_space
 
@@ -63,6 +68,8 @@ class RecordStore(RecordEntries):
     :param has_peers: whether this site is configured to replicate with other
         sites
     :param limits: size limits for user writes; None for the defaults
+    :param keys: sign and verify replicated records; None for a store that
+        trusts all records, such as the target of a migration
     :ivar replication: the version vector, and the records that a peer lacks
     :ivar rollbacks: detects a restored database, and recovers from it
     :ivar rounds: determines the writes that all sites have
@@ -80,8 +87,16 @@ class RecordStore(RecordEntries):
         check: Callable[[], None] = lambda: None,
         has_peers: bool = False,
         limits: MetadataLimits | None = None,
+        keys: RecordKeys | None = None,
     ):
         super().__init__(backend, site)
+        self.keys = keys
+        # Every site can write to a shared backend directly.
+        self._signatures = (
+            RecordSignatures(self, keys)
+            if keys and not self.replicates
+            else None
+        )
         self.replication = self._create_log(fence_dir)
         self.rollbacks = RollbackDetector(self, self.replication)
         self.rounds = self._create_rounds()
@@ -101,6 +116,19 @@ class RecordStore(RecordEntries):
 
     def _create_collector(self) -> RecordCollector:
         return RecordCollector(self)
+
+    @property
+    def role(self) -> Role:
+        """The role in this node's certificate."""
+        return self.keys.role if self.keys else Role.CORE
+
+    def sign(self, record: Record) -> Record:
+        """Return a stored record in the form that other sites accept."""
+        return self._signatures.sign(record) if self._signatures else record
+
+    def is_locked(self, record: Record) -> bool:
+        """Return True if an image is read-only at edge sites."""
+        return bool(self._signatures and self._signatures.is_locked(record))
 
     def now_us(self) -> int:
         """Return the wall-clock time in microseconds since 1970."""
@@ -139,6 +167,7 @@ class RecordStore(RecordEntries):
         change: Change,
         entry: Entry | None = None,
         extra: Mapping[str, Any] | None = None,
+        is_limited: bool = True,
     ) -> Any:
         """Update a record atomically, with one read and one conditional write.
 
@@ -150,14 +179,18 @@ class RecordStore(RecordEntries):
             it, which saves the read
         :param extra: internal attributes to merge into the record outside its
             fields, such as the revocation time of a site's certificates
+        :param is_limited: False to ignore the size limits and quotas
         :returns: the updated record, or None if it still does not exist
+        :raises WriteForbidden: this edge site may not make the change
         :raises RecordTooLarge: the record would exceed a size limit
         :raises RecordInvalid: other sites would reject a new value
         :raises IdTaken: the ID belonged to a deleted image or task
         :raises SiteStale: the site must catch up with its peers before it
             writes
         """
-        return self._write(kind, id, change, None, entry, extra or {})
+        return self._write(
+            kind, id, change, None, entry, extra or {}, is_limited
+        )
 
     def create(
         self,
@@ -189,6 +222,7 @@ class RecordStore(RecordEntries):
         create: dict[str, Any] | None,
         entry: Entry | None,
         extra: Mapping[str, Any],
+        is_limited: bool = True,
     ) -> Any:
         key = key_of(kind, id)
         if kind not in AGENT_KINDS:
@@ -227,9 +261,9 @@ class RecordStore(RecordEntries):
                 )
                 after.extra = join_extra(after.extra, extra)
                 try:
-                    if kind not in AGENT_KINDS:
+                    if is_limited and kind not in AGENT_KINDS:
                         self._limiter.check(present, after, changes, entry)
-                    validation.check_write(after, changes)
+                    self._check_write(present, after, changes)
                 except (errors.GeoError, ValueError, OverflowError):
                     if not assumes_new_key:
                         raise
@@ -245,12 +279,28 @@ class RecordStore(RecordEntries):
                         self.replication.writer.refresh()
                     entry = None
                     continue
-                self.changed()
+                self._after_write(present, stored, changes)
                 return stored
         raise errors.BackendUnavailable(
             f'cannot write {key}: {_ATTEMPTS} attempts conflicted with '
             'concurrent writers'
         )
+
+    def _check_write(
+        self, present: Record | None, after: Record, changes: Mapping[str, Any]
+    ) -> None:
+        validation.check_write(after, changes)
+        if self._signatures:
+            self._signatures.check_write(present, after, changes)
+
+    def _after_write(
+        self, before: Record | None, after: Record, changes: Mapping[str, Any]
+    ) -> None:
+        if self._signatures and isinstance(
+            changes.get(authority.REQUESTED_BY), str
+        ):
+            self._signatures.log_changes(before, after, self.now_us())
+        self.changed()
 
     def _apply_changes(
         self,
@@ -334,13 +384,69 @@ class RecordStore(RecordEntries):
                 lambda present: None if present is None else {},
             )
 
+    def receive(
+        self, incoming: Record, sender: str, is_bootstrap: bool = False
+    ) -> bool:
+        """Verify the signatures of a well-formed record, and merge it.
+
+        :param sender: the site that delivered the record
+        :param is_bootstrap: this site is copying all metadata from the sender
+        :returns: whether local data changed
+        :raises RecordInvalid: all or part of the record was rejected
+        """
+        if self._signatures is None:
+            return self.merge(incoming.content)
+        if incoming.is_marker and not incoming.versions:
+            return self._receive_edge_marker(incoming.content, is_bootstrap)
+        self._signatures.verify(incoming)
+        merge = SignedMerge(self, self._signatures, sender)
+        changed = self._merge(incoming, merge.reconcile, not is_bootstrap)
+        for id in merge.countersign:
+            # If this site cannot write now, a later merge tries again.
+            with contextlib.suppress(errors.GeoError):
+                self.update(
+                    incoming.kind,
+                    id,
+                    lambda present: None if present is None else {},
+                    is_limited=False,
+                )
+        if merge.refusal:
+            raise merge.refusal
+        return changed
+
+    def _receive_edge_marker(self, marker: Record, is_bootstrap: bool) -> bool:
+        """Handle a deletion marker that no core site has signed.
+
+        Such a marker proves nothing, and each site creates its own markers.
+        Only the source of a bootstrap, which the operator chose, is trusted.
+        """
+        if is_bootstrap:
+            return self.merge(marker)
+        for local in self.get_keys([marker.key]):
+            if local.creation == marker.creation and not (
+                self.gc.is_deleted_or_expired(local)
+            ):
+                raise errors.RecordUnauthorized(
+                    'the peer claims that the record was permanently deleted, '
+                    'which only a core site can confirm'
+                )
+        return False
+
     def merge(self, incoming: Record) -> bool:
-        """Merge a validated record from another site into the local one.
+        """Merge a validated record from a trusted source, such as a backup.
 
         :returns: whether local data changed
         :raises BackendUnavailable: the record could not be stored
         :raises RecordInvalid: the merged record would be invalid
         """
+        return self._merge(incoming, versions.reconcile_trusted, False)
+
+    def _merge(
+        self,
+        incoming: Record,
+        reconciler: collisions.Reconciler,
+        is_logged: bool,
+    ) -> bool:
         self._limiter.check_incoming(incoming)
         for siblings in incoming.fields.values():
             for value in siblings.values():
@@ -353,7 +459,7 @@ class RecordStore(RecordEntries):
             return False
         for _ in range(_ATTEMPTS):
             try:
-                return self._resolve(incoming)
+                return self._resolve(incoming, reconciler, is_logged)
             except errors.StaleToken:
                 continue
         raise errors.BackendUnavailable(
@@ -361,7 +467,12 @@ class RecordStore(RecordEntries):
             'with concurrent writers'
         )
 
-    def _resolve(self, incoming: Record) -> bool:
+    def _resolve(
+        self,
+        incoming: Record,
+        reconciler: collisions.Reconciler,
+        is_logged: bool,
+    ) -> bool:
         """Make one attempt to merge a record; return whether local data
         changed.
 
@@ -378,9 +489,10 @@ class RecordStore(RecordEntries):
             return before[key]
 
         changed = False
-        for key, merged in collisions.resolve(incoming, present).items():
+        resolved = collisions.resolve(incoming, present, reconciler)
+        for key, merged in resolved.items():
             previous = before[key]
-            if merged == previous:
+            if merged == previous and not self._gains_proof(previous, merged):
                 continue
             if len(merged.context) > validation.INCARNATIONS_MAXIMUM:
                 raise errors.RecordInvalid(
@@ -396,6 +508,9 @@ class RecordStore(RecordEntries):
             if len(encoded) > codec.MAX_RECORD_BYTES:
                 self.large.add(key)
             entry = entries[key]
+            is_repair = entry is not None and previous is None
+            if self._signatures and is_logged and not is_repair:
+                self._signatures.log_changes(previous, merged, self.now_us())
             self.backend.put(
                 key,
                 encoded,
@@ -404,8 +519,15 @@ class RecordStore(RecordEntries):
             )
             self.unreadable.pop(key, None)
             self.notify_change(key)
-            changed = True
+            changed |= merged != previous
         return changed
+
+    def _gains_proof(self, before: Record, after: Record) -> bool:
+        """Return True if a merge adds a signed version of another site."""
+        return any(
+            version not in before.versions and version.signer.site != self.site
+            for version in after.versions
+        )
 
     def _mergeable(self, key: str, entry: Entry | None) -> Record | None:
         """Return the local record to merge with; quarantine it and return None

@@ -3,7 +3,7 @@
 
 import itertools
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 import msgspec
@@ -32,6 +32,7 @@ from glance_geo.replication.rpc.messages import (
     ImageRequest,
     Notification,
     PeerEndpoint,
+    PlacementRequest,
     RangesRequest,
     RangesResponse,
     RecordsRequest,
@@ -47,9 +48,11 @@ INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 
 def encode_for_peer(
-    records: Iterable[Record | Unreadable], peer_vector: dict[str, int]
+    records: Iterable[Record | Unreadable],
+    peer_vector: dict[str, int],
+    sign: Callable[[Record], Record],
 ) -> Iterator[bytes]:
-    """Serialize metadata records for replication to a peer.
+    """Sign and serialize metadata records for replication to a peer.
 
     A record that is too large to send is logged and replaced by ``Unreadable``
     placeholders, one for each of its writes that the peer has not seen. They
@@ -60,7 +63,9 @@ def encode_for_peer(
     :param peer_vector: version vector of the writes that the peer already has
     """
     for record in records:
-        encoded = codec.encode(record)
+        encoded = codec.encode(
+            sign(record) if isinstance(record, Record) else record
+        )
         if len(encoded) <= framing.RECORD_MAXIMUM:
             yield encoded
             continue
@@ -130,6 +135,7 @@ class RecordHandlers:
             messages.RANGES.bind(self._ranges),
             messages.ROUND.bind(self._round),
             messages.CLAIM_HOME.bind(self._hand_over_home),
+            messages.WIDEN_PLACEMENT.bind(self._widen_placement),
             messages.SITE_RECORD.bind(self._site_record),
         ]
 
@@ -161,7 +167,8 @@ class RecordHandlers:
         return FrameStream(
             framing.frames(
                 itertools.chain(
-                    attestations, encode_for_peer(page.records, vector)
+                    attestations,
+                    encode_for_peer(page.records, vector, self._records.sign),
                 ),
                 lambda: framing.pack(
                     page.delta_trailer(vector)
@@ -216,7 +223,10 @@ class RecordHandlers:
         keys = validation.parse_keys(request.keys, MAX_REQUEST_CHUNKS)
         return FrameStream(
             framing.frames(
-                encode_for_peer(self._records.states(keys), {}), b''
+                encode_for_peer(
+                    self._records.states(keys), {}, self._records.sign
+                ),
+                b'',
             )
         )
 
@@ -257,11 +267,16 @@ class RecordHandlers:
     def _hand_over_home(
         self, caller: Certificate, request: ImageRequest
     ) -> bytes:
-        return codec.encode(
-            home.hand_over(
-                self._records, self._site, request.image, caller.site
-            )
+        record = home.hand_over(
+            self._records, self._site, request.image, caller.site, caller.role
         )
+        return codec.encode(self._records.sign(record))
+
+    def _widen_placement(
+        self, caller: Certificate, request: PlacementRequest
+    ) -> bytes:
+        record = home.widen(self._records, self._site, request, caller.site)
+        return codec.encode(self._records.sign(record))
 
     def _site_record(self, caller: Certificate, request: Empty) -> bytes:
         record = self._records.get('site', caller.site)
@@ -269,4 +284,4 @@ class RecordHandlers:
             raise webob.exc.HTTPNotFound(
                 f'site {caller.site} is not known to this site'
             )
-        return codec.encode(record)
+        return codec.encode(self._records.sign(record))

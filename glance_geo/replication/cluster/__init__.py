@@ -13,4 +13,5 @@ running.
 - ``leader``: the leader node of a site, and duplicate site names
 - ``certificate_expiry``: reloads the certificate and warns before expiry
 - ``peer_directory``: assembles one node's view of the cluster
+- ``recovery``: reverts the changes of a compromised edge site
 """

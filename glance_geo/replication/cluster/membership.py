@@ -153,13 +153,14 @@ def set_leaving(records: SiteRecords, site: str, leaves: bool) -> bool:
     return True
 
 
-def learn(records: SiteRecords, encoded: bytes) -> bool:
+def learn(records: SiteRecords, encoded: bytes, sender: str) -> bool:
     """Learn of this site's retirement from a peer that rejects it.
 
     The peer's copy of this site's record is merged into the local one, so an
     outdated copy cannot undo a readmission.
 
     :param encoded: the peer's copy of this site's record
+    :param sender: the peer's site
     :returns: True if the local record changed
     :raises PeerMisbehaved: the peer sent a different or invalid record
     """
@@ -167,7 +168,7 @@ def learn(records: SiteRecords, encoded: bytes) -> bool:
     with validation.requested_record(
         encoded, f'site/{own}', records.now_us()
     ) as record:
-        return records.merge(record)
+        return records.receive(record, sender)
 
 
 def retired_write_message(

@@ -120,6 +120,7 @@ class SiteRecordPublisher:
             peers=tuple(sorted({*named, *invited})),
             release=self.release,
             address=None if address is None else str(address),
+            role=self._records.role.value,
             zone=self.local.zone,
             free_bytes=capacity.advertised_free_space(
                 self.local.free_bytes(),

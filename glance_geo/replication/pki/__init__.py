@@ -6,4 +6,5 @@
 - ``tls``: loads a node's credentials, and explains handshake errors
 - ``signing``: signs and verifies messages with node keys
 - ``tokens``: invitation tokens for new sites
+- ``record_keys``: signs and verifies metadata records
 """

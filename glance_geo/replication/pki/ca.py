@@ -20,8 +20,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from glance_geo.core import errors
+from glance_geo.core.roles import Role
 from glance_geo.disk import ownership
-from glance_geo.replication.pki import certificates
+from glance_geo.replication.pki import certificates, record_keys
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.runtime.clock import Clock, SystemClock
 
@@ -184,7 +185,7 @@ def create_authority(
     # The random suffix distinguishes this CA from a CA that it replaces.
     name = f'glance-geo authority {secrets.token_hex(4)}'
     now = datetime.datetime.fromtimestamp(clock.time(), datetime.UTC)
-    certificate = (
+    builder = (
         _builder(
             name,
             _name(name),
@@ -210,10 +211,17 @@ def create_authority(
         .add_extension(
             x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False
         )
-        .sign(key, hashes.SHA256())
     )
     if replaces is not None:
+        uris = record_keys.replaced_ca_uris(trusted)
+        builder = builder.add_extension(
+            x509.SubjectAlternativeName(
+                map(x509.UniformResourceIdentifier, uris)
+            ),
+            False,
+        )
         copy_issued(replaces, directory)
+    certificate = builder.sign(key, hashes.SHA256())
     _write(directory / 'location.keys', location_keys, 0o600)
     _write(
         directory / 'ca.crt',
@@ -298,6 +306,7 @@ class _Authority:
         node: str,
         addresses: Sequence[str],
         days: float,
+        role: Role,
         is_invitation: bool = False,
     ) -> tuple[bytes, bytes]:
         """Return a new node certificate and its private key, both as PEM.
@@ -316,19 +325,23 @@ class _Authority:
                 f'with "glance-geo ca init --replaces '
                 f'{self.directory}"'
             )
-        names: list[x509.GeneralName] = [
-            x509.UniformResourceIdentifier(
-                certificates.uri(
-                    site, node, self._clock.time_us(), is_invitation
+        key = ec.generate_private_key(ec.SECP256R1())
+        issued = self._clock.time_us()
+        uris = [certificates.uri(site, node, issued, is_invitation, role)]
+        if not is_invitation:
+            uris.append(
+                record_keys.credential_uri(
+                    self.key, site, role, issued, key.public_key()
                 )
             )
+        names: list[x509.GeneralName] = [
+            x509.UniformResourceIdentifier(uri) for uri in uris
         ]
         for address in addresses:
             try:
                 names.append(x509.IPAddress(ipaddress.ip_address(address)))
             except ValueError:
                 names.append(x509.DNSName(address))
-        key = ec.generate_private_key(ec.SECP256R1())
         certificate = (
             _builder(
                 f'{site}/{node}',
@@ -364,12 +377,17 @@ class _Authority:
         )
 
     def issue(
-        self, site: str, node: str, addresses: Sequence[str], days: int
+        self,
+        site: str,
+        node: str,
+        addresses: Sequence[str],
+        days: int,
+        role: Role,
     ) -> tuple[bytes, bytes]:
         """Create a certificate and key like ``sign``, and record the
         certificate as issued.
         """
-        pair = self.sign(site, node, addresses, days)
+        pair = self.sign(site, node, addresses, days, role)
         save_issued(self.directory, pair[0])
         return pair
 
@@ -383,6 +401,7 @@ def create_node(
     overwrite: bool = False,
     days: int = DAYS,
     clock: Clock = _SYSTEM_CLOCK,
+    role: Role = Role.CORE,
 ) -> None:
     """Write a new node's key and certificate, the CA certificates and the
     location keys.
@@ -400,7 +419,7 @@ def create_node(
             f'{directory} already contains keys; use --overwrite to replace '
             'them'
         )
-    pair = ca.issue(site, node, addresses, days)
+    pair = ca.issue(site, node, addresses, days, role)
     ownership.make_directory(directory)
     _write(directory / 'ca.crt', ca.trusted, 0o644)
     _write(directory / 'location.keys', ca.location_keys, 0o640)
@@ -426,7 +445,11 @@ def renew_node(
     """
     certificate = previous.certificate
     pair = _Authority(authority).issue(
-        certificate.site, certificate.node, previous.addresses, days
+        certificate.site,
+        certificate.node,
+        previous.addresses,
+        days,
+        certificate.role,
     )
     ownership.make_directory(directory)
     _write_pair(directory, *pair)
@@ -458,7 +481,12 @@ def authority_name(directory: Path) -> str:
 
 
 def invite(
-    ca_dir: Path, site: str, addresses: Sequence[str], hours: float, days: int
+    ca_dir: Path,
+    site: str,
+    addresses: Sequence[str],
+    hours: float,
+    days: int,
+    role: Role = Role.EDGE,
 ) -> tuple[NodeKeys, NodeKeys]:
     """Create the temporary and the permanent credentials for an invited site.
 
@@ -472,8 +500,10 @@ def invite(
     """
     ca = _Authority(ca_dir)
     # The order matters: using the later certificate revokes the earlier one.
-    temporary = ca.sign(site, site, addresses, hours / 24, is_invitation=True)
-    permanent = ca.issue(site, site, addresses, days)
+    temporary = ca.sign(
+        site, site, addresses, hours / 24, Role.EDGE, is_invitation=True
+    )
+    permanent = ca.issue(site, site, addresses, days, role)
     return (
         NodeKeys(ca.trusted, *temporary),
         NodeKeys(ca.trusted, *permanent, ca.location_keys),

@@ -2,8 +2,8 @@
 """Pure functions that read a node's identity from its X.509 certificate.
 
 The certificate names the site and the node in the subject alternative name
-``glance-geo://<site>/<node>?issued=<microseconds since 1970>``. An identity
-that a node claims in any other way is not trusted.
+``glance-geo://<site>/<node>?issued=<microseconds since 1970>&role=<role>``. An
+identity that a node claims in any other way is not trusted.
 """
 
 import datetime
@@ -17,6 +17,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 
 from glance_geo.core import errors
+from glance_geo.core.roles import Role
 
 SCHEME = 'glance-geo'
 _INVITATION = 'purpose=invitation'
@@ -45,6 +46,7 @@ class Certificate(NamedTuple):
     expires_at: int
     authority: str = ''
     is_invitation: bool = False
+    role: Role = Role.EDGE
 
     def days_left(self, now_us: int) -> int:
         """Return the number of full days until expiry; negative if expired.
@@ -54,14 +56,25 @@ class Certificate(NamedTuple):
         return (self.expires_at - now_us) // DAY_US
 
 
-def uri(site: str, node: str, issued: int, is_invitation: bool = False) -> str:
+def uri(
+    site: str,
+    node: str,
+    issued: int,
+    is_invitation: bool = False,
+    role: Role = Role.EDGE,
+) -> str:
     """Return the URI that identifies a node in its certificate.
 
     :param issued: time of issue, in microseconds since 1970
     :param is_invitation: mark the certificate as only valid for joining
     """
     purpose = f'&{_INVITATION}' if is_invitation else ''
-    return f'{SCHEME}://{site}/{node}?issued={issued}{purpose}'
+    return f'{SCHEME}://{site}/{node}?issued={issued}&role={role}{purpose}'
+
+
+def _role(uri: str) -> Role:
+    is_core = f'role={Role.CORE}' in urlsplit(uri).query.split('&')
+    return Role.CORE if is_core else Role.EDGE
 
 
 def _is_invitation(uri: str) -> bool:
@@ -101,6 +114,7 @@ def from_peer_cert(peer_cert: Mapping[str, Any] | None) -> Certificate:
                 _time(peer_cert['notAfter']),
                 issuer.get('commonName', ''),
                 _is_invitation(value),
+                _role(value),
             )
     raise errors.PeerRefused(
         'the peer certificate does not identify a glance_geo node: create '
@@ -116,9 +130,7 @@ def read(certificate: x509.Certificate) -> Certificate:
     :raises ConfigurationInvalid: the certificate does not identify a
         glance_geo node
     """
-    for uri in _names(certificate).get_values_for_type(
-        x509.UniformResourceIdentifier
-    ):
+    for uri in uris(certificate):
         node = parse_uri(uri)
         if node is not None:
             return Certificate(
@@ -126,6 +138,7 @@ def read(certificate: x509.Certificate) -> Certificate:
                 _us(certificate.not_valid_after_utc),
                 common_name(certificate.issuer),
                 _is_invitation(uri),
+                _role(uri),
             )
     raise errors.ConfigurationInvalid(
         'the certificate does not identify a glance_geo node: create node '
@@ -143,20 +156,25 @@ def addresses(certificate: x509.Certificate) -> list[str]:
     """Return the IP addresses and host names for which a certificate is
     valid.
     """
-    names = _names(certificate)
     return [
-        *map(str, names.get_values_for_type(x509.IPAddress)),
-        *names.get_values_for_type(x509.DNSName),
+        *map(str, _names(certificate, x509.IPAddress)),
+        *_names(certificate, x509.DNSName),
     ]
 
 
-def _names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+def uris(certificate: x509.Certificate) -> list[str]:
+    """Return the URIs among a certificate's subject alternative names."""
+    return _names(certificate, x509.UniformResourceIdentifier)
+
+
+def _names(certificate: x509.Certificate, kind: Any) -> list[Any]:
     try:
-        return certificate.extensions.get_extension_for_class(
+        names = certificate.extensions.get_extension_for_class(
             x509.SubjectAlternativeName
-        ).value
+        )
     except x509.ExtensionNotFound:
-        return x509.SubjectAlternativeName([])
+        return []
+    return list(names.value.get_values_for_type(kind))
 
 
 def _us(at: datetime.datetime) -> int:

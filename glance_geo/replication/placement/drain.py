@@ -615,7 +615,9 @@ class DrainController:
                     peer.call(
                         messages.LEAVE, messages.LeaveRequest(local_vector)
                     )
-                membership.learn(self._records, peer.get_site_status())
+                membership.learn(
+                    self._records, peer.get_site_status(), peer.site
+                )
                 self._marker.mark()
                 return peer.site
             except errors.GeoError as error:

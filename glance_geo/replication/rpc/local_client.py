@@ -22,6 +22,7 @@ from glance_geo.core.transfer.stats import encode_read_report
 from glance_geo.replication.rpc import framing, local_messages
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
 from glance_geo.replication.rpc.local_messages import FetchRequest, ImageQuery
+from glance_geo.replication.rpc.messages import PlacementRequest
 
 # A download over a slow link takes long, and the agent has its own timeouts.
 _RESPONSE_SECONDS = 3600.0
@@ -246,5 +247,12 @@ class LocalAgent:
     def claim_home(self, image_id: str) -> None:
         try:
             local_messages.CLAIM_HOME.call(self, ImageQuery(image_id))
+        except errors.Unreachable as error:
+            raise errors.HomeUnreachable(str(error)) from error
+
+    def widen_placement(self, image_id: str, changes: dict[str, Any]) -> None:
+        request = PlacementRequest(image_id, changes)
+        try:
+            local_messages.WIDEN_PLACEMENT.call(self, request)
         except errors.Unreachable as error:
             raise errors.HomeUnreachable(str(error)) from error

@@ -30,6 +30,7 @@ from glance_geo.replication.rpc.messages import (
     Empty,
     Message,
     Name,
+    PlacementRequest,
     Request,
     Response,
     Unchecked,
@@ -332,6 +333,9 @@ class LocalEndpoint(NamedTuple):
 
 
 FETCH = LocalRoute('/fetch', FetchRequest, FetchResponse, LocalPool.FETCH)
+WIDEN_PLACEMENT = LocalRoute(
+    '/widen', PlacementRequest, Empty, LocalPool.CLAIM
+)
 CLAIM_HOME = LocalRoute('/claim', ImageQuery, Empty, LocalPool.CLAIM)
 FREE_SPACE = LocalRoute('/room', Empty, FreedSpace, LocalPool.SPACE)
 

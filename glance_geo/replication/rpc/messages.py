@@ -251,6 +251,16 @@ class ImageRequest(Message, frozen=True):
     image: ImageId
 
 
+class PlacementRequest(Message, frozen=True):
+    """Asks an image's home site to change the image's placement.
+
+    :ivar changes: the new values by field name, which the home validates
+    """
+
+    image: ImageId
+    changes: dict[str, Any]
+
+
 # -- membership and liveness --------------------------------------------------
 class JoinResponse(Message, frozen=True):
     """The credentials of an invited site, which only its token decrypts."""
@@ -555,6 +565,9 @@ DIGEST = PeerRoute(
 )
 RANGES = PeerRoute('/v1/ranges', RangesRequest, RangesResponse, 16 * KIB)
 ROUND = PeerRoute('/v1/round', RoundMessage, RoundMessage, _LARGE)
+WIDEN_PLACEMENT = PeerRoute(
+    '/v1/placement', PlacementRequest, bytes, 128 * KIB
+)
 CLAIM_HOME = PeerRoute('/v1/home', ImageRequest, bytes, 4 * KIB)
 SITE_RECORD = PeerRoute(
     '/v1/standing', Empty, bytes, KIB, access=Access.ANY_SITE

@@ -598,6 +598,14 @@ class PeerClient:
         ) as response:
             return self._body(response)
 
+    def widen_placement(self, request: messages.PlacementRequest) -> bytes:
+        """Ask an image's home to change its placement; return the record.
+
+        :raises PeerRefused: this site may not request the change
+        """
+        with self._request(messages.WIDEN_PLACEMENT, request) as response:
+            return self._body(response)
+
     # -- the exchange with the peer ---------------------------------------
     @contextmanager
     def _request(

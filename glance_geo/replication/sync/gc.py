@@ -17,6 +17,7 @@ because they only merge.
 """
 
 import collections
+import contextlib
 import dataclasses
 import logging
 import random
@@ -34,6 +35,7 @@ from glance_geo.core.records.resolution import (
 )
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.cluster.site_record import (
     SiteKeys,
     SiteRecordPublisher,
@@ -197,8 +199,10 @@ def collect_field_tombstones(
     changed_count = 0
     for record in records.gc.images_with_field_tombstones():
         if compacting_site(record, sites) == site and change(record):
-            records.update('image', record.id, change)
-            changed_count += 1
+            # An edge site can substitute for the home only in part.
+            with contextlib.suppress(errors.WriteForbidden):
+                records.update('image', record.id, change)
+                changed_count += 1
     return changed_count
 
 
@@ -229,7 +233,8 @@ def prune_siblings(
         if compacting_site(record, sites) == site or (
             size > framing.RECORD_MAXIMUM and rng.random() < _PRUNE_PROBABILITY
         ):
-            changed_count += _prune_record(records, record)
+            with contextlib.suppress(errors.WriteForbidden):
+                changed_count += _prune_record(records, record)
     return changed_count
 
 
@@ -295,6 +300,7 @@ class LeaderTasks:
         self._location_keys = location_keys
         self._trash_days = trash_days
         self._is_leader = is_leader
+        self._recovery = Recovery(records, peers.site, trash_days)
         self._tombstone_stats = tombstone_stats
 
     def announce(self) -> None:
@@ -331,6 +337,7 @@ class LeaderTasks:
         )
         if self._records.replicates:
             return  # reads in progress at other sites are unknown
+        self._recovery.resume()
         collect_tombstones(
             self._records,
             self._peers.members(),

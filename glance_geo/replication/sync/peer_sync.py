@@ -434,7 +434,9 @@ class PeerSync:
         except errors.SiteRetired:
             # The peer reports that this site is retired.
             if membership.learn(
-                self._records, self.peer.client.get_site_status()
+                self._records,
+                self.peer.client.get_site_status(),
+                self.peer.site,
             ):
                 self._announce_received()
             raise

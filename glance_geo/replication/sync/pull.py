@@ -19,7 +19,7 @@ from typing import Any, Protocol
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, record, validation, vectors
-from glance_geo.core.records.quarantine import REFUSED
+from glance_geo.core.records.quarantine import REFUSED, UNAUTHORIZED
 from glance_geo.core.records.record import (
     Context,
     Dot,
@@ -193,6 +193,7 @@ class RecordIngester:
         example until a rollback of this site's database is ruled out
     :param check: called with a record's version vector; raises RecordInvalid
         if it includes writes that do not exist
+    :param is_bootstrap: this site is copying all metadata from the peer
     :ivar changed: number of local records that changed
     :ivar unsent: notices of records that the peer could not read and that this
         site lacks
@@ -204,7 +205,9 @@ class RecordIngester:
         peer: str,
         should_defer: Callable[[Record], bool] = lambda record: False,
         check: Callable[[Context], None] = lambda seen: None,
+        is_bootstrap: bool = False,
     ):
+        self._is_bootstrap = is_bootstrap
         self._should_defer = should_defer
         self._check = check
         self._waiting: list[bytes] = []
@@ -252,14 +255,16 @@ class RecordIngester:
                 return
             self._check_own(record)
             if wanted(record):
-                self.changed += self._records.merge(record)
+                self.changed += self._records.receive(
+                    record, self._peer, self._is_bootstrap
+                )
             self._received = join(self._received, record.seen)
         except (
             errors.RecordCorrupt,
             errors.RecordTooNew,
             errors.RecordInvalid,
         ) as error:
-            self._refuse(frame, record, str(error))
+            self._refuse(frame, record, error)
 
     def _wait(self, frame: bytes, record: Record) -> None:
         self._claimed = join(self._claimed, record.seen)
@@ -346,11 +351,13 @@ class RecordIngester:
                 self._hold(dot)
 
     def _refuse(
-        self, frame: bytes, record: Record | None, reason: str
+        self, frame: bytes, record: Record | None, error: errors.GeoError
     ) -> None:
         key = 'not known' if record is None else record.key
+        is_forged = isinstance(error, errors.RecordUnauthorized)
+        kind = UNAUTHORIZED if is_forged else REFUSED
         if not self._records.quarantine.add(
-            REFUSED, key, reason, frame, self._peer
+            kind, key, str(error), frame, self._peer
         ):
             return  # already discarded, or retried for long enough
         if record is None:
@@ -435,6 +442,7 @@ def pull(
         peer.site,
         lambda record: record.context.get(own, 0) > replicated,
         verifier.check,
+        bootstrap,
     )
     paging = Paging(peer, local_vector, bootstrap, attested is not None)
 

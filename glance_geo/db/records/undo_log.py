@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The undo log, in which a core site keeps the values that edge sites replace.
+
+The log is local to the site, and is ordered by the site's own clock.
+"""
+
+import uuid
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from glance_geo.core.interfaces.backend import MetadataBackend, Term
+from glance_geo.core.interfaces.records import RecordUndoLog
+from glance_geo.core.records.record import Sibling, Siblings
+from glance_geo.core.records.revert import FieldChange, SiteChange, UndoEntry
+from glance_geo.db.records.local_state import LocalStateStore
+
+_INDEX = 'undo'
+_PREFIX = 'undo/'
+_BATCH = 200
+
+
+def _pack(values: Siblings) -> list[Any]:
+    return [[*dot, value.hlc, value.data] for dot, value in values.items()]
+
+
+def _unpack(rows: list[Any]) -> Siblings:
+    return {
+        (name, counter): Sibling(hlc, data)
+        for name, counter, hlc, data in rows
+    }
+
+
+def _position(site: str, at_us: int) -> str:
+    return f'{site}/{max(0, at_us):016x}'
+
+
+class UndoLog(RecordUndoLog):
+    """Stores each entry as a local document named ``undo/SITE/TIME-NONCE``."""
+
+    def __init__(self, backend: MetadataBackend, local_state: LocalStateStore):
+        self._backend = backend
+        self._local_state = local_state
+
+    def append(
+        self, site: str, key: str, change: SiteChange, now_us: int
+    ) -> None:
+        """Log a site's change to the record ``key``, before it is stored."""
+        id = f'{_position(site, now_us)}-{uuid.uuid4().hex[:8]}'
+        document = {
+            'key': key,
+            'at': now_us,
+            'created': change.is_creation,
+            'fields': {
+                name: [_pack(added), _pack(removed)]
+                for name, (added, removed) in change.fields.items()
+            },
+        }
+        self._local_state.change(
+            _PREFIX + id,
+            lambda present: document,
+            (Term(_INDEX, id.encode()),),
+        )
+
+    def terms(self, key: str) -> tuple[Term, ...]:
+        """Return the index terms of a backend key, if it is a log entry."""
+        id = key.removeprefix(self._local_state.key(_PREFIX))
+        return () if id == key else (Term(_INDEX, id.encode()),)
+
+    def _ids(self, start: str, stop: str) -> Iterator[str]:
+        position = start.encode()
+        while page := self._backend.scan(
+            _INDEX, position, stop.encode(), False, _BATCH
+        ):
+            yield from (term.decode() for term, _ in page)
+            position = page[-1][0] + b'\0'
+
+    def find(self, site: str, since_us: int) -> Mapping[str, Sequence[str]]:
+        by_key: dict[str, list[str]] = {}
+        for id in self._ids(_position(site, since_us), f'{site}/~'):
+            if entry := self.get(id):
+                by_key.setdefault(entry.key, []).append(id)
+        return by_key
+
+    def get(self, id: str) -> UndoEntry | None:
+        document = self._local_state.get(_PREFIX + id)
+        if not document:
+            return None
+        fields = {
+            name: FieldChange(*map(_unpack, values))
+            for name, values in document['fields'].items()
+        }
+        change = SiteChange(document['created'], fields)
+        return UndoEntry(document['key'], document['at'], change)
+
+    def discard(self, id: str) -> None:
+        self._backend.delete(self._local_state.key(_PREFIX + id))
+
+    def expire(self, before_us: int) -> None:
+        position = b''
+        while first := self._backend.scan(_INDEX, position, None, False, 1):
+            site = first[0][0].decode().partition('/')[0]
+            for id in self._ids(f'{site}/', _position(site, before_us)):
+                self.discard(id)
+            position = f'{site}/~'.encode()

@@ -1,0 +1,220 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reverts the changes of a compromised edge site from the undo log (P10).
+
+A revert stays in force while the site is retired. The leader therefore
+completes an interrupted revert, and also reverts the changes that a
+disconnected site delivers later.
+"""
+
+import dataclasses
+import enum
+import logging
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from glance_geo.core import errors
+from glance_geo.core.interfaces.progress import (
+    ProgressReporter,
+    ignore_progress,
+    with_progress,
+)
+from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records import authority, fields, revert
+from glance_geo.core.records.record import REMOVED, Record, ValueRemoval, write
+from glance_geo.core.records.resolution import (
+    acknowledge_deletion,
+    resolved_values,
+)
+from glance_geo.core.records.revert import UndoEntry
+from glance_geo.replication.cluster import membership
+
+LOG = logging.getLogger(__name__)
+
+UNDO_DAYS = 30
+"""Days for which changes can be reverted, unless the trash keeps images for
+longer."""
+_DAY_US = 86_400_000_000
+_STANDING = 'reverts'
+
+
+class Outcome(enum.StrEnum):
+    """The effect of a revert on one record."""
+
+    REVERTED = 'reverted'
+    RESTORED = 'restored'
+    """The site had deleted the record."""
+    DELETED = 'deleted'
+    """The site had created the record."""
+    FAILED = 'failed'
+
+
+@dataclasses.dataclass(frozen=True)
+class RecordRevert:
+    """Describes the revert of one record.
+
+    :ivar received_at: when the site's first change arrived, in microseconds
+        since 1970
+    :ivar before, after: the record's resolved field values
+    :ivar error: the reason for ``Outcome.FAILED``
+    """
+
+    key: str
+    received_at: int
+    outcome: Outcome
+    before: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    after: Mapping[str, Any] = dataclasses.field(default_factory=dict)
+    error: str | None = None
+
+
+class Recovery:
+    """Reverts changes at a core site. Every method is safe to call again.
+
+    :param local_site: the name of this site
+    :param trash_days: how long the data of a deleted image is kept
+    """
+
+    def __init__(
+        self, records: SiteRecords, local_site: str, trash_days: float
+    ):
+        self._records = records
+        self._site = local_site
+        self._trash_us = int(trash_days * _DAY_US)
+
+    @property
+    def earliest_us(self) -> int:
+        """The time before which the undo log has expired."""
+        kept_us = max(UNDO_DAYS * _DAY_US, self._trash_us)
+        return self._records.now_us() - kept_us
+
+    def keep_reverting(self, site: str, since_us: int) -> None:
+        """Make ``resume`` revert a site's changes until it is readmitted."""
+        self._records.local_state.change(
+            _STANDING, lambda present: {**present, site: since_us}
+        )
+
+    def resume(self) -> None:
+        """Revert late changes of retired sites, and expire the undo log."""
+        self._records.undo_log.expire(self.earliest_us)
+        for site, since_us in self._records.local_state.get(_STANDING).items():
+            if not membership.retired(self._records.get('site', site)):
+                self._stop_reverting(site)
+                continue
+            for result in self.revert(site, since_us):
+                LOG.warning(
+                    'A change of the retired site %s to %s: %s',
+                    site,
+                    result.key,
+                    result.error or result.outcome,
+                )
+
+    def _stop_reverting(self, site: str) -> None:
+        self._records.local_state.change(
+            _STANDING,
+            lambda present: {k: v for k, v in present.items() if k != site},
+        )
+
+    def revert(
+        self,
+        site: str,
+        since_us: int,
+        dry_run: bool = False,
+        progress: ProgressReporter = ignore_progress,
+    ) -> Iterator[RecordRevert]:
+        """Revert the changes of a site that arrived at or after a time.
+
+        A record that fails is reported, and does not stop the others.
+
+        :param since_us: microseconds since 1970, by this site's clock
+        """
+        log = self._records.undo_log
+        found = log.find(site, since_us)
+        for key in with_progress(found, 'records', len(found), progress):
+            entries = [*filter(None, map(log.get, found[key]))]
+            if not entries:
+                continue  # Another process has reverted the record.
+            try:
+                result = self._revert_record(key, entries, dry_run)
+            except errors.GeoError as error:
+                yield _failure(entries, str(error))
+                continue
+            # Newest first: the oldest entry has the original values.
+            for id in () if dry_run else reversed(found[key]):
+                log.discard(id)
+            if result.error or result.before != result.after:
+                yield result
+
+    def _revert_record(
+        self, key: str, entries: Sequence[UndoEntry], dry_run: bool
+    ) -> RecordRevert:
+        results = []
+
+        def change(present: Record | None) -> Mapping[str, Any] | None:
+            result, changes = self._plan(present, entries)
+            results.append(result)
+            return None if dry_run else changes
+
+        kind, _, id = key.partition('/')
+        self._records.update(kind, id, change, is_limited=False)
+        if not results:
+            raise errors.BackendUnavailable(
+                'this node is no longer the leader'
+            )
+        return results[-1]
+
+    def _plan(
+        self, present: Record | None, entries: Sequence[UndoEntry]
+    ) -> tuple[RecordRevert, Mapping[str, Any] | None]:
+        """Return the outcome for a record, and the write that achieves it."""
+        key, at_us, first = entries[0]
+        now_us = self._records.now_us()
+        deleted_at = [
+            entry.at_us
+            for entry in entries
+            if entry.change.fields.keys() & {'deletion', 'deleted'}
+        ]
+        is_gone = present is None or (
+            present.kind == 'image'
+            and revert.is_deleted(present)
+            and (
+                authority.PURGED in present.fields
+                or min(deleted_at, default=now_us) < now_us - self._trash_us
+            )
+        )
+        if is_gone and deleted_at and not first.is_creation:
+            return _failure(
+                entries,
+                'it is no longer in the trash; restore it from a backup',
+            ), None
+        if present is None:
+            return RecordRevert(key, at_us, Outcome.REVERTED), None
+        changes = {
+            name: value
+            for name, value in revert.inverse(
+                present, [entry.change for entry in entries], now_us
+            ).items()
+            # Only a site itself can write its site-local values.
+            if value is REMOVED
+            or isinstance(value, ValueRemoval)
+            or fields.exclusive_writer(present, name, value)
+            in (None, self._site)
+        }
+        after = write(present, '', 0, changes)
+        outcome = {
+            (True, False): Outcome.RESTORED,
+            (False, True): Outcome.DELETED,
+        }.get(
+            (revert.is_deleted(present), revert.is_deleted(after)),
+            Outcome.REVERTED,
+        )
+        values = resolved_values(present), resolved_values(after)
+        return (
+            RecordRevert(key, at_us, outcome, *values),
+            changes
+            if 'deletion' in changes
+            else acknowledge_deletion(present, changes),
+        )
+
+
+def _failure(entries: Sequence[UndoEntry], error: str) -> RecordRevert:
+    key, at_us, _ = entries[0]
+    return RecordRevert(key, at_us, Outcome.FAILED, error=error)
