@@ -156,7 +156,7 @@ class SignedVersion:
 
     @property
     def is_authoritative(self) -> bool:
-        """Whether the signature also covers the writes of other sites."""
+        """Whether a core site or the record's home signed the version."""
         return self.is_core or self.for_home
 
 

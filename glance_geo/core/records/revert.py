@@ -92,17 +92,11 @@ class _Merge:
         }
         return FieldChange(_without(new, old), _without(old, new) | skipped)
 
-    def writers(self, name: str, dot: Dot) -> set[str]:
+    def writers(self, dot: Dot) -> set[str]:
         """Return the sites that can be responsible for a new value."""
         sites = {_site(dot)}
-        value = self._after.fields[name][dot]
-        signed = [
-            version
-            for version in self._after.versions
-            if version.state.fields.get(name, {}).get(dot) == value
-        ]
-        if not any(v.is_core or v.signer.site in sites for v in signed):
-            sites.update(v.signer.site for v in signed if v.for_home)
+        if dot[0].startswith(NO_SITE):
+            sites = {v.signer.site for v in self._fresh if v.for_home}
         requests = self._after.fields.get(authority.REQUESTED_BY, {})
         if dot in requests:
             sites.add(requests[dot].data)
@@ -110,13 +104,15 @@ class _Merge:
 
     def removers(self, name: str, removed: Siblings) -> set[str]:
         """Return the sites that can be responsible for a removal."""
-        # Honest sites replace most values of an image with a tombstone, so
-        # without one, even a site that wrote earlier is a suspect.
+        # A user's write leaves a tombstone, or rewrites ``updated_at``.
+        # Without either, even a site that wrote earlier is a suspect.
         is_ordinary = (
             self._after.kind != 'image'
-            or name.startswith((TAGS.prefix, quota.FIELD))
+            or (
+                name.startswith((TAGS.prefix, quota.FIELD))
+                and self.change('updated_at').added
+            )
             or _are_tombstones(removed)
-            or any(version.is_core for version in self._fresh)
         )
         return {version.signer.site for version in self._fresh} | {
             _site(dot)
@@ -153,9 +149,8 @@ def attribute(before: Record | None, after: Record) -> dict[str, SiteChange]:
         added, removed = merge.change(name)
         by_site: dict[str, Siblings] = {}
         for dot, value in added.items():
-            if not dot[0].startswith(NO_SITE):
-                for site in merge.writers(name, dot):
-                    by_site.setdefault(site, {})[dot] = value
+            for site in merge.writers(dot):
+                by_site.setdefault(site, {})[dot] = value
         if removed and not added:
             by_site = {site: {} for site in merge.removers(name, removed)}
         for site, values in by_site.items():

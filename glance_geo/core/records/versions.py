@@ -19,14 +19,16 @@ The functions are pure, and expect verified signatures.
 import collections
 import dataclasses
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.core.placement import access
 from glance_geo.core.records import authority, codec, collisions, fields
 from glance_geo.core.records.record import (
+    NO_SITE,
     Context,
+    Dot,
     Record,
     Siblings,
     SignedVersion,
@@ -36,11 +38,10 @@ from glance_geo.core.records.record import (
     join_extra,
     merge_all,
 )
+from glance_geo.core.topology import incarnation_site
 
 # An honest site has concurrent versions only after a restore.
 MAX_VERSIONS_PER_SITE = 8
-# Above this number, a core site replaces all versions with one of its own.
-_COUNTERSIGN_ABOVE = 4
 
 Versions = Sequence[SignedVersion]
 
@@ -116,42 +117,43 @@ def _ordered(versions: Iterable[SignedVersion]) -> list[SignedVersion]:
     return ordered
 
 
-def base_of(record: Record, versions: Versions) -> Record:
+def base_of(
+    record: Record, versions: Versions, witnesses: Versions = ()
+) -> Record:
     """Merge the authoritative versions of a record.
 
     :param record: supplies the key and creation if there is no such version
+    :param witnesses: further versions that can prove who wrote a value
     """
+    states = []
+    for head in _heads(versions):
+        unproven = [*_unproven(head, [*versions, *witnesses])]
+        proven = {name: dict(head.state.fields[name]) for name, _ in unproven}
+        for name, dot in unproven:
+            del proven[name][dot]
+        states.append(_with_fields(head.state, proven))
     return merge_all(
-        [_without_forged_site_values(v, versions) for v in _heads(versions)]
-        or [Record(record.kind, record.id, record.creation)]
+        states or [Record(record.kind, record.id, record.creation)]
     )
 
 
-def _without_forged_site_values(
+def _unproven(
     version: SignedVersion, versions: Versions
-) -> Record:
-    """Remove other sites' site-local values unless their site signed them.
+) -> Iterator[tuple[str, Dot]]:
+    """Yield the values in a version that their writer has not signed.
 
-    A site reads and deletes the files that such values name, so the word of an
-    edge home is not enough.
+    Only a core site can sign for other sites.
     """
-    state = version.state
     if version.is_core:
-        return state
-    checked = {
-        name: {
-            dot: value
-            for dot, value in siblings.items()
-            if not (owner := fields.exclusive_writer(state, name, value.data))
-            or any(
-                (other.is_core or other.signer.site == owner)
+        return
+    for name, values in version.state.fields.items():
+        for dot, value in values.items():
+            if not dot[0].startswith(NO_SITE) and not any(
+                (other.is_core or fields.is_written_by(dot, other.signer.site))
                 and other.state.fields.get(name, {}).get(dot) == value
                 for other in versions
-            )
-        }
-        for name, siblings in state.fields.items()
-    }
-    return _with_fields(state, checked)
+            ):
+                yield name, dot
 
 
 def _with_fields(record: Record, changed: dict[str, Siblings]) -> Record:
@@ -269,16 +271,46 @@ def needs_countersignature(record: Record) -> bool:
     if all(version.is_authoritative for version in record.versions):
         return False
     base = base_of(record, record.versions)
-    return record.context != base.context and (
-        len(record.versions) > _COUNTERSIGN_ABOVE
-        or authority.is_protected(record) > authority.is_protected(base)
+    return (
+        authority.is_protected(record) > authority.is_protected(base)
         or authority.widening_denial(record, base) is not None
         or bool(derive(record, record.versions).denials)
     )
 
 
+def anonymize(displaced: Record, site: str) -> Record:
+    """Prepare a record that has lost its signatures for signing at an edge.
+
+    The signatures are lost when a key collision renames the record. Writes of
+    other sites than ``site`` and the creator become writes of no site, which
+    the home may sign. Their site-local values are dropped.
+    """
+    assert displaced.creation is not None
+    kept = {site, displaced.creation.site}
+    names = {
+        name: NO_SITE + name
+        for name in displaced.seen
+        if incarnation_site(name) not in kept
+    }
+    renamed = {
+        field: {
+            (names.get(name, name), counter): value
+            for (name, counter), value in siblings.items()
+            if name not in names
+            or not fields.exclusive_writer(displaced, field, value.data)
+        }
+        for field, siblings in displaced.fields.items()
+    }
+    result = _with_fields(displaced, renamed)
+    result.context = {
+        names.get(name, name): counter
+        for name, counter in displaced.context.items()
+    }
+    return result
+
+
 # -- uniting sets of versions -------------------------------------------------
-def _makes_redundant(new: SignedVersion, old: SignedVersion) -> bool:
+def _supersedes(new: SignedVersion, old: SignedVersion) -> bool:
     if old.is_core:
         return new.is_core and (
             _is_later(new, old)
@@ -286,33 +318,42 @@ def _makes_redundant(new: SignedVersion, old: SignedVersion) -> bool:
         )
     if not includes(new.state.context, own_writes(old)):
         return False
-    if new.is_core:
-        return True
-    if new.signer.site == old.signer.site:
-        return new.for_home >= old.for_home and (
-            _is_later(new, old) or new.state == old.state
-        )
-    return (
-        new.for_home
-        and not old.for_home
-        and not any(
-            fields.exclusive_writer(new.state, name, value.data)
-            == old.signer.site
-            for name, siblings in new.state.fields.items()
-            for value in siblings.values()
-        )
+    return new.is_core or (
+        new.signer.site == old.signer.site
+        and new.for_home >= old.for_home
+        and (_is_later(new, old) or new.state == old.state)
     )
 
 
-def _is_redundant(version: SignedVersion, versions: Versions) -> bool:
-    return any(_makes_redundant(other, version) for other in versions)
+def _is_superseded(version: SignedVersion, versions: Versions) -> bool:
+    return any(_supersedes(other, version) for other in versions)
+
+
+def _is_redundant(version: SignedVersion, others: Versions) -> bool:
+    """Return True if a version is superseded, and is not the only proof of a
+    value that an edge home has adopted.
+    """
+    later = [other for other in others if _supersedes(other, version)]
+    return bool(later) and (
+        any(other.is_core for other in later)
+        or all(
+            {*_unproven(head, others)}
+            == {*_unproven(head, [*others, version])}
+            for head in _heads(others)
+        )
+    )
 
 
 def add(versions: Versions, new: SignedVersion) -> Versions:
     """Add an admitted version to a set, and drop the redundant versions."""
     if _is_redundant(new, versions):
         return versions
-    return [*(old for old in versions if not _makes_redundant(new, old)), new]
+    kept = [*versions, new]
+    for old in versions:
+        if new.is_authoritative or old.signer.site == new.signer.site:
+            others = [version for version in kept if version is not old]
+            kept = others if _is_redundant(old, others) else kept
+    return kept
 
 
 def reconcile_trusted(local: Record | None, incoming: Record) -> list[Record]:
@@ -351,18 +392,18 @@ def admit(local: Versions, incoming: Record) -> Admission:
     """
     versions = local
     pending = _ordered(incoming.versions)
-    refused = []
+    refused, superseded = [], []
     while pending:
-        base = base_of(incoming, versions)
+        base = base_of(incoming, versions, incoming.versions)
         version = min(pending, key=lambda v: _admission_order(v, base))
         pending = [other for other in pending if other is not version]
-        if _is_redundant(version, versions):
-            continue
-        if denial := _denial(version, base, versions):
+        if _is_superseded(version, versions):
+            superseded.append(version)
+        elif denial := _denial(version, base, versions, incoming.versions):
             refused.append((version, denial))
         else:
             versions = add(versions, version)
-    admission = Admission(versions, refused)
+    admission = Admission(functools.reduce(add, superseded, versions), refused)
     _check_complete(incoming, local, admission)
     return admission
 
@@ -377,7 +418,10 @@ def _admission_order(version: SignedVersion, base: Record) -> tuple[bool, ...]:
 
 
 def _denial(
-    version: SignedVersion, base: Record, versions: Versions
+    version: SignedVersion,
+    base: Record,
+    versions: Versions,
+    witnesses: Versions,
 ) -> str | None:
     if version.is_core:
         return None
@@ -391,7 +435,7 @@ def _denial(
         return None  # Other sites may need it as the proof of a handover.
     if site != authority.home_of(base):
         return "the site is not the record's home"
-    after = base_of(base, united)
+    after = base_of(base, united, witnesses)
     if not heads:
         base = dataclasses.replace(base, extra=after.extra)
     return authority.header_denial(base, after) or authority.home_denial(
@@ -403,23 +447,34 @@ def _check_complete(
     incoming: Record, local: Versions, admission: Admission
 ) -> None:
     versions, refused = admission
-    if incoming.creation is not None and not _heads(versions):
+    heads = _heads(versions)
+    if incoming.creation is not None and not heads:
         raise errors.RecordUnauthorized(
             'neither its home nor a core site has signed the record'
         )
-    dependent = [
-        *(v for v in versions if not v.is_authoritative),
-        *(version for version, _ in refused),
-    ]
-    if not dependent:
-        return
-    known = base = base_of(incoming, versions).context
-    for version in dependent:
-        known = join(known, own_writes(version))
-    for version in dependent:
-        if version not in local and not (
-            includes(known, version.state.context)
-            and includes(base, version.endorsed)
+    judged = [*versions, *(version for version, _ in refused)]
+    signed: Context = {}
+    endorsed: Context = {}
+    cores = [version.state.context for version in versions if version.is_core]
+    for version in judged:
+        context = version.state.context
+        signed = join(
+            signed, context if version.is_core else own_writes(version)
+        )
+        if version.is_authoritative and version in versions:
+            endorsed = join(endorsed, context)
+    is_displaced = collisions.MOVED_FROM in incoming.extra
+    for version in judged:
+        state = version.state
+        if not (version.is_core or version in local) and not (
+            includes(signed, state.seen if is_displaced else state.context)
+            and includes(endorsed, version.endorsed)
+            # A core site may have replaced the value, and its proof with it.
+            and all(
+                any(covers(context, dot) for context in cores)
+                for _, dot in _unproven(version, versions)
+                if version in heads
+            )
         ):
             raise errors.RecordUnauthorized(
                 f'the version that site {version.signer.site} signed refers '

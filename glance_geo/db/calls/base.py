@@ -13,6 +13,7 @@ from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.placement import access
 from glance_geo.core.records import image_fields, resolution
+from glance_geo.core.records.record import REMOVED
 from glance_geo.core.roles import Role
 from glance_geo.db.calls.new_locations import (
     LocationVerifier,
@@ -81,6 +82,10 @@ class DataAPICalls:
             changes = change(stored)
             if changes is None or stored is None:
                 return changes
+            if REMOVED in changes.values():
+                # A removal leaves no value that would identify its author.
+                time = resolution.resolved_values(stored).get('updated_at')
+                changes = {'updated_at': time, **changes}
             if self._records.role is Role.EDGE and self._records.is_locked(
                 stored
             ):

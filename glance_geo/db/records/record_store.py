@@ -124,7 +124,17 @@ class RecordStore(RecordEntries):
 
     def sign(self, record: Record) -> Record:
         """Return a stored record in the form that other sites accept."""
-        return self._signatures.sign(record) if self._signatures else record
+        if self._signatures is None:
+            return record
+        signed = self._signatures.sign(record)
+        if authority.home_of(record) != self.site and any(
+            version.for_home and not version.is_core
+            for version in {*signed.versions} - {*record.versions}
+        ):
+            # Store the signature of a handover. Otherwise this site would
+            # also sign its next edit as the home.
+            self.merge(signed)
+        return signed
 
     def is_locked(self, record: Record) -> bool:
         """Return True if an image is read-only at edge sites."""
@@ -492,7 +502,9 @@ class RecordStore(RecordEntries):
         resolved = collisions.resolve(incoming, present, reconciler)
         for key, merged in resolved.items():
             previous = before[key]
-            if merged == previous and not self._gains_proof(previous, merged):
+            if merged == previous and {*merged.versions} <= {
+                *previous.versions
+            }:
                 continue
             if len(merged.context) > validation.INCARNATIONS_MAXIMUM:
                 raise errors.RecordInvalid(
@@ -521,13 +533,6 @@ class RecordStore(RecordEntries):
             self.notify_change(key)
             changed |= merged != previous
         return changed
-
-    def _gains_proof(self, before: Record, after: Record) -> bool:
-        """Return True if a merge adds a signed version of another site."""
-        return any(
-            version not in before.versions and version.signer.site != self.site
-            for version in after.versions
-        )
 
     def _mergeable(self, key: str, entry: Entry | None) -> Record | None:
         """Return the local record to merge with; quarantine it and return None

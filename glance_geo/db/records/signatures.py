@@ -7,7 +7,6 @@ the record or merges a peer's copy into it, so glance-api needs no private key.
 """
 
 import dataclasses
-import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -32,7 +31,8 @@ from glance_geo.db.records.entries import UNREADABLE, RecordEntries
 # Otherwise it could make its own retirement too large to replicate.
 _MAX_EDGE_INCARNATIONS = validation.INCARNATIONS_MAXIMUM * 9 // 10
 _MAX_EDGE_SITE_RECORD_BYTES = 1024 * 1024
-_SITE_NAME = re.compile(r'[\w-]+', re.ASCII)
+# Above this number, a core site replaces the versions with one of its own.
+_MAX_EDGE_VERSIONS = 2
 
 
 def _is_core_signed(record: Record) -> bool:
@@ -117,6 +117,13 @@ class RecordSignatures:
         :raises RecordInvalid: a version is malformed, or (RecordUnauthorized)
             the record is unsigned, forged or has a forbidden change
         """
+        if collisions.MOVED_FROM in incoming.extra and not any(
+            version.is_authoritative for version in incoming.versions
+        ):
+            # An honest site can be the first to resolve a key collision.
+            raise errors.RecordInvalid(
+                'the record was renamed, and its home has not signed it yet'
+            )
         if not incoming.versions:
             raise errors.RecordUnauthorized('the record is not signed')
         signatures = {version.signature for version in incoming.versions}
@@ -191,8 +198,8 @@ class RecordSignatures:
         roles = {v.signer.site: v.is_core for v in after.versions}
         for site, change in revert.attribute(before, after).items():
             is_core = roles[site] if site in roles else self.is_core_site(site)
-            # An edge home can invent the names of other writers.
-            if not is_core and _SITE_NAME.fullmatch(site):
+            # An edge home chooses the value of ``requested_by``.
+            if not is_core and '/' not in site:
                 self._records.undo_log.append(site, after.key, change, now_us)
 
     def is_locked(self, record: Record) -> bool:
@@ -313,6 +320,9 @@ class SignedMerge:
         home = authority.home_of(merged)
         if not (self._is_core or home == self._records.site):
             return False
+        edge_count = sum(not version.is_core for version in merged.versions)
+        if self._is_core and edge_count > _MAX_EDGE_VERSIONS:
+            return True
         return versions.needs_countersignature(merged) or (
             # An edge site has handed a protected image over to this site.
             self._is_core
@@ -363,6 +373,8 @@ class SignedMerge:
     ) -> list[Record]:
         """Store a record under a new key, where its signatures are invalid."""
         assert displaced.creation is not None
+        if not self._is_core:
+            displaced = versions.anonymize(displaced, self._records.site)
         is_new = local is None or local.creation != displaced.creation
         if is_new and (
             self._is_core or displaced.creation.site == self._records.site

@@ -1,0 +1,459 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The key of an edge site cannot replace, expose or remove (P10)."""
+
+import dataclasses
+import shutil
+
+import pytest
+
+from glance_geo.core import errors
+from glance_geo.core.placement.access import DataAccess
+from glance_geo.core.records import codec, deletion_markers, versions
+from glance_geo.core.records.quarantine import DROPPED, UNAUTHORIZED
+from glance_geo.core.records.record import REMOVED, REVOKED, Creation, Record
+from glance_geo.core.roles import Role
+from glance_geo.replication.cluster import membership, recovery
+from glance_geo.replication.pki import ca
+from glance_geo.replication.placement import home
+from glance_geo.replication.rpc.messages import PlacementRequest
+from tests.support.signed_sites import (
+    DELETION,
+    HONEST,
+    STOLEN,
+    TRASH_DAYS,
+    Thief,
+    cloud,
+    data,
+    forbidden,
+    location,
+    prop,
+)
+
+__all__ = ['cloud']
+
+RESTRICTED = {'prop:geo_policy': prop('local'), 'prop:geo_zones': prop('eu-*')}
+QUEUED = {'data': {'status': 'queued'}, 'loc:1': REMOVED}
+REPLACEMENTS = [
+    {'data': data('b')},
+    {'data': REMOVED},
+    {'loc:1': location('geo://evil')},
+    {'loc:1': {**location('geo://original'), 'removed': True}},
+    {'loc:2': location('geo://evil')},
+    {'loc:2': location('geo://evil', STOLEN)},
+    {'loc:2': location(' GEO://evil', STOLEN)},
+    {'purged': True},
+]
+OWNERS_CHANGES = [
+    {'home': STOLEN},
+    {'loc:2': location('http://evil')},
+    {'prop:geo_policy': prop('everywhere')},
+    {'prop:geo_policy': REMOVED},
+    {'prop:geo_policy': prop('sites'), 'prop:geo_sites': prop(STOLEN)},
+    {'prop:geo_zones': prop('eu-*,lyon')},
+    {'prop:geo_zones': prop(None)},
+]
+DAY_US = 86_400_000_000
+
+
+def assert_rejected(cloud, id, changes, kind='image'):
+    """Try a change as a local write, and as every kind of forgery."""
+    cloud.sync()
+    before, thief = cloud.values('paris', id, kind), Thief(cloud)
+    with forbidden():
+        cloud.write(STOLEN, id, changes, kind)
+    for writer in (STOLEN, 'paris'):
+        for index in range(12):
+            state = thief.changed(
+                cloud.signed('paris', id, kind), changes, writer
+            )
+            thief.send([*thief.forgeries(state)][index])
+    cloud.converge(*HONEST)
+    for site in HONEST:
+        assert cloud.values(site, id, kind) == before
+        entries = cloud.quarantined(site)
+        assert {entry.peer for entry in entries} == {STOLEN}
+        assert UNAUTHORIZED in {entry.kind for entry in entries}
+
+
+@pytest.mark.parametrize('site', ['paris', 'rennes'])
+@pytest.mark.parametrize('changes', REPLACEMENTS + OWNERS_CHANGES)
+def test_p10_data_home_and_access_belong_to_the_home(cloud, site, changes):
+    assert_rejected(cloud, cloud.create(site, RESTRICTED), changes)
+
+
+@pytest.mark.parametrize('changes', REPLACEMENTS)
+def test_p10_an_edge_home_cannot_replace_its_own_data(cloud, changes):
+    assert_rejected(cloud, cloud.create(STOLEN), changes)
+
+
+@pytest.mark.parametrize(
+    'changes',
+    [
+        {'protected': False},
+        {'deletion': DELETION},
+        {'prop:kernel_id': prop('evil')},
+        {'tag:stable': REMOVED},
+        {'a field of a later release': 1},
+    ],
+)
+def test_p10_a_protected_image_of_a_core_site_is_read_only(cloud, changes):
+    image = cloud.create('lille', {'protected': True})
+    cloud.sync()
+    cloud.write('paris', image, {'name': 'signed by another core site'})
+    assert_rejected(cloud, image, changes)
+
+
+@pytest.mark.parametrize(
+    'site, changes',
+    [
+        ('paris', {'retired': {'by': STOLEN}}),
+        ('rennes', {'site': REMOVED}),
+        (STOLEN, {'invited': ['evil']}),
+        (STOLEN, {'zone': 'eu-west'}),
+        (STOLEN, {'site': {'zone': 'eu-west'}}),
+        (STOLEN, {'site': {'role': 'core'}}),
+    ],
+)
+def test_p10_only_core_sites_administer(cloud, site, changes):
+    # A site may withdraw its own description unless a core site signed it.
+    cloud.write('paris', site, {}, 'site')
+    assert_rejected(cloud, site, changes, 'site')
+
+
+def test_p10_an_edge_neither_revokes_nor_invents_a_site(cloud):
+    thief = Thief(cloud)
+    revoked = thief.changed(cloud.signed('paris', 'paris', 'site'), {})
+    revoked.extra[REVOKED] = cloud['paris'].now_us()
+    for state in (revoked, thief.changed(Record('site', 'evil'), {'x': 1})):
+        for forged in thief.forgeries(state):
+            thief.send(forged)
+    for site in HONEST:
+        assert not membership.revoked(cloud[site].get('site', 'paris'))
+        assert cloud[site].get('site', 'evil') is None
+
+
+@pytest.mark.parametrize('site', ['paris', 'rennes'])
+def test_p10_an_image_id_cannot_be_taken_or_erased(cloud, site):
+    image, thief = cloud.create(site), Thief(cloud)
+    cloud.sync()
+    original, before = cloud.signed(site, image), cloud.values(site, image)
+    replaces = [list(dataclasses.astuple(original.creation))]
+    states = [deletion_markers.make_marker(original)] + [
+        thief.changed(
+            Record('image', image, Creation(1, creator, 'x'), extra=extra),
+            {'home': STOLEN, 'data': data('b')},
+        )
+        for creator in (STOLEN, 'paris')
+        for extra in ({}, {'moved_from': 'x'}, {'replaces': replaces})
+    ]
+    for state in states:
+        for forged in thief.forgeries(state):
+            thief.send(forged)
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == before
+    assert len([*cloud['nantes'].list('image')]) == 1
+
+
+def test_p10_an_edge_home_cannot_name_files_of_another_site(cloud):
+    image, thief = cloud.create(STOLEN), Thief(cloud)
+    cloud.sync()
+    file = {'loc:2': location('file:///etc/shadow', 'paris')}
+    state = thief.changed(cloud.signed(STOLEN, image), file, 'paris')
+    for forged in thief.forgeries(state):
+        thief.send(forged)
+    assert 'loc:2' not in cloud.values('paris', image)
+
+
+# -- replays ------------------------------------------------------------------
+def test_p10_an_old_version_does_not_lift_a_restriction(cloud):
+    image, thief = cloud.create('paris'), Thief(cloud)
+    old = cloud.signed('paris', image)
+    cloud.write('paris', image, {'protected': True, **RESTRICTED})
+    cloud.sync()
+    before = cloud.values('paris', image)
+    thief.send(old)
+    thief.send(thief.signed(thief.changed(old, {'deletion': DELETION})))
+    cloud.converge(*HONEST)
+    assert cloud.values('rennes', image) == before
+
+
+def test_p10_a_signature_is_valid_for_one_image_only(cloud):
+    first = cloud.create('paris')
+    second = cloud.create('paris', {'data': data('b')})
+    cloud.sync()
+    moved = cloud.signed('paris', second)
+    moved.id, moved.creation = first, cloud.signed('paris', first).creation
+    Thief(cloud).send(moved, 'rennes')
+    assert cloud.values('rennes', first)['data'] == data('a')
+    assert 'modified after' in cloud.quarantined('rennes')[0].reason
+
+
+def test_p10_a_former_home_cannot_reclaim_an_image(cloud):
+    image, thief = cloud.create(STOLEN, QUEUED), Thief(cloud)
+    old = cloud.signed(STOLEN, image)
+    cloud.write(STOLEN, image, {'home': 'rennes'})
+    cloud.send(STOLEN, 'rennes')
+    cloud.write('rennes', image, {'data': data('a')})
+    cloud.sync('paris', 'rennes')
+    thief.send(thief.signed(thief.changed(old, {'data': data('b')}), True))
+    # This site knew nothing of the handover, so a core site must correct it.
+    assert cloud.values('nantes', image)['data'] == data('b')
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image)['data'] == data('a')
+    assert cloud.values('nantes', image)['home'] == 'rennes'
+
+
+def test_p10_a_former_home_cannot_withdraw_its_signature(cloud):
+    image, thief = cloud.create(STOLEN, {'home': 'rennes'}), Thief(cloud)
+    cloud.sync()
+    stripped = cloud.write('rennes', image, {'name': 'first'}).copy()
+    cloud.write('rennes', image, {'name': 'second'})
+    cloud.sync()
+    del stripped.fields['data']
+    proofs = [
+        *thief.signed(stripped.content, for_home=True).versions,
+        cloud.signed('rennes', image).versions[-1],
+    ]
+    thief.send(versions.derive(stripped, proofs).record)
+    assert all(cloud.values(s, image)['data'] == data('a') for s in HONEST)
+
+
+def test_p10_a_relay_cannot_drop_a_handover(cloud):
+    image = cloud.create('rennes', QUEUED)
+    cloud.sync()
+    (first,) = cloud.signed('rennes', image).versions
+    cloud.write('rennes', image, {'home': 'nantes'})
+    cloud.send('rennes', 'nantes')
+    cloud.write('nantes', image, {'data': data('a')})
+    cloud.send('nantes', 'rennes')
+    cloud.write('rennes', image, {'name': 'renamed'})
+    genuine = cloud.signed('rennes', image)
+    _handover, *later = genuine.versions
+    Thief(cloud).send(
+        versions.derive(genuine, [first, *later]).record, 'paris'
+    )
+    cloud.converge(*HONEST)
+    values = cloud.values('paris', image)
+    assert (values['home'], values['data']) == ('nantes', data('a'))
+
+
+def test_p10_a_demoted_site_cannot_use_its_core_key(cloud):
+    thief = Thief(cloud, cloud.issue(STOLEN, Role.CORE, 'kept'))
+    image, paris = cloud.create('paris'), cloud['paris']
+    paris.update('site', STOLEN, lambda _: {}, extra={REVOKED: paris.now_us()})
+    cloud.sync()
+    state = thief.changed(cloud.signed('paris', image), {'data': data('b')})
+    thief.send(thief.signed(state))
+    assert all(cloud.values(s, image)['data'] == data('a') for s in HONEST)
+
+
+def test_p10_a_forged_record_does_not_delay_the_next(cloud):
+    forged, genuine = cloud.create('paris'), cloud.create('paris')
+    records = (
+        cloud['paris'].get('image', forged),
+        cloud.signed('paris', genuine),
+    )
+    cloud.deliver(STOLEN, 'rennes', map(codec.encode, records))
+    assert [stored.id for stored in cloud['rennes'].list('image')] == [genuine]
+
+
+def test_p10_a_site_cannot_make_its_retirement_too_large(cloud):
+    thief, own = Thief(cloud), cloud.signed(STOLEN, STOLEN, 'site')
+    crowded = thief.changed(own, {})
+    crowded.context.update({f'{STOLEN}.{n}': 1 for n in range(9999)})
+    for state in (crowded, thief.changed(own, {'x': bytes(2_000_000)})):
+        thief.send(thief.signed(state), 'paris')
+    assert cloud['paris'].get('site', STOLEN) == own
+
+
+# -- honest sites -------------------------------------------------------------
+def test_p3_edge_sites_relay_writes_without_a_core_site(cloud):
+    images = cloud.create('paris'), cloud.create('nantes', {'protected': True})
+    cloud.sync()
+    for image in images:
+        cloud.write('rennes', image, {'name': 'x', 'tag:stable': REMOVED})
+    cloud.send('rennes', STOLEN)
+    cloud.send(STOLEN, 'nantes')
+    for image in images:
+        assert cloud.values('nantes', image) == cloud.values('rennes', image)
+
+
+@pytest.mark.parametrize('site', ['paris', 'rennes'])
+def test_p10_narrowing_works_from_anywhere_and_then_binds(cloud, site):
+    image = cloud.create(site)
+    cloud.sync()
+    cloud.write(STOLEN, image, RESTRICTED)
+    cloud.sync(STOLEN, site)
+    assert_rejected(cloud, image, {'prop:geo_policy': prop('on-demand')})
+    assert cloud.values('paris', image)['prop:geo_policy'] == prop('local')
+
+
+@pytest.mark.parametrize(
+    'old, new, is_narrower',
+    [
+        ('eu-*', 'eu-west', True),
+        ('eu-*', 'eu-west-*', True),
+        ('eu-*,us-*', 'us-*', True),
+        ('eu-?', 'eu-*', False),
+        ('eu', 'eu*', False),
+        ('[!x]*', '*', False),
+        ('eu-*', '', False),
+    ],
+)
+def test_zone_patterns_are_compared_safely(old, new, is_narrower):
+    old, new = (
+        DataAccess.from_values({'prop:geo_zones': prop(zones)})
+        for zones in (old, new)
+    )
+    assert new.is_within(old) is is_narrower
+
+
+def test_p4_an_edit_concurrent_with_protection_is_dropped_and_kept(cloud):
+    image = cloud.create('paris')
+    cloud.sync()
+    cloud.write('rennes', image, {'name': 'too late'})
+    cloud.write('paris', image, {'protected': True})
+    cloud.converge()
+    assert cloud.values('rennes', image)['name'] == 'debian'
+    assert [entry.kind for entry in cloud.quarantined('rennes')] == [DROPPED]
+
+
+@pytest.mark.parametrize('second', ['nantes', 'paris'])
+def test_p4_both_images_survive_a_collision_at_an_edge(cloud, second):
+    image = cloud.create('rennes', {'name': 'first'})
+    cloud.create(second, {'name': 'second'}, image)
+    cloud.send('rennes', STOLEN)
+    cloud.write(STOLEN, image, {'owner': 'edited'})
+    cloud.send(STOLEN, 'rennes')
+    cloud.send(second, 'lille')
+    cloud.converge()
+    ids = [stored.id for stored in cloud[STOLEN].list('image')]
+    names = {cloud.values(STOLEN, id)['name'] for id in ids}
+    assert names == {'first', 'second'}
+    assert {cloud.values('paris', id)['owner'] for id in ids} == {
+        'demo',
+        'edited',
+    }
+
+
+def test_records_stay_verifiable_after_two_ca_rotations(cloud):
+    image = cloud.create('rennes')
+    cloud.sync()
+    for name in ('second', 'third'):
+        ca.create_authority(cloud.folder / name, replaces=cloud.ca)
+        shutil.rmtree(cloud.ca)
+        cloud.ca = cloud.folder / name
+        ca.remove_replaced_ca(cloud.ca, force=True)
+    cloud.add('brest', Role.EDGE)
+    cloud.send('nantes', 'brest')
+    assert cloud.values('brest', image) == cloud.values('rennes', image)
+
+
+def test_p7_a_key_from_another_ca_signs_nothing(cloud):
+    image = cloud.create('paris')
+    cloud.ca = cloud.folder / 'other'
+    ca.create_authority(cloud.ca)
+    thief = Thief(cloud, cloud.issue('paris', Role.CORE, 'false'))
+    thief.send(thief.signed(cloud['paris'].get('image', image)), 'rennes')
+    assert 'no trusted CA' in cloud.quarantined('rennes')[0].reason
+
+
+# -- recovery -----------------------------------------------------------------
+def test_p10_a_revert_keeps_earlier_and_other_sites_writes(cloud):
+    image = cloud.create('rennes')
+    cloud.sync()
+    cloud.write(STOLEN, image, {'name': 'before the theft'})
+    cloud.sync()
+    before, since = cloud.values('paris', image), cloud['paris'].now_us()
+    evil = {'name': 'evil', 'owner': 'evil', 'tag:stable': REMOVED, 'x': 1}
+    cloud.write(STOLEN, image, evil)
+    planted = cloud.create(STOLEN)
+    cloud.sync(STOLEN, 'rennes')
+    cloud.write('rennes', image, {'owner': 'ops'})
+    cloud.sync()
+    preview = cloud.revert(since).preview()
+    assert cloud.values('paris', image)['name'] == 'evil'
+    report = cloud.revert(since).run()
+    for result in (preview, report):
+        outcomes = sorted(row.outcome for row in result.records)
+        assert outcomes == ['deleted', 'reverted']
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == {**before, 'owner': 'ops'}
+    assert cloud.values('nantes', planted)['deletion']['deleted']
+    assert membership.revoked(cloud['nantes'].get('site', STOLEN))
+    assert not cloud.revert(since).run().records
+
+
+def test_p10_late_changes_are_reverted_until_readmission(cloud):
+    image = cloud.create('paris')
+    cloud.sync()
+    before, paris = cloud.values('paris', image), cloud['paris']
+    leader = recovery.Recovery(paris, 'paris', TRASH_DAYS)
+    cloud.write(STOLEN, image, {'deletion': DELETION})
+    cloud.send(STOLEN, 'nantes')
+    cloud.revert(paris.now_us()).run()
+    cloud.sync(*HONEST)
+    leader.resume()
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == before
+    membership.admit(paris, STOLEN, 'paris')
+    membership.reinstate(paris, STOLEN)
+    cloud.sync()
+    cloud.write(STOLEN, image, {'name': 'readmitted'})
+    cloud.sync()
+    leader.resume()
+    assert cloud.values('paris', image)['name'] == 'readmitted'
+
+
+@pytest.mark.parametrize('site', ['paris', 'rennes'])
+def test_p10_forwarded_widening_is_limited_and_reverted(cloud, site):
+    sites = {'prop:geo_policy': prop('sites'), 'prop:geo_sites': prop(STOLEN)}
+    image = cloud.create(site, sites)
+    cloud.sync()
+    before, since = cloud.values(site, image), cloud['paris'].now_us()
+    request = PlacementRequest(image, {'prop:geo_policy': prop('everywhere')})
+    for refused, caller in (
+        (request, 'nantes'),
+        (PlacementRequest(image, {'data': data('b')}), STOLEN),
+        (PlacementRequest(image, {'prop:geo_policy': 1}), STOLEN),
+    ):
+        with pytest.raises(errors.PeerRefused):
+            home.widen(cloud[site], site, refused, caller)
+    home.widen(cloud[site], site, request, STOLEN)
+    cloud.sync()
+    assert cloud.values('nantes', image).items() >= request.changes.items()
+    cloud.revert(since).run()
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == before
+
+
+def test_p10_an_upload_to_a_queued_image_is_reverted(cloud):
+    image = cloud.create('paris', QUEUED)
+    before, since = cloud.values('paris', image), cloud['paris'].now_us()
+    home.hand_over(cloud['paris'], 'paris', image, STOLEN, Role.EDGE)
+    cloud.sync()
+    cloud.write(STOLEN, image, {'data': data('b')})
+    cloud.sync()
+    cloud.revert(since).run()
+    assert cloud.values('paris', image) == before
+
+
+def test_a_revert_names_the_images_that_left_the_trash(cloud, monkeypatch):
+    image, paris = cloud.create('paris'), cloud['paris']
+    cloud.sync()
+    since = paris.now_us()
+    cloud.write(STOLEN, image, {'deletion': DELETION})
+    cloud.sync()
+    assert not paris.audit.check_index().orphans
+    monkeypatch.setattr(paris, 'now_us', lambda: since + 8 * DAY_US)
+    (result,) = cloud.revert(since).preview().records
+    assert 'from a backup' in result.error
+    monkeypatch.setattr(paris, 'now_us', lambda: since + 31 * DAY_US)
+    recovery.Recovery(paris, 'paris', TRASH_DAYS).resume()
+    report = cloud.revert(since).preview()
+    assert report.expired_before and not report.records
+
+
+def test_only_a_core_site_reverts(cloud):
+    with pytest.raises(errors.ConfigurationInvalid, match='at a core site'):
+        cloud.revert(0, at='rennes')
