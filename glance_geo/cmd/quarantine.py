@@ -45,6 +45,10 @@ class QuarantineList(output.Lister):
     has supplied a readable version yet. Kind "taken out" means that values
     were removed from a record because they made it too large.
 
+    Kind "unauthorized" means that a record from a peer was unsigned or forged,
+    or had a forbidden change. A local change that a concurrent change forbids
+    is listed as "dropped".
+
     The Advice column shows the actions that are possible for each entry.
     """
 

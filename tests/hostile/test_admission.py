@@ -50,6 +50,7 @@ DOCUMENTS = {
     '/v1/round': {'round': None},
     '/v1/states': {'keys': [f'image/{IMAGE}']},
     '/v1/home': {'image': IMAGE},
+    '/v1/placement': {'image': IMAGE, 'changes': {}},
     '/v1/leases': {'replicas': [[IMAGE, MANIFEST]]},
     messages.CHUNKS.path: {
         'image': IMAGE,
