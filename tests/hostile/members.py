@@ -74,7 +74,9 @@ class Site(sites.Site):
 
     def open(self):
         self.data_api = api.load(
-            f'sqlite:///{self.folder}/metadata.db', site=self.name
+            f'sqlite:///{self.folder}/metadata.db',
+            site=self.name,
+            keys=self.records.keys,
         )
         self.records = self.data_api.records
 

@@ -7,8 +7,13 @@ import shutil
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.placement.access import DataAccess
-from glance_geo.core.records import codec, deletion_markers, versions
+from glance_geo.core.records import (
+    access,
+    codec,
+    deletion_markers,
+    record,
+    versions,
+)
 from glance_geo.core.records.quarantine import DROPPED, UNAUTHORIZED
 from glance_geo.core.records.record import REMOVED, REVOKED, Creation, Record
 from glance_geo.core.roles import Role
@@ -177,6 +182,31 @@ def test_p10_an_old_version_does_not_lift_a_restriction(cloud):
     assert cloud.values('rennes', image) == before
 
 
+@pytest.mark.parametrize(
+    'first, second',
+    [
+        ({'prop:geo_policy': prop('local')},) * 2,
+        ({'prop:geo_sites': prop(STOLEN)}, {'prop:geo_policy': prop('sites')}),
+    ],
+)
+def test_p10_different_edits_for_two_core_sites_do_not_add_up(
+    cloud, first, second
+):
+    image, thief = cloud.create('rennes', RESTRICTED), Thief(cloud)
+    cloud.sync()
+    original = cloud.signed('rennes', image)
+    edits = [thief.changed(original, changes) for changes in (first, second)]
+    if first == second:
+        edits[0].context = edits[1].context
+    else:
+        edits[1] = record.write(original, f'{STOLEN}.other', 1, second, 1)
+    for site, edit in zip(('paris', 'lille'), edits, strict=True):
+        thief.send(thief.signed(edit), site)
+        cloud.write(site, image, {})
+    cloud.converge(*HONEST)
+    assert cloud.values('rennes', image).items() >= RESTRICTED.items()
+
+
 def test_p10_a_signature_is_valid_for_one_image_only(cloud):
     first = cloud.create('paris')
     second = cloud.create('paris', {'data': data('b')})
@@ -301,11 +331,8 @@ def test_p10_narrowing_works_from_anywhere_and_then_binds(cloud, site):
     ],
 )
 def test_zone_patterns_are_compared_safely(old, new, is_narrower):
-    old, new = (
-        DataAccess.from_values({'prop:geo_zones': prop(zones)})
-        for zones in (old, new)
-    )
-    assert new.is_within(old) is is_narrower
+    old, new = ({'prop:geo_zones': prop(zones)} for zones in (old, new))
+    assert access.is_narrowing(old, new) is is_narrower
 
 
 def test_p4_an_edit_concurrent_with_protection_is_dropped_and_kept(cloud):

@@ -21,6 +21,7 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import ComparisonRequest
 from glance_geo.operations import images
 from glance_geo.replication.cluster import membership
+from glance_geo.replication.placement import home
 from glance_geo.replication.replicas import remote_progress
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
 from glance_geo.replication.rpc import messages
@@ -146,6 +147,12 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
         errors.
         """
         for call in (
+            lambda: home.forward(
+                paris.records,
+                paris.agent.peers,
+                'paris',
+                messages.PlacementRequest(queued, {}),
+            ),
             lambda: paris.agent.claim_home(queued),
             lambda: read(paris, manifest),
             by_name,

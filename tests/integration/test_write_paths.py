@@ -183,7 +183,7 @@ def bundle_import(world, offer):
 
 def replication(world, offer):
     ingester = RecordIngester(world.site.records, world.other.name)
-    ingester.take(codec.encode(world.forge(offer)))
+    ingester.take(codec.encode(world.other.records.sign(world.forge(offer))))
 
 
 def agent_write(world, offer):

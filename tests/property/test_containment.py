@@ -128,10 +128,7 @@ def test_p10_generated_attacks_fail_or_are_reverted(cloud, rng, run):
         for name in (*DATA, *['home'] * (image in others)):
             assert values.get(name) == before[image].get(name)
         if image in others:
-            assert values['prop:geo_policy'] == prop('local') or (
-                values['prop:geo_policy'] == prop('sites')
-                and values.get('prop:geo_sites') != prop(STOLEN)
-            )
+            assert values['prop:geo_policy'] == prop('local')
     cloud.revert(since).run()
     for _ in range(3):
         cloud.sync(*HONEST)

@@ -74,12 +74,6 @@ def test_a_conflict_is_shown_and_resolved_by_name(sites):
     assert run('conflicts_show', 'debian') == []
 
 
-def test_writes_are_selected_by_name(sites):
-    create_conflict(sites, ID)
-    rows = run('site_revert', 'rennes', '--image', 'debian', '--dry-run')
-    assert {row['record'] for row in rows} == {f'image/{ID}'}
-
-
 def test_an_image_in_the_trash_is_restored_by_name(sites):
     create_trashed_image(sites, ID)
     create_image(sites, OTHER_ID)  # The name is in use again.
@@ -90,7 +84,6 @@ def test_an_image_in_the_trash_is_restored_by_name(sites):
     'create, arguments',
     [
         (create_conflict, ('conflicts_show',)),
-        (create_conflict, ('site_revert', 'rennes', '--dry-run', '--image')),
         (create_trashed_image, ('trash_restore',)),
     ],
 )

@@ -239,10 +239,11 @@ def test_p7_site_revert_removes_its_requests():
     request_prefetch(records, 'paris')
     sent = codec.decode(codec.encode(evil.get('placement', ID)))
     validation.check_record(sent)
+    before = records.get('placement', ID)
     records.merge(sent)
-    changes = revert.revert_changes(
-        records.get('placement', ID), 'nantes', NOW
-    )
+    after = records.get('placement', ID)
+    change = revert.attribute(before, after)['nantes']
+    changes = revert.inverse(after, [change], NOW)
     assert changes == {PREFETCHES.field('rennes'): record.REMOVED}
     records.update('placement', ID, lambda _: changes)
     assert stored_requests(records) == {'paris': LATER}

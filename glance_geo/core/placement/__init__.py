@@ -15,5 +15,4 @@
 - ``zones``: distributes replicas over as many zones as possible
 - ``bitsets``: sets of sites as integers
 - ``shards``: divides the chunks of one image among several sites
-- ``access``: whether a change of placement allows more sites
 """

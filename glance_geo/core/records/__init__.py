@@ -23,5 +23,6 @@ merged.
 - ``quarantine``: records that are kept for an operator to inspect
 - ``revert``: reverts the writes of an untrusted site
 - ``authority``: the changes that an edge site may make
+- ``access``: whether a change of placement allows more sites
 - ``versions``: computes a record from its signed versions
 """

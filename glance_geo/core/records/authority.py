@@ -11,9 +11,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from glance_geo.core import site_info
-from glance_geo.core.placement.access import DataAccess
-from glance_geo.core.records import image_fields, replica_index
+from glance_geo.core.records import access, image_fields, replica_index
 from glance_geo.core.records.families import LOCATIONS, SITE_PROPERTIES
 from glance_geo.core.records.record import (
     KEPT_BY_MARKERS,
@@ -111,7 +109,7 @@ def field_denial(
 def _site_field_denial(name: str, added: Iterable[Sibling]) -> str | None:
     if name in _ADMINISTRATIVE_FIELDS:
         return 'only a core site can change the membership or zone of a site'
-    if name == site_info.FIELD and any(
+    if name == 'site' and any(
         value.data.get('zone') or value.data.get('role') == Role.CORE
         for value in added
         if value.data
@@ -122,9 +120,9 @@ def _site_field_denial(name: str, added: Iterable[Sibling]) -> str | None:
 
 def widening_denial(before: Record, after: Record) -> str | None:
     """Check a change of placement by an edge site that is not the home."""
-    if before.kind != 'image' or DataAccess.from_values(
-        resolved_values(after)
-    ).is_within(DataAccess.from_values(resolved_values(before))):
+    if before.kind != 'image' or access.is_narrowing(
+        resolved_values(before), resolved_values(after)
+    ):
         return None
     return (
         f'only the home site {home_of(before)} or a core site can allow more '

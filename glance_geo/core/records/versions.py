@@ -23,10 +23,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from glance_geo.core import errors
-from glance_geo.core.placement import access
-from glance_geo.core.records import authority, codec, collisions, fields
+from glance_geo.core.records import (
+    access,
+    authority,
+    codec,
+    collisions,
+    fields,
+)
 from glance_geo.core.records.record import (
     NO_SITE,
+    REVOKED,
     Context,
     Dot,
     Record,
@@ -81,7 +87,9 @@ def own_writes(version: SignedVersion) -> Context:
 
 def _is_later(first: SignedVersion, second: SignedVersion) -> bool:
     a, b = (join(v.state.context, v.state.seen) for v in (first, second))
-    return a != b and includes(a, b)
+    # Not even a core site can undo a revocation.
+    new, old = (v.state.extra.get(REVOKED, 0) for v in (first, second))
+    return a != b and includes(a, b) and new >= old
 
 
 # -- computing the record -----------------------------------------------------
@@ -132,9 +140,13 @@ def base_of(
         for name, dot in unproven:
             del proven[name][dot]
         states.append(_with_fields(head.state, proven))
-    return merge_all(
-        states or [Record(record.kind, record.id, record.creation)]
-    )
+    if len(states) < 2:
+        return (states or [Record(record.kind, record.id, record.creation)])[0]
+    # An edge site can have two authorities adopt two values that each claim to
+    # replace the other. The merge would then leave the field empty.
+    merged = merge_all(states)
+    lost = set.intersection(*({*s.fields} for s in states)) - {*merged.fields}
+    return _with_fields(merged, {n: states[0].fields[n] for n in lost})
 
 
 def _unproven(

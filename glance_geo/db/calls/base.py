@@ -11,8 +11,7 @@ from oslo_utils import timeutils
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.backend import Entry
-from glance_geo.core.placement import access
-from glance_geo.core.records import image_fields, resolution
+from glance_geo.core.records import access, image_fields, resolution
 from glance_geo.core.records.record import REMOVED
 from glance_geo.core.roles import Role
 from glance_geo.db.calls.new_locations import (

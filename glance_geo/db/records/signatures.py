@@ -12,8 +12,8 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.keys import RecordKeys
-from glance_geo.core.placement import access
 from glance_geo.core.records import (
+    access,
     authority,
     codec,
     collisions,
@@ -373,12 +373,11 @@ class SignedMerge:
     ) -> list[Record]:
         """Store a record under a new key, where its signatures are invalid."""
         assert displaced.creation is not None
+        is_creator = displaced.creation.site == self._records.site
         if not self._is_core:
             displaced = versions.anonymize(displaced, self._records.site)
         is_new = local is None or local.creation != displaced.creation
-        if is_new and (
-            self._is_core or displaced.creation.site == self._records.site
-        ):
+        if is_new and (self._is_core or is_creator):
             self.countersign.add(displaced.id)
         return versions.reconcile_trusted(local, displaced)
 

@@ -12,8 +12,7 @@ from typing import Any
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.placement import access
-from glance_geo.core.records import authority, revert, validation
+from glance_geo.core.records import access, authority, revert, validation
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import is_locked
