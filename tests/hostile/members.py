@@ -7,7 +7,9 @@ import msgpack
 import pytest
 import webob
 
+from glance_geo.core import errors
 from glance_geo.core.records import codec
+from glance_geo.core.records.record import SignedVersion
 from glance_geo.db import api
 from glance_geo.replication.rpc import framing
 from tests.hostile import mutations, ordinary, sites
@@ -147,6 +149,19 @@ def met(tmp_path, authority):
     yield created
     for site in created:
         site.close()
+
+
+def signed(site, frame):
+    """Sign a forged record, so that it reaches the checks that follow the
+    signature. Any other frame is returned unchanged.
+    """
+    try:
+        record = codec.decode(frame).content
+    except errors.GeoError:
+        return frame
+    signature = site.records.keys.sign(codec.signed_text(record, False, {}))
+    record.versions = (SignedVersion(record.content, False, {}, *signature),)
+    return codec.encode(record)
 
 
 def frames(data_frames, last=b''):

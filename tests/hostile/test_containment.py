@@ -21,6 +21,7 @@ from glance_geo.replication.cluster import membership, recovery
 from glance_geo.replication.pki import ca
 from glance_geo.replication.placement import home
 from glance_geo.replication.rpc.messages import PlacementRequest
+from tests.hostile import mutations
 from tests.support.signed_sites import (
     DELETION,
     HONEST,
@@ -287,6 +288,20 @@ def test_p10_a_forged_record_does_not_delay_the_next(cloud):
     assert [stored.id for stored in cloud['rennes'].list('image')] == [genuine]
 
 
+def test_p7_malformed_versions_are_quarantined(cloud, rng):
+    image = cloud.create('paris')
+    cloud.sync()
+    before = cloud.values('paris', image)
+    cloud.write(STOLEN, image, {'name': before['name']})
+    document = mutations.opened(codec.encode(cloud.signed(STOLEN, image)))
+    cases = rng.sample([*mutations.mutations(document['v'])], 300)
+    frames = (mutations.sealed({**document, 'v': make()}) for _, make in cases)
+    cloud.deliver(STOLEN, 'paris', frames)
+    assert (
+        cloud.quarantined('paris') and cloud.values('paris', image) == before
+    )
+
+
 def test_p10_a_site_cannot_make_its_retirement_too_large(cloud):
     thief, own = Thief(cloud), cloud.signed(STOLEN, STOLEN, 'site')
     crowded = thief.changed(own, {})
@@ -333,6 +348,17 @@ def test_p10_narrowing_works_from_anywhere_and_then_binds(cloud, site):
 def test_zone_patterns_are_compared_safely(old, new, is_narrower):
     old, new = ({'prop:geo_zones': prop(zones)} for zones in (old, new))
     assert access.is_narrowing(old, new) is is_narrower
+
+
+def test_signed_versions_do_not_count_towards_the_size_limit(cloud):
+    old, new = (
+        {f'prop:{n}': prop(letter * 60_000) for n in range(12)}
+        for letter in 'ab'
+    )
+    image = cloud.create('paris', old)
+    cloud.sync()
+    cloud.write('rennes', image, new)
+    cloud.converge()
 
 
 def test_p4_an_edit_concurrent_with_protection_is_dropped_and_kept(cloud):

@@ -260,7 +260,7 @@ def concurrent_pair(honest, made, number):
 def test_p4_malformed_records_do_no_harm(met, share, rng):
     paris, rennes, nantes = met
     honest = [
-        codec.encode(record)
+        codec.encode(record.content)
         for record in nantes.records.everything()
         if record.key != f'image/{OWN}'
     ]
@@ -281,7 +281,10 @@ def test_p4_malformed_records_do_no_harm(met, share, rng):
         sent = []
         for _, good, make in some:
             count += 1
-            sent += concurrent_pair(good, make(), count)
+            sent += [
+                members.signed(nantes, frame)
+                for frame in concurrent_pair(good, make(), count)
+            ]
         nantes.lies = {
             '/v1/records': lambda body: members.frames(
                 sent, members.frames_in(body)[1]

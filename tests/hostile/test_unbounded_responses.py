@@ -33,7 +33,9 @@ def send_endless_pages(nantes, *sent):
 @pytest.mark.parametrize('count', [0, 1, 50])
 def test_p7_pages_end(met, count):
     paris, rennes, nantes = met
-    frame = codec.encode(nantes.records.get('image', ordinary.IMAGE))
+    frame = codec.encode(
+        nantes.records.sign(nantes.records.get('image', ordinary.IMAGE))
+    )
     send_endless_pages(nantes, *[frame] * count)
     sync = paris.agent.syncs['nantes']
     assert not exchange(sync) and 'almost empty pages' in sync.peer.error

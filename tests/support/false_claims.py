@@ -19,6 +19,8 @@ def inject_records(liar, *frames, vector=lambda honest: honest):
         False,
     )
 
+    frames = [members.signed(liar, frame) for frame in frames]
+
     def lie(body):
         honest_frames, last = members.frames_in(body)
         return members.frames(

@@ -60,7 +60,7 @@ def pruning_changes(
         replicated; if it is still exceeded, entire fields are removed too,
         largest first
     """
-    size = len(codec.encode(record))
+    size = len(codec.encode(record.content))
     if size <= max_bytes:
         return {}
     changes: dict[str, Any] = {}

@@ -107,7 +107,7 @@ class WriteLimiter:
         limits.check_values(label, resolved, changes, self._limits.value)
         size = len(codec.encode(after))
         before = max(map(len, entry.values)) if entry is not None else 0
-        if size > max(self._limits.record, before):
+        if size > self._limits.record and self._outgrows_limit(present, after):
             raise errors.RecordTooLarge.public(
                 f'{label} is too large: it would take {size} bytes in total; '
                 f'at most {self._limits.record} can be stored. Removed '
@@ -118,6 +118,12 @@ class WriteLimiter:
             before = 0
         if owner and self._limits.project:
             self._check_project(owner, size - before)
+
+    def _outgrows_limit(self, present: Record | None, after: Record) -> bool:
+        # Signed versions still contain the values that this write replaces.
+        before = len(codec.encode(present.content)) if present else 0
+        size = len(codec.encode(after.content))
+        return size > max(self._limits.record, before)
 
     def check_incoming(self, incoming: Record) -> None:
         """Reject a replicated record if the disk is almost full, unless it is

@@ -226,7 +226,7 @@ def prune_siblings(
             record = records.get(kind, id)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             continue
-        size = 0 if record is None else len(codec.encode(record))
+        size = 0 if record is None else len(codec.encode(record.content))
         if record is None or size <= codec.MAX_RECORD_BYTES:
             records.large.discard(key)
             continue
