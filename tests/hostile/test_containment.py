@@ -160,6 +160,49 @@ def test_p10_an_image_id_cannot_be_taken_or_erased(cloud, site):
     assert len([*cloud['nantes'].list('image')]) == 1
 
 
+@pytest.mark.parametrize('entry', ['replaces', 'moved_from', None])
+def test_p10_a_lagging_core_site_does_not_legitimize_an_impostor(cloud, entry):
+    image, thief = cloud.create('paris', {'protected': True}), Thief(cloud)
+    before = cloud.values('paris', image)
+    creation = dataclasses.astuple(cloud.signed('paris', image).creation)
+    entries = {'replaces': [list(creation)], 'moved_from': 'x'}
+    extra = {entry: entries[entry]} if entry else {}
+    for nonce in 'ab':  # The second creation makes the site sign the first.
+        new = Record('image', image, Creation(1, STOLEN, nonce), extra=extra)
+        state = thief.changed(new, {'data': data('b')})
+        thief.send(thief.signed(state, for_home=True), 'lille')
+    cloud.converge(*HONEST)
+    assert cloud.values('lille', image) == before
+
+
+def test_p10_a_backdated_namespace_does_not_displace_the_original(cloud):
+    thief = Thief(cloud)
+    original = cloud.write('paris', 'OS::A', {'owner': 'ops'}, 'namespace')
+    cloud.sync()
+    new = Record('namespace', 'OS::A', Creation(1, STOLEN, 'x'))
+    thief.send(thief.signed(thief.changed(new, {'owner': 'evil'}), True))
+    cloud.converge(*HONEST)
+    assert cloud['rennes'].get('namespace', 'OS::A') == original
+
+
+@pytest.mark.parametrize('site', ['paris', STOLEN])
+def test_p10_an_edge_adds_nothing_that_a_revert_cannot_remove(cloud, site):
+    image, thief = cloud.create(site), Thief(cloud)
+    cloud.sync()
+    for index in range(12):
+        state = thief.changed(cloud.signed('paris', image), {})
+        state.extra['junk'] = bytes(1000)
+        thief.send([*thief.forgeries(state)][index])
+    assert not cloud['paris'].get('image', image).extra
+
+
+def test_p10_an_edge_home_cannot_remove_a_file_of_another_site(cloud):
+    image = cloud.create(STOLEN)
+    cloud.sync()
+    cloud.write('lille', image, {'loc:2': location('file:///a', 'lille')})
+    assert_rejected(cloud, image, {'loc:2': REMOVED})
+
+
 def test_p10_an_edge_home_cannot_name_files_of_another_site(cloud):
     image, thief = cloud.create(STOLEN), Thief(cloud)
     cloud.sync()

@@ -11,25 +11,24 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from glance_geo.core.records import access, image_fields, replica_index
-from glance_geo.core.records.families import LOCATIONS, SITE_PROPERTIES
-from glance_geo.core.records.record import (
-    KEPT_BY_MARKERS,
-    REVOKED,
-    Record,
-    Sibling,
+from glance_geo.core.records import (
+    access,
+    collisions,
+    image_fields,
+    replica_index,
 )
+from glance_geo.core.records.families import LOCATIONS, SITE_PROPERTIES
+from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import resolve, resolved_values
 from glance_geo.core.records.site_properties import site_of_field
 from glance_geo.core.roles import Role
+from glance_geo.core.topology import incarnation_site
 
 PURGED = 'purged'
 """Field of a deleted image that a core site has removed from the trash."""
 REQUESTED_BY = 'requested_by'
 """Field of an image: the site on whose request the home made the write that
 set this field."""
-RESERVED_ENTRIES = KEPT_BY_MARKERS | {REVOKED}
-"""The entries of ``Record.extra`` that an edge site cannot change."""
 
 _ADMINISTRATIVE_FIELDS = ('retired', 'invited', 'zone')
 _HOME_FIELDS = ('data', 'home', PURGED, REQUESTED_BY)
@@ -134,9 +133,11 @@ def home_denial(before: Record, after: Record) -> str | None:
     """Check a change by the edge site that is the record's home."""
     if after.fields.get(PURGED) != before.fields.get(PURGED):
         return 'only a core site can purge an image at other sites'
-    if before.kind != 'image' or not _replaces_data(
-        resolved_values(before), resolved_values(after)
-    ):
+    if before.kind != 'image':
+        return None
+    if _removes_foreign_location(before, after):
+        return 'only a site itself can remove its site-local locations'
+    if not _replaces_data(resolved_values(before), resolved_values(after)):
         return None
     return (
         'the image is active, so only a core site can replace its data or '
@@ -146,14 +147,36 @@ def home_denial(before: Record, after: Record) -> str | None:
 
 def header_denial(before: Record, after: Record) -> str | None:
     """Check a change outside the fields of a record by any edge site."""
-    if {*after.sealed} <= {*before.sealed} and all(
-        after.extra.get(name) == before.extra.get(name)
-        for name in RESERVED_ENTRIES
-    ):
+    if {*after.sealed} <= {*before.sealed} and after.extra == before.extra:
         return None
     return (
         'only a core site can revoke certificates, or change the identity or '
         'format of a record'
+    )
+
+
+def initial_entries(record: Record) -> dict[str, Any]:
+    """Return the ``extra`` entries that an edge site may set at creation."""
+    names = {collisions.MOVED_FROM, collisions.PLACE}
+    if record.kind == 'namespace':  # Image IDs are never reused.
+        names.add(collisions.REPLACES)
+    return {name: record.extra[name] for name in names & record.extra.keys()}
+
+
+def _removes_foreign_location(before: Record, after: Record) -> bool:
+    """Return True if a site-local location is gone although its site has made
+    no write.
+    """
+    writers = {home_of(before)} | {
+        incarnation_site(name)
+        for name, _ in after.context.items() - before.context.items()
+    }
+    return any(
+        value.data['site'] not in (None, *writers)
+        and not value.data['removed']
+        and dot not in after.fields.get(LOCATIONS.field(name), ())
+        for name, values in LOCATIONS.of(before.fields)
+        for dot, value in values.items()
     )
 
 

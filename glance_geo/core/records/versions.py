@@ -41,7 +41,6 @@ from glance_geo.core.records.record import (
     covers,
     includes,
     join,
-    join_extra,
     merge_all,
 )
 from glance_geo.core.topology import incarnation_site
@@ -266,11 +265,6 @@ def derive(record: Record, versions: Versions) -> Derivation:
             denials[name] = next(filter(None, reasons))
     for edit in edits:
         result.context = join(result.context, own_writes(edit))
-        unknown = edit.state.extra.keys() - authority.RESERVED_ENTRIES
-        if unknown and not is_locked:
-            result.extra = join_extra(
-                result.extra, {key: edit.state.extra[key] for key in unknown}
-            )
     return Derivation(_with_fields(result, changed), denials)
 
 
@@ -449,7 +443,9 @@ def _denial(
         return "the site is not the record's home"
     after = base_of(base, united, witnesses)
     if not heads:
-        base = dataclasses.replace(base, extra=after.extra)
+        base = dataclasses.replace(
+            base, extra=authority.initial_entries(after)
+        )
     return authority.header_denial(base, after) or authority.home_denial(
         base, after
     )

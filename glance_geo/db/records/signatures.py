@@ -354,11 +354,11 @@ class SignedMerge:
         between images. The image that a core site received first wins.
         """
         if local.kind != 'image':
-            return collisions.reconcile(local, incoming)
+            return self._prefer_core_creation(local, incoming)
         is_local_endorsed = local.is_marker or _is_core_signed(local)
         if incoming.is_marker or _is_core_signed(incoming):
             if is_local_endorsed:
-                return collisions.reconcile(local, incoming)
+                return self._prefer_core_creation(local, incoming)
             return [incoming, collisions.displace(local)]
         self.refusal = errors.RecordInvalid(
             'another image already has this ID; the image that a core site '
@@ -367,6 +367,35 @@ class SignedMerge:
         if self._is_core and not is_local_endorsed:
             self.countersign.add(local.id)
         return [local]
+
+    def _prefer_core_creation(
+        self, local: Record, incoming: Record
+    ) -> list[Record]:
+        """Order by creation, but never let an edge site displace a core site.
+
+        A core site that lacks the original can have signed the impostor.
+        """
+        results = collisions.reconcile(local, incoming)
+        winner = results[0]
+        loser = incoming if winner is local else local
+        if (
+            len(results) > 1
+            and not winner.is_marker
+            and self._is_core_creation(loser) > self._is_core_creation(winner)
+        ):
+            return [loser, collisions.displace(winner)]
+        return results
+
+    def _is_core_creation(self, record: Record) -> bool:
+        creation = record.creation
+        assert creation is not None
+        return creation.hlc < collisions.ISOLATED_OFFSET and (
+            self._signatures.is_core_site(creation.site)
+            or any(
+                version.is_core and version.signer.site == creation.site
+                for version in record.versions
+            )
+        )
 
     def _adopt_displaced(
         self, local: Record | None, displaced: Record
