@@ -282,6 +282,16 @@ tests:
         eval_time: 13m
         exp_samples: [{labels: '{site="bad"}', value: 1}]
       - {expr: *GlanceGeoSQLFailures, eval_time: 9m, exp_samples: []}
+  - name: GlanceGeoMassDeletion
+    interval: 1m
+    input_series:
+      - {series: 'glance_geo_mass_deletion_images{site="a",deleted_by="bad"}', values: 30+0x5 stale}
+      - {series: 'glance_geo_mass_deletion_images{site="b",deleted_by="bad"}', values: 25+0x5 stale}
+    promql_expr_test:
+      - expr: &GlanceGeoMassDeletion count by (deleted_by) (ALERTS{alertname="GlanceGeoMassDeletion",alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{deleted_by="bad"}', value: 1}]
+      - {expr: *GlanceGeoMassDeletion, eval_time: 8m, exp_samples: []}
   - name: GlanceGeoSQLRetries
     interval: 1m
     input_series:

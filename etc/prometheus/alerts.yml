@@ -192,6 +192,14 @@ groups:
           summary: 'Background worker {{ $labels.worker }} is failing on node {{ $labels.instance }} (site {{ $labels.site }})'
           runbook: runbooks.html#glancegeoworkerfailing
 
+      - alert: GlanceGeoMassDeletion
+        expr: max by (deleted_by) (glance_geo_mass_deletion_images) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Site {{ $labels.deleted_by }} deleted {{ $value }} images in the last hour'
+          runbook: runbooks.html#glancegeomassdeletion
+
       - alert: GlanceGeoIPFSUnreachable
         expr: glance_geo_ipfs_reachable == 0
         for: 10m

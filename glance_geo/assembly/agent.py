@@ -330,6 +330,7 @@ def _replica_settings(conf: cfg.ConfigOpts) -> ReplicaSettings:
             group.gc_interval,
             group.geo_trash_days,
             glance_directories=glance_directories(conf),
+            deletion_alert_threshold=group.deletion_alert_threshold,
         )
     return ReplicaSettings(
         group.gc_interval,
@@ -338,6 +339,7 @@ def _replica_settings(conf: cfg.ConfigOpts) -> ReplicaSettings:
         conf[name].geo_compact_rate * 1024 * 1024,
         glance_directories(conf),
         conf[name].geo_scrub_rate * 1024 * 1024,
+        deletion_alert_threshold=group.deletion_alert_threshold,
     )
 
 

@@ -190,6 +190,7 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
         bool(agent_options.peers(conf)),
         limit_options.limits(group),
         record_keys(conf),
+        group.geo_trash_days,
     )
 
 

@@ -51,6 +51,7 @@ TOPICS = {
         'conflicts resolve',
         'trash list',
         'trash restore',
+        'trash purge',
     ),
     'Metadata replication and repair': (
         'sync',

@@ -1,12 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that list and restore the images in the trash.
-
-An image is put in the trash if one site deletes it while another site changes
-it concurrently.
-"""
+"""Commands that list, restore and purge the images in the trash."""
 
 from glance_geo.assembly import metadata, stores
-from glance_geo.cmd import cells, output
+from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column
 from glance_geo.conf import options
 from glance_geo.core import errors, units
@@ -18,6 +14,9 @@ _COLUMNS = (
     'Name',
     Column('Project', 'owner'),
     Column('Size', 'size', cells.size),
+    Column('Deleted By', 'deleted_by'),
+    Column('Kept At', 'kept_at'),
+    Column('Space Used', 'stored_bytes', cells.size),
     Column('Expires', 'expires_at', cells.relative_time),
 )
 
@@ -25,9 +24,9 @@ _COLUMNS = (
 class TrashList(output.Lister):
     """List deleted images that can still be restored.
 
-    An image is put in the trash if one site deletes it while another site
-    changes it. Its data is kept for the number of days in the option
-    geo_trash_days. Other deleted images cannot be restored.
+    A deleted image stays in the trash for the number of days in the option
+    geo_trash_days, unless a core site deleted its own image. The space used is
+    the total of all sites, and includes chunks that other images share.
     """
 
     examples = ('trash list',)
@@ -41,6 +40,9 @@ class TrashList(output.Lister):
                 image.name,
                 image.owner,
                 image.size,
+                image.deleted_by,
+                sorted(image.stored),
+                sum(image.stored.values()),
                 units.moment(int(image.expires_at * 1_000_000)),
             )
             for image in trash.list_images(
@@ -75,7 +77,8 @@ class TrashRestore(output.ShowOne):
     """Restore a deleted image from the trash.
 
     The restored image is private and has a new ID. Each image in the trash can
-    be restored only once.
+    be restored only once. Run the command at the image's home site or at a
+    core site.
     """
 
     examples = ('trash restore debian-13',)
@@ -107,3 +110,69 @@ class TrashRestore(output.ShowOne):
             previous_id,
             resolved_values(restored).get('name'),
         )
+
+
+class TrashPurge(output.Lister):
+    """Permanently delete images from the trash.
+
+    At a core site, the command frees the image data at all sites. At an edge
+    site, it frees only the local data of images whose home is that site. The
+    next garbage collection returns the space.
+    """
+
+    examples = ('trash purge debian-13', 'trash purge --all --yes')
+    empty_message = 'The trash has no images that this site can purge.'
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        selection = parser.add_mutually_exclusive_group(required=True)
+        selection.add_argument(
+            'image',
+            metavar='IMAGE',
+            nargs='?',
+            help='Name or ID of the deleted image, as shown by "trash list"',
+        )
+        selection.add_argument(
+            '--all',
+            action='store_true',
+            help='Purge all images that this site is allowed to purge',
+        )
+        confirmation.add_argument(parser)
+        return parser
+
+    def take_action(self, parsed_args):
+        conf = self.app.configuration()
+        records = metadata.installed_data_api(conf).records
+        days = conf[options.GROUP].geo_trash_days
+        if parsed_args.all:
+            ids = [
+                image.id
+                for image in trash.list_images(records, days)
+                if trash.may_manage(records, image.home)
+            ]
+        else:
+            ids = [_resolve_trashed_id(records, parsed_args.image, days)]
+        scope = (
+            'all sites' if trash.purges_everywhere(records) else 'this site'
+        )
+        if ids:
+            images = f'{len(ids)} images' if ids[1:] else f'image {ids[0]}'
+            confirmation.confirm(
+                self.app,
+                parsed_args,
+                f'This permanently deletes the data of {images} at {scope}.',
+            )
+        failures = []
+        for id in ids:
+            try:
+                trash.purge(records, id, days)
+            except errors.GeoError as error:
+                if not parsed_args.all:
+                    raise
+                failures.append(f'{id}: {error}')
+        if failures:
+            raise errors.ConfigurationInvalid(
+                f'{len(failures)} of {len(ids)} images were not purged: '
+                + '; '.join(failures)
+            )
+        return ('ID', 'Scope'), [(id, scope) for id in ids]

@@ -150,9 +150,21 @@ agent_opts = [
         'geo_trash_days',
         default=7.0,
         min=0,
-        help='Minimum number of days to keep the record of a deleted '
-        'object. If an image was deleted at one site while another site '
-        'changed it, its image data is also kept for this many days.',
+        help='Number of days for which this site keeps the record of a '
+        'deleted object and the data of an image in the trash, counted from '
+        'the arrival of the deletion. Every deleted image enters the trash, '
+        'unless a core site deletes its own image. 0 disables the trash, so '
+        'that deletions by a stolen site cannot be reverted. Use the same '
+        'value at all sites.',
+    ),
+    cfg.IntOpt(
+        'deletion_alert_threshold',
+        default=20,
+        min=0,
+        help='Number of images that one site must delete within an hour to '
+        'cause a health warning and an alert. Images without data are not '
+        'counted. Raise the value if routine cleanups reach it. 0 disables '
+        'the warning.',
     ),
     cfg.StrOpt(
         'metrics_listen',

@@ -67,6 +67,7 @@ def find_problems(status: AgentStatus) -> list[HealthFinding]:
         *_check_links(status),
         *_check_certificates(status),
         *_check_replicas(status),
+        *_check_deletions(status),
         *_check_image_data(status),
     ]
     return sorted(
@@ -254,6 +255,15 @@ def _check_replicas(status: AgentStatus) -> Iterator[HealthFinding]:
         f'{oldest.required_replicas} '
         f'replicas, since {oldest.since} ({oldest.reason})',
     )
+
+
+def _check_deletions(status: AgentStatus) -> Iterator[HealthFinding]:
+    for site, count in status.trash.mass_deletions.items():
+        yield HealthFinding(
+            Level.WARNING,
+            f'site {site} deleted {count} images in the last hour (see '
+            '"glance-geo trash list")',
+        )
 
 
 def _check_image_data(status: AgentStatus) -> Iterator[HealthFinding]:

@@ -388,6 +388,19 @@ class EvictionStatus:
 
 
 @dataclass(frozen=True)
+class TrashStatus:
+    """The recently deleted images.
+
+    :ivar stored_bytes: data that this site keeps for images in the trash
+    :ivar mass_deletions: site -> number of images that it deleted in the last
+        hour, if that number is unusually high
+    """
+
+    stored_bytes: int = 0
+    mass_deletions: Mapping[str, int] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
 class IPFSNodeStatus:
     """The last probe of an IPFS node.
 
@@ -502,6 +515,7 @@ class AgentStatus:
 
     store: StoreStatus = StoreStatus()
     evicted: EvictionStatus = EvictionStatus()
+    trash: TrashStatus = TrashStatus()
     not_freed: Mapping[str, str] = field(default_factory=dict)
     not_materialized: Mapping[str, str] = field(default_factory=dict)
     ipfs: IPFSStatus = IPFSStatus()

@@ -19,6 +19,7 @@ def open_records(
     has_peers: bool,
     limits: MetadataLimits | None,
     keys: RecordKeys | None = None,
+    trash_days: float = 0.0,
     **options: Any,
 ) -> RecordStore:
     """Open the metadata backend at a URL and return the site's record store.
@@ -35,6 +36,7 @@ def open_records(
     :param has_peers: whether this site replicates metadata with other sites
     :param limits: size limits for user writes; None selects the defaults
     :param keys: sign and verify replicated records
+    :param trash_days: the retention period of the trash
     :param options: passed to the backend
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
@@ -48,6 +50,7 @@ def open_records(
         has_peers=has_peers,
         limits=limits,
         keys=keys,
+        trash_days=trash_days,
     )
     backend.close_idle()  # some servers fork after this without notice
     return records

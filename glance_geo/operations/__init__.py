@@ -10,7 +10,7 @@ format the results. The package itself does not parse arguments or print.
 - ``prefetch``, ``prefetch_status``: requesting images at sites in advance, and
   the progress of those requests
 - ``transfers``: listing, pausing and resuming transfers between sites
-- ``trash``: restoring deleted images
+- ``trash``: restoring and purging deleted images
 - ``conflicts``: fields that several sites changed concurrently
 - ``quarantine``: invalid and unreadable records
 - ``barriers``: checking whether a write has reached this site

@@ -72,7 +72,8 @@ def list_locations(
         readable.add(record.id)
         if record.is_marker:
             continue
-        image_info = read_image_info(record)
+        # Include the trash. The agent releases expired images again.
+        image_info = read_image_info(record, 0, site)
         project = chunk_project(image_info, site_wide)
         for location in image_info.locations:
             yield ListedLocation(

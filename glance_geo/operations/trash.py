@@ -1,33 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lists and restores the images in the trash.
+"""Lists, restores and purges the images in the trash.
 
-An image enters the trash if one site deletes it while another site modifies it
-concurrently. Its data is kept for a limited time, and it can be restored once.
+``core.records.trash`` decides which deleted images are in the trash. Their
+data is kept for a limited time, and each can be restored once.
 """
 
 import dataclasses
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.placement import defaults, policy
-from glance_geo.core.records import clock, image_fields, resolution
+from glance_geo.core.records import authority, clock, image_fields, trash
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import lookup
+from glance_geo.core.roles import Role
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas.trash import stored_bytes
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
-
-_DELETION_MS = 60_000
-_DAY_SECONDS = 86_400
 
 IsLocal = Callable[[ImageInfo], bool]
 """Returns True if this node has all data of an image."""
@@ -39,6 +38,8 @@ class TrashedImage:
 
     :ivar size: image size in bytes
     :ivar expires_at: time of permanent deletion, in seconds since 1970
+    :ivar deleted_by: the site that deleted the image
+    :ivar stored: bytes of the image that each site keeps
     """
 
     id: str
@@ -46,17 +47,36 @@ class TrashedImage:
     owner: str | None
     size: int | None
     expires_at: float
+    home: str | None
+    deleted_by: str
+    stored: Mapping[str, int]
 
 
-def _get_expiry(record: Record, days: float) -> float | None:
-    """Return when an image leaves the trash; None if it is not in the
-    trash.
-    """
-    deleted_us = resolution.conflicting_deletion_time(record)
-    if deleted_us is None:
-        return None
-    due = deleted_us / 1e6 + days * _DAY_SECONDS
-    return due if due > time.time() else None
+def _is_in_trash(records: RecordStore, record: Record, days: float) -> bool:
+    return trash.is_kept(record, records.now_us() - trash.period_us(days))
+
+
+def may_manage(records: RecordStore, home: str | None) -> bool:
+    """Return True if this site may restore or purge the images of a home."""
+    return records.role is Role.CORE or home == records.site
+
+
+def _require_trashed(
+    records: RecordStore, image: str, record: Record | None, days: float
+) -> Record:
+    """Return an image's record if this site may restore or purge it."""
+    if record is None or not _is_in_trash(records, record, days):
+        raise errors.ConfigurationInvalid(
+            f'image {image} is not in the trash; "glance-geo trash list" '
+            'shows the images that can be restored'
+        )
+    home = authority.home_of(record)
+    if not may_manage(records, home):
+        raise errors.ConfigurationInvalid(
+            f'the edge site {records.site} cannot restore or purge image '
+            f'{image}. Use its home site, {home}, or a core site'
+        )
+    return record
 
 
 def list_images(records: RecordStore, days: float) -> Iterator[TrashedImage]:
@@ -64,17 +84,51 @@ def list_images(records: RecordStore, days: float) -> Iterator[TrashedImage]:
 
     :param days: how long images stay in the trash
     """
+    sites = list(records.list('site'))
     for record in records.walk('image.deleted'):
-        due = _get_expiry(record, days)
-        if due is not None:
+        receipt = trash.receipt_of(record)
+        if receipt and _is_in_trash(records, record, days):
             values = resolved_values(record)
             yield TrashedImage(
                 record.id,
                 values.get('name'),
                 values.get('owner'),
                 (values.get('data') or {}).get('size'),
-                due,
+                (receipt.at_us + trash.period_us(days)) / 1e6,
+                authority.home_of(record),
+                receipt.site,
+                stored_bytes(records, record, sites),
             )
+
+
+def purges_everywhere(records: RecordStore) -> bool:
+    """Return True if a purge at this site also applies to all other sites."""
+    return records.role is Role.CORE or records.replicates
+
+
+def purge(records: RecordStore, image: str, days: float) -> None:
+    """Remove an image from the trash, so that the agents free its data.
+
+    An edge site frees only its own replica.
+
+    :param days: how long images stay in the trash
+    :raises ConfigurationInvalid: the image is not in the trash, or this site
+        is neither its home nor a core site
+    """
+
+    def change(present: Record | None) -> dict[str, Any]:
+        _require_trashed(records, image, present, days)
+        return {authority.PURGED: True}
+
+    if purges_everywhere(records):
+        records.update('image', image, change, is_limited=False)
+        return
+    record = _require_trashed(
+        records, image, records.get('image', image), days
+    )
+    records.gc.purge_from_trash(record.key)
+    # The agents of this site notice only writes.
+    records.update('image', image, lambda present: {}, is_limited=False)
 
 
 def restore(
@@ -93,27 +147,25 @@ def restore(
         because the node's agent may not have reported the replica yet
     :returns: the record of the new image
     :raises ConfigurationInvalid: the image is not in the trash, no site has
-        its data, or it was restored before
+        its data, it was restored before, or this site is neither its home nor
+        a core site
     """
     from glance.context import RequestContext
 
     records = data_api.records
-    record = records.get('image', image)
-    if record is None or _get_expiry(record, days) is None:
-        raise errors.ConfigurationInvalid(
-            f'image {image} is not in the trash; "glance-geo trash list" '
-            'shows the images that can be restored'
-        )
-    image_info = read_image_info(
-        record, (resolution.conflicting_deletion_time(record) or 0) - 1
+    record = _require_trashed(
+        records, image, records.get('image', image), days
     )
+    image_info = read_image_info(record, 0)
     if not image_info.manifests and not image_info.files:
         raise errors.ConfigurationInvalid(
             f'image {image} cannot be restored: it has no data in a geo or '
             'IPFS store'
         )
     new_id = _make_restored_id(records, record)
-    origin, image_info, home = _choose_source(records, image_info, is_local)
+    origin, image_info, home = _choose_source(
+        records, record, image_info, is_local
+    )
     fields = _restored_fields(records, record, image_info, home)
     administrator = RequestContext(is_admin=True, overwrite=False)
     fields |= data_api.placement.derive_changes(
@@ -128,7 +180,10 @@ def restore(
 
 
 def _choose_source(
-    records: RecordStore, image_info: ImageInfo, is_local: IsLocal
+    records: RecordStore,
+    deleted: Record,
+    image_info: ImageInfo,
+    is_local: IsLocal,
 ) -> tuple[str, ImageInfo, str]:
     """Choose the locations to restore, and the home of the new image.
 
@@ -159,20 +214,20 @@ def _choose_source(
         )
         home = (
             records.site
-            if is_local(candidate)
-            else _find_source_site(records, candidate)
+            if trash.is_kept(deleted, 0, records.site) and is_local(candidate)
+            else _find_source_site(records, deleted, candidate)
         )
         if home is not None:
             return origin, candidate, home
     raise errors.ConfigurationInvalid(
         f'image {image_info.image} cannot be restored: no site reports a '
         'complete replica of its data. If a disconnected or drained site '
-        'has one, restore the image there'
+        'has one, reconnect that site or cancel its drain'
     )
 
 
 def _find_source_site(
-    records: RecordStore, image_info: ImageInfo
+    records: RecordStore, deleted: Record, image_info: ImageInfo
 ) -> str | None:
     """Return a site that reports having an image's data, preferring this
     site.
@@ -181,7 +236,9 @@ def _find_source_site(
     sites = [
         site
         for site in records.list('site')
-        if not membership.retired(site) and not membership.leaving(site)
+        if not membership.retired(site)
+        and not membership.leaving(site)
+        and trash.is_kept(deleted, 0, site.id)
     ]
     reports = [
         stored.report
@@ -207,8 +264,7 @@ def _make_restored_id(records: RecordStore, record: Record) -> str:
     """
     new_id = str(
         uuid.uuid5(
-            uuid.NAMESPACE_OID,
-            f'{record.id} {resolution.conflicting_deletion_time(record)}',
+            uuid.NAMESPACE_OID, f'{record.id} {trash.claimed_time(record)}'
         )
     )
     if records.get('image', new_id) is not None:
@@ -263,9 +319,7 @@ def _properties(records: RecordStore, record: Record) -> dict[str, str]:
 
     Glance removes the properties just before it deletes the image.
     """
-    since_ms = (
-        resolution.conflicting_deletion_time(record) or 0
-    ) / 1000 - _DELETION_MS
+    since_ms = trash.removal_time(record) / 1000
     properties = {}
     for name, siblings in PROPERTIES.of(record.fields):
         last = max(siblings.values(), key=lambda sibling: sibling.hlc)

@@ -490,6 +490,7 @@ class Agent:
                 scrub=chunks.scrubber.status(),
             ),
             evicted=EvictionStatus(**dataclasses.asdict(chunks.evictor.stats)),
+            trash=storage.trash.status(),
             not_freed=storage.glance.failed_deletions(),
             not_materialized=storage.glance.failed_copies(),
             ipfs=storage.ipfs.status(),

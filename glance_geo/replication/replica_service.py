@@ -33,6 +33,7 @@ from glance_geo.replication.replicas.maintenance import (
 )
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.replicas.remote_progress import ClusterProgress
+from glance_geo.replication.replicas.trash import TrashMonitor
 from glance_geo.replication.replicas.watcher import ImageWatcher, RecordIndex
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
@@ -49,6 +50,7 @@ class ReplicaService:
     :ivar placement: chooses the sites that store each image
     :ivar glance: manages the image data in site-local Glance stores
     :ivar health: detects under-replicated images
+    :ivar trash: measures the trash, and detects mass deletions
     :ivar watcher: notifies the other components of changed records
     :ivar drain: hands off all images before the site is switched off
     """
@@ -116,6 +118,13 @@ class ReplicaService:
             self.health,
         )
         self.events = Events(runtime.clock, contacts.peers)
+        self.trash = TrashMonitor(
+            runtime.clock,
+            site,
+            records,
+            settings.replicas.trash_days,
+            settings.replicas.deletion_alert_threshold,
+        )
         self.watcher = ImageWatcher(
             runtime,
             records,
@@ -129,6 +138,7 @@ class ReplicaService:
                 self.glance,
                 self.placement,
                 self.events,
+                self.trash,
             ],
             ReportCompactor(runtime.clock, records, node),
             index,

@@ -57,6 +57,9 @@ _TRASHED = all_of(
     name=or_null(text('Name of the image.')),
     owner=or_null(text('ID of the project that owns the image.')),
     size=or_null(integer('Size of the image in bytes.')),
+    deleted_by=text('Site that deleted the image.'),
+    kept_at=array('Sites that keep data of the image.'),
+    stored_bytes=integer('Bytes that those sites store for the image.'),
     expires_at=text('Time at which the image is deleted permanently.'),
 )
 
@@ -158,8 +161,7 @@ def resolve_conflict(call: Call) -> Document:
 def list_trash(call: Call) -> Document:
     """List the images in the trash.
 
-    An image is in the trash if one site deleted it while another site changed
-    it.
+    A deleted image enters the trash unless a core site deleted its own image.
     """
     items = (
         {
@@ -167,6 +169,9 @@ def list_trash(call: Call) -> Document:
             'name': image.name,
             'owner': image.owner,
             'size': image.size,
+            'deleted_by': image.deleted_by,
+            'kept_at': sorted(image.stored),
+            'stored_bytes': sum(image.stored.values()),
             'expires_at': units.moment(int(image.expires_at * 1_000_000)),
         }
         for image in trash.list_images(
@@ -190,8 +195,8 @@ def restore_image(call: Call) -> Document:
     """Restore an image from the trash.
 
     The restored image is private and has a new ID. Returns HTTP 409 if the
-    image is not in the trash or was already restored, or if no site has its
-    data.
+    image is not in the trash or was already restored, if no site has its data,
+    or if this site is neither the image's home nor a core site.
     """
     site = call.site
     with as_conflict(call.sees_details):

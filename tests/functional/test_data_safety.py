@@ -19,6 +19,7 @@ from tests.support.labs import (
     collect,
     command,
     figures,
+    purge,
     wait,
 )
 from tests.support.packs import flip_data
@@ -142,23 +143,20 @@ def trash(lab, sites, image):
 
 
 def test_p8_a_restored_image_keeps_its_data_at_another_site(lab, sites, rng):
-    paris, rennes, nantes = sites
+    paris, _, nantes = sites
     data = rng.randbytes(500_000)
     image = paris.create(data=data, tags=['red'])
     nantes.wait_active(image)
     assert nantes.read(image).content == data
-    wait(lambda: has_replica(rennes, image, 'nantes'), 60)
+    wait(lambda: has_replica(paris, image, 'nantes'), 60)
     trash(lab, sites, image)
-    restored = geo_api.ask(rennes, f'POST /trash/{image}/restore', {})['id']
+    restored = geo_api.ask(paris, f'POST /trash/{image}/restore', {})['id']
     nantes.wait_active(restored)
     assert nantes.show(restored)['tags'] == ['red']
     assert 'geo_conflicts' not in nantes.show(restored)
 
-    with records_of(lab, 'nantes') as backend:
-        expired = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
-        RecordStore(backend, 'nantes').update(
-            'image', image, lambda present: {'deletion': expired}
-        )
+    purge(lab, 'paris', image)
+    wait(lambda: image not in nantes.http.get('/v2/geo/trash').text, 60)
     for site in SITES:
         collect(lab, site)
     for user in sites:

@@ -13,7 +13,7 @@ import time
 import pytest
 
 from tests.support.disk_images import text_of
-from tests.support.labs import Client, Lab, Stores, openstack, wait
+from tests.support.labs import Client, Lab, Stores, openstack, purge, wait
 
 SITES = ('paris', 'rennes')
 ADMIN = 'root:demo:admin'
@@ -229,6 +229,7 @@ def test_sites_copy_an_image_to_their_own_stores_at_once(lab, paris, rennes):
         wait(lambda user=client: 'file' in user.show(image)['stores'], 120)
     assert sorted(files(lab, image)) == [(site, 'files') for site in SITES]
     assert rennes.delete(image).status_code == 204
+    purge(lab, 'paris', image)
     wait(lambda: not files(lab, image))
 
 
@@ -255,6 +256,7 @@ def test_a_reconnected_site_frees_all_data_of_deleted_images(
         assert time.monotonic() - started < 10  # no request goes to paris
     assert paris.read(image).content == data
     lab.heal()
+    purge(lab, 'paris', image)
     wait(lambda: not files(lab, image) and not files(lab, staged), 120)
     cached = Client(lab, 'paris', ADMIN).http.get('/v2/cache').json()
     assert image not in {item['image_id'] for item in cached['cached_images']}

@@ -15,7 +15,7 @@ from glance_geo.core.images import location
 from glance_geo.store.ipfs.node import IPFSNode
 from tests.support import ipfs_images, kubo
 from tests.support.ipfs_images import SITES, data_of, held, of
-from tests.support.labs import Client, command, openstack, wait
+from tests.support.labs import Client, command, openstack, purge, wait
 
 lab = ipfs_images.lab  # a fixture
 
@@ -246,6 +246,10 @@ def test_pins_follow_placement_and_appear_in_replica_reports(
     assert answer.status_code == 403 and 'paris' in answer.text
     assert paris.read(image).status_code == 200
     assert rennes.delete(image).status_code == 204
+    wait(lambda: paris.show(image) is None)
+    command(lab, 'paris', 'glance-geo', 'ipfs', 'gc')
+    assert of(lab, 'paris', image)
+    purge(lab, 'paris', image)
     wait(lambda: not of(lab, 'paris', image))
 
 

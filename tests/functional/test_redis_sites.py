@@ -94,14 +94,19 @@ def test_p4_an_image_is_restored_after_a_delete_update_conflict(lab, sites):
     rennes.set(image, name='still in use')
     lab.heal()
     wait(lambda: rennes.show(image) is None)
-    rows = geo(lab, 'rennes', 'trash', 'list')
-    assert [(row['id'], row['name']) for row in rows] == [
-        (image, 'still in use')
-    ]
+    wait(
+        lambda: (
+            (image, 'still in use', ['rennes'])
+            in [
+                (row['id'], row['name'], row['kept_at'])
+                for row in geo(lab, 'paris', 'trash', 'list')
+            ]
+        )
+    )
     command(lab, 'rennes', 'glance-geo', 'store', 'gc')
     fresh = command(
         lab,
-        'rennes',
+        'paris',
         'glance-geo',
         'trash',
         'restore',
@@ -113,9 +118,10 @@ def test_p4_an_image_is_restored_after_a_delete_update_conflict(lab, sites):
     ).strip()
     assert fresh != image
     again = command(
-        lab, 'rennes', 'glance-geo', 'trash', 'restore', image, check=False
+        lab, 'paris', 'glance-geo', 'trash', 'restore', image, check=False
     )
     assert f'already restored as {fresh}' in again.stderr
+    rennes.wait_active(fresh)
     shown = rennes.show(fresh)
     assert (shown['visibility'], shown['note'], shown['status']) == (
         'private',

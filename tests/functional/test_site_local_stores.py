@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.disk_images import text_of
-from tests.support.labs import Client, Lab, Stores, command, wait
+from tests.support.labs import Client, Lab, Stores, command, purge, wait
 
 SITES = ('paris', 'rennes')
 
@@ -164,6 +164,7 @@ def test_p9_data_in_a_site_local_store_is_reported_and_freed_there(
     assert rennes.read(image).content == data
     assert files(lab, 'paris', image)
     assert rennes.delete(image).status_code == 204
+    purge(lab, 'paris', image)
     wait(
         lambda: not files(lab, 'paris', image),
         what='the file of the deleted image stays',
@@ -171,9 +172,7 @@ def test_p9_data_in_a_site_local_store_is_reported_and_freed_there(
 
 
 @pytest.mark.long
-def test_p8_data_deleted_by_glance_scrubber_is_freed_immediately(
-    lab, paris, rennes
-):
+def test_p10_glance_scrubber_leaves_the_trash_of_the_home(lab, paris, rennes):
     """With delayed deletion, regardless of the site that runs each step."""
     own = stored(paris, text_of(500_000, 3), 'file')
     both = stored(paris, text_of(500_000, 4), 'geo', 'file')
@@ -195,7 +194,7 @@ def test_p8_data_deleted_by_glance_scrubber_is_freed_immediately(
         assert answer.status_code == 204, answer.text
         wait(lambda image=image: paris.show(image) is None)
         assert files(lab, 'paris', image)
-    for site in ('rennes', 'paris'):
+    for site in ('paris', 'rennes'):
         command(
             lab,
             site,
@@ -204,11 +203,9 @@ def test_p8_data_deleted_by_glance_scrubber_is_freed_immediately(
             str(next((lab.folder / site).rglob('glance-api.conf'))),
         )
     for image in (own, both):
+        assert files(lab, 'paris', image)
+        purge(lab, 'paris', image)
         wait(lambda image=image: not files(lab, 'paris', image))
-        for site in SITES:
-            assert image not in command(
-                lab, site, 'glance-geo', 'trash', 'list'
-            )
 
 
 def _delete(client, image):
@@ -304,4 +301,5 @@ def test_images_are_materialized_where_placement_requires_them(
         # Glance removes its staged copy after it has added the location.
         wait(lambda at=site: len(files(lab, at, image)) == 1)
     assert rennes.delete(image).status_code == 204
+    purge(lab, 'paris', image)
     wait(lambda: not any(files(lab, site, image) for site in SITES))

@@ -23,6 +23,7 @@ from tests.support.labs import (
     command,
     figures,
     openstack,
+    purge,
     wait,
 )
 
@@ -507,7 +508,7 @@ def test_deleting_frees_the_image_data_at_every_site(lab, sites, store):
         site: stored_amount(lab, site, store) for site in ('paris', 'rennes')
     }
     assert rennes.delete(image).status_code == 204
-    wait(lambda: paris.show(image) is None)
+    purge(lab, 'paris', image)
     for site in ('paris', 'rennes'):
         wait(
             lambda s=site: (

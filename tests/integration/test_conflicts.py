@@ -174,8 +174,8 @@ def test_a_deletion_with_a_concurrent_update_keeps_data_in_the_trash(sites):
     for data_api in sites:
         record = data_api.records.get('image', ID)
         assert resolved_values(record)['deletion']['deleted']  # deletion wins
-        at = conflicting_deletion_time(record)
-        assert at is not None
+        assert conflicting_deletion_time(record) is not None
+        at = record.receipt.at_us
         assert read_image_info(record, at - 1).manifests
         assert not read_image_info(record, at - 1).deleted
         assert read_image_info(record, at + 1).deleted

@@ -271,7 +271,7 @@ class Cloud:
         else:
             self.images[restored] = data
             self.sync(restored)
-        uploads.delete(node.records, image)  # the trash expires
+        trash.purge(node.records, image, 1)
         self.sync(image)
         for node in self.nodes:
             node.call('/collect')

@@ -30,7 +30,7 @@ def collect(paris):
     """Release obsolete data and run garbage collection, as the agent does."""
     inventory = types.SimpleNamespace(withdraw=lambda image: None)
     releaser = Releaser(
-        SystemClock(), paris.records, paris.store, inventory, 0
+        SystemClock(), 'paris', paris.records, paris.store, inventory, 0
     )
     for _ in range(2):
         list(releaser.release_due(True))

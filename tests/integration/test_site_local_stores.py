@@ -167,7 +167,6 @@ def test_the_owning_site_frees_data_deleted_elsewhere(sites):
     merge_all(*sites)
     assert freed_by(paris) == [(FILE, 'file')]
     assert freed_by(paris) == []  # once
-    assert not trashed(paris)
     merge_all(*sites)
     assert not trashed(rennes)
 

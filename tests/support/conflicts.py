@@ -40,5 +40,8 @@ def scrub(data_api):
 
 
 def trashed(data_api):
-    """Return whether the image data is kept after a conflicting deletion."""
-    return not read_image_info(data_api.records.get('image', ID), 0).deleted
+    """Return whether a site keeps the data of the deleted image."""
+    records = data_api.records
+    return not read_image_info(
+        records.get('image', ID), 0, records.site
+    ).deleted

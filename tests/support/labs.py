@@ -145,6 +145,13 @@ def command(lab, site, *arguments, stdin=None, check=True, user=None):
     return done
 
 
+def purge(lab, site, image):
+    """Wait until an image is in a site's trash, and purge it."""
+    trash = (lab, site, 'glance-geo', 'trash')
+    wait(lambda: image in command(*trash, 'list', '-f', 'json'), 120)
+    command(*trash, 'purge', image)
+
+
 def restart_with(lab, site, role, setup):
     """Restart a Python service of a site, and run test code in it first.
 

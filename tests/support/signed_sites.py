@@ -73,7 +73,9 @@ class Cloud(dict):
 
     def add(self, name, role):
         keys = self.issue(name, role)
-        self[name] = RecordStore(MemoryBackend(), name, keys=keys)
+        self[name] = RecordStore(
+            MemoryBackend(), name, keys=keys, trash_days=TRASH_DAYS
+        )
         self.write(name, name, {'site': {'role': role.value}}, 'site')
 
     def create(self, site, more=(), id=None):

@@ -255,6 +255,7 @@ def test_the_help_of_a_first_word_lists_its_commands(monkeypatch):
     _, text, _ = run_program(monkeypatch, 'trash', '--help')
     assert re.findall(r'(?m)^  (trash \w+)  +\w', text) == [
         'trash list',
+        'trash purge',
         'trash restore',
     ]
 

@@ -74,6 +74,19 @@ def test_a_conflict_is_shown_and_resolved_by_name(sites):
     assert run('conflicts_show', 'debian') == []
 
 
+@pytest.mark.parametrize('selection', ['debian', '--all'])
+def test_a_purge_needs_confirmation(sites, monkeypatch, selection):
+    create_trashed_image(sites, ID)
+    terminal = SimpleNamespace(isatty=lambda: True, readline=lambda: 'n')
+    monkeypatch.setattr('sys.stdin', terminal)
+    with pytest.raises(errors.ConfigurationInvalid, match='did not confirm'):
+        run('trash_purge', selection)
+    assert run('trash_purge', selection, '--yes') == [
+        {'id': ID, 'scope': 'all sites'}
+    ]
+    assert run('trash_purge', '--all') == []
+
+
 def test_an_image_in_the_trash_is_restored_by_name(sites):
     create_trashed_image(sites, ID)
     create_image(sites, OTHER_ID)  # The name is in use again.

@@ -166,4 +166,4 @@ def test_import_properties_do_not_keep_an_image_in_the_trash(sites, status):
     for data_api in sites:
         record = data_api.records.get('image', ID)
         assert resolved_values(record)['deletion']['deleted']
-        assert read_image_info(record, 0).deleted
+        assert read_image_info(record, 0, 'rennes').deleted

@@ -45,7 +45,7 @@ def test_p8_the_data_of_an_image_that_changed_its_id_is_kept(issued_for):
         {MOVED_FROM: EARLIER},
     )
     images, is_deleted = read_images_under_id(
-        records.images_of(issued_for), _FOR_EVER
+        records.images_of(issued_for), _FOR_EVER, 'paris'
     )
     assert not is_deleted
     assert [

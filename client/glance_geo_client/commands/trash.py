@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands for the trash: images deleted at one site and changed at
-another.
-"""
+"""Commands that list and restore deleted images."""
 
 from glance_geo_client import api, cells
 from glance_geo_client.commands import base
@@ -11,12 +9,14 @@ _COLUMNS = (
     base.Column('Name', 'name'),
     base.Column('Project', 'owner'),
     base.Column('Size', 'size', cells.size),
+    base.Column('Deleted By', 'deleted_by'),
+    base.Column('Space Used', 'stored_bytes', cells.size),
     base.Column('Expires At', 'expires_at'),
 )
 
 
 class ListTrash(base.Lister):
-    """List images that one site deleted while another changed them"""
+    """List deleted images that can still be restored"""
 
     examples = ('image trash list',)
 

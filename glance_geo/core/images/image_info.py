@@ -15,7 +15,7 @@ from glance_geo.core.images.site_local_stores import (
     site_local_locations,
 )
 from glance_geo.core.placement import defaults, policy, quota
-from glance_geo.core.records import resolution
+from glance_geo.core.records import trash
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
@@ -123,30 +123,23 @@ class ImageInfo:
         )
 
 
-_SECOND = 1_000_000
-# Glance deletes an image's locations shortly before it deletes the image.
-_DELETION_SECONDS = 60
-
-
 def read_image_info(
-    record: Record, trash_since: int | None = None
+    record: Record, trash_since: int | None = None, site: str | None = None
 ) -> ImageInfo:
     """Read an image's locations, state and placement from its record.
 
     :param record: the image's metadata record
     :param trash_since: start of the trash retention period, in microseconds
-        since the Unix epoch. An image that was deleted after this time,
-        concurrently with a change at another site, is in the trash and keeps
-        its locations. None ignores the trash.
+        since the Unix epoch. An image that entered the trash later does not
+        count as deleted, and keeps its locations. None ignores the trash.
+    :param site: consider only the trash of this site
     """
     values = resolved_values(record)
     deletion = values.get('deletion') or {}
-    delayed = deletion.get('status') == 'pending_delete'
-    overtaken = resolution.conflicting_deletion_time(record)
-    in_trash = (
-        trash_since is not None
-        and overtaken is not None
-        and overtaken > trash_since
+    is_pending = deletion.get('status') == 'pending_delete'
+    delayed = is_pending and not trash.is_purged(record)
+    in_trash = trash_since is not None and trash.is_kept(
+        record, trash_since, site
     )
     deleted = bool(deletion.get('deleted')) and not delayed and not in_trash
     current: set[location.Location] = set()
@@ -157,8 +150,7 @@ def read_image_info(
             and data['status'] != 'pending_delete'
             and not (
                 in_trash
-                and (data['deleted_at'] or 0)
-                > (overtaken or 0) - _DELETION_SECONDS * _SECOND
+                and (data['deleted_at'] or 0) > trash.removal_time(record)
             )
         )
         try:
@@ -234,7 +226,7 @@ def listed_locations(
 
 
 def read_images_under_id(
-    records: Iterable[Record], trash_since: int
+    records: Iterable[Record], trash_since: int, site: str
 ) -> tuple[list[ImageInfo], bool]:
     """Describe the images that may use the data stored under one image ID.
 
@@ -245,11 +237,12 @@ def read_images_under_id(
     :param trash_since: start of the trash retention period, in microseconds
         since the Unix epoch; an image that entered the trash later does not
         count as deleted
+    :param site: the site that stores the data
     :returns: (the images, whether all of them are deleted). An ID without any
         record does not count as deleted, because the record may still arrive
         from another site.
     """
-    images = [read_image_info(record, trash_since) for record in records]
+    images = [read_image_info(record, trash_since, site) for record in records]
     return images, bool(images) and all(
         image_info.deleted for image_info in images
     )

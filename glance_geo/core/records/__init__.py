@@ -22,6 +22,7 @@ merged.
 - ``lifetimes``: expiry of tasks
 - ``quarantine``: records that are kept for an operator to inspect
 - ``revert``: reverts the writes of an untrusted site
+- ``trash``: decides which sites keep the data of a deleted image
 - ``authority``: the changes that an edge site may make
 - ``access``: whether a change of placement allows more sites
 - ``versions``: computes a record from its signed versions

@@ -25,6 +25,8 @@ from glance_geo.core.records.record import (
     UNTIL,
     Context,
     Creation,
+    DeletionReceipt,
+    Keepers,
     Record,
     Sealed,
     Sibling,
@@ -41,7 +43,7 @@ MAX_RECORD_BYTES = 4 * 1024 * 1024
 """Maximum encoded size that a write may produce. Merging can exceed it, so
 larger records are accepted from peers.
 """
-_KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'v', 'h'))
+_KNOWN = frozenset(('k', 'i', 'b', 'c', 'f', 'p', 's', 'v', 't', 'h'))
 # Top-level entries that this release understands. Some are interpreted by
 # other modules.
 _UNDERSTOOD = frozenset(
@@ -126,6 +128,8 @@ def encode(record: Record | Unreadable) -> bytes:
         document['v'] = [
             _encode_version(version, record) for version in record.versions
         ]
+    if record.receipt:
+        document['t'] = list(record.receipt)
     document['h'] = bytes(_CHECK_BYTES)
     body = _pack(document)[:-_CHECK_BYTES]
     return bytes([VERSION]) + body + _checksum(body)
@@ -285,9 +289,18 @@ def _decode_current_version(
         record.versions = tuple(
             _decode_version(items, record) for items in signed
         )
+    if 't' in document and not is_patch:
+        record.receipt = _decode_receipt(document['t'])
     if pending is not None:
         assign_counter(record, pending, stamp)
     return record
+
+
+def _decode_receipt(items: list[Any]) -> DeletionReceipt:
+    if [*map(type, items)] != [int, str, str, bool, bool]:
+        raise TypeError('the deletion receipt is malformed')
+    at_us, site, keepers, *flags = items
+    return DeletionReceipt(at_us, site, Keepers(keepers), *flags)
 
 
 def _verify(document: dict[str, Any], body: bytes) -> None:

@@ -258,7 +258,11 @@ _FIELDS: dict[str, dict[str, Check]] = {
             bound=_flag,
         ),
         'deletion': _map(
-            status=_STATUSES, deleted=_flag, deleted_at=_time, seen=is_context
+            status=_STATUSES,
+            deleted=_flag,
+            deleted_at=_time,
+            seen=is_context,
+            by=is_name,
         ),
         defaults.FIELD: _optional(
             _map({'sets': _texts}, site=is_name, asks=is_name)

@@ -16,8 +16,9 @@ and sites replicate complete records, never single writes.
 from __future__ import annotations
 
 import dataclasses
+import enum
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from glance_geo.core.roles import Credential, Role
 from glance_geo.core.topology import incarnation_site
@@ -160,6 +161,32 @@ class SignedVersion:
         return self.is_core or self.for_home
 
 
+class Keepers(enum.StrEnum):
+    """The sites that keep their data of a deleted image in the trash."""
+
+    NONE = 'none'
+    HOME = 'home'
+    OTHERS = 'others'
+    """All sites except the home, which deleted the image."""
+    ALL = 'all'
+
+
+class DeletionReceipt(NamedTuple):
+    """One site's own account of a deletion. See ``core.records.trash``.
+
+    :ivar at_us: when the deletion arrived, in microseconds since 1970
+    :ivar site: the site that deleted the record
+    :ivar was_live: this site had the record before the deletion arrived
+    :ivar is_purged: an operator has removed the image from the trash
+    """
+
+    at_us: int
+    site: str
+    keepers: Keepers
+    was_live: bool
+    is_purged: bool = False
+
+
 @dataclasses.dataclass
 class Record:
     """One replicated metadata document, such as an image or a task.
@@ -178,6 +205,8 @@ class Record:
     :ivar versions: the signed states from which the record was computed,
         apart from later local writes; not compared, because they can differ
         between sites that have equal records
+    :ivar receipt: set for a deleted image or namespace; neither compared nor
+        sent to other sites
     """
 
     kind: str
@@ -189,6 +218,9 @@ class Record:
     sealed: tuple[Sealed, ...] = ()
     versions: tuple[SignedVersion, ...] = dataclasses.field(
         default=(), compare=False, repr=False
+    )
+    receipt: DeletionReceipt | None = dataclasses.field(
+        default=None, compare=False, repr=False
     )
 
     @property

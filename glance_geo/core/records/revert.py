@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from glance_geo.core.placement import quota
-from glance_geo.core.records import authority
+from glance_geo.core.records import authority, trash
 from glance_geo.core.records.families import PREFETCHES, TAGS
 from glance_geo.core.records.record import (
     NO_SITE,
@@ -92,7 +92,7 @@ class _Merge:
         }
         return FieldChange(_without(new, old), _without(old, new) | skipped)
 
-    def writers(self, dot: Dot) -> set[str]:
+    def writers(self, name: str, dot: Dot) -> set[str]:
         """Return the sites that can be responsible for a new value."""
         sites = {_site(dot)}
         if dot[0].startswith(NO_SITE):
@@ -100,6 +100,10 @@ class _Merge:
         requests = self._after.fields.get(authority.REQUESTED_BY, {})
         if dot in requests:
             sites.add(requests[dot].data)
+        if name == 'deletion' and self._after.kind == 'image':
+            # Another site can rewrite a deletion concurrently with its revert.
+            deletion = self._after.fields[name][dot].data
+            sites.add(deletion.get(trash.DELETED_BY) or _site(dot))
         return sites
 
     def removers(self, name: str, removed: Siblings) -> set[str]:
@@ -149,7 +153,7 @@ def attribute(before: Record | None, after: Record) -> dict[str, SiteChange]:
         added, removed = merge.change(name)
         by_site: dict[str, Siblings] = {}
         for dot, value in added.items():
-            for site in merge.writers(dot):
+            for site in merge.writers(name, dot):
                 by_site.setdefault(site, {})[dot] = value
         if removed and not added:
             by_site = {site: {} for site in merge.removers(name, removed)}

@@ -8,7 +8,7 @@ from glance.common import exception
 from glance.db import utils as db_utils
 
 from glance_geo import green
-from glance_geo.core.records import image_fields
+from glance_geo.core.records import image_fields, trash
 from glance_geo.core.records.families import TAGS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
@@ -55,6 +55,7 @@ class ImageListCalls(DataAPICalls):
         show_deleted = bool(
             'changes-since' in filters or filters.get('deleted', False)
         )
+        is_scrub = show_deleted and filters.get('status') == 'pending_delete'
         checks = compile_filters(filters, is_public)
         for name, value in repeated_filters:
             checks += compile_filters({name: value}, None)
@@ -70,6 +71,10 @@ class ImageListCalls(DataAPICalls):
         )
 
         def accept(record: Record) -> Row | None:
+            if is_scrub and trash.is_kept(
+                record, self._records.trash_since_us, self._records.site
+            ):
+                return None  # Glance's scrubber would delete the data.
             row = self._access.to_row(
                 context, record, show_deleted=show_deleted, with_tags=True
             )

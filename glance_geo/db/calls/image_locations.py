@@ -7,6 +7,7 @@ from typing import Any
 from glance.common import exception
 
 from glance_geo.core import errors
+from glance_geo.core.records import trash
 from glance_geo.db.calls import location_scope
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
 from glance_geo.db.calls.location_changes import LocationChanges
@@ -81,6 +82,10 @@ class LocationCalls(DataAPICalls):
             ((_, removed),) = changes.items()
             if removed['site'] not in (None, self._records.site):
                 return None  # only the owning site frees its data
+            if removed['site'] is None and trash.is_kept(
+                stored, self._records.trash_since_us
+            ):
+                return None  # A revert of the deletion needs the location.
             if location_scope.removes_last(
                 stored, changes, self._records.site
             ):

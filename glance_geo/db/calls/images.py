@@ -13,7 +13,7 @@ from glance.db import utils as db_utils
 
 from glance_geo.core import errors
 from glance_geo.core.placement import policy
-from glance_geo.core.records import image_fields, validation
+from glance_geo.core.records import image_fields, trash, validation
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.site_properties import property_fields
@@ -246,6 +246,10 @@ class ImageCalls(DataAPICalls):
                 raise exception.Conflict(
                     f'cannot restore the image from {status} to active '
                     f'(wanted from_state=pending_delete)'
+                )
+            if trash.is_purged(record):
+                raise exception.Conflict(
+                    'cannot restore the image: it was purged from the trash'
                 )
             return {
                 'deletion': {

@@ -11,6 +11,7 @@ from glance_geo.core.records import (
     deletion_markers,
     lifetimes,
     replica_index,
+    trash,
 )
 from glance_geo.core.records.quarantine import DROPPED
 from glance_geo.core.records.record import Creation, Record, Unreadable
@@ -246,9 +247,31 @@ class RecordCollector:
             ),
         ):
             try:
-                yield self._records.state(key, entry), entry.token
+                record = self._records.state(key, entry)
             except UNREADABLE as error:
                 self._records.note_unreadable(key, str(error))
+                continue
+            # The index has the time that the deleting site chose.
+            if not trash.is_recent(record, before_us):
+                yield record, entry.token
+
+    def purge_from_trash(self, key: str) -> None:
+        """Remove an image from the trash of this site only. Idempotent.
+
+        :raises StaleToken: the record changed during the call
+        """
+        entry = self._backend.get(key)
+        if entry is None:
+            return
+        record = self._records.read(key, entry)
+        if receipt := trash.receipt_of(record):
+            record.receipt = receipt._replace(is_purged=True)
+            self._backend.put(
+                key,
+                codec.encode(record),
+                entry.token,
+                self._records.terms(record),
+            )
 
     def purge(self, key: str, token: Any) -> bool:
         """Erase a record from the backend, leaving no tombstone or other

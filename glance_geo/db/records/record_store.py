@@ -7,6 +7,7 @@ the store.
 """
 
 import contextlib
+import dataclasses
 import logging
 import random
 import time
@@ -22,6 +23,7 @@ from glance_geo.core.records import (
     codec,
     collisions,
     deletion_markers,
+    trash,
     validation,
     versions,
 )
@@ -30,11 +32,13 @@ from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.quarantine import DAMAGED, REFUSED
 from glance_geo.core.records.record import (
     Creation,
+    DeletionReceipt,
     Record,
     includes,
     join_extra,
     write,
 )
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.roles import Role
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
@@ -57,6 +61,12 @@ AGENT_KINDS = ('site', 'holding', 'placement')
 Change = Callable[[Any], Mapping[str, Any] | None]
 
 
+def _with_receipt(record: Record, receipt: DeletionReceipt | None) -> Record:
+    if record.receipt == receipt:
+        return record
+    return dataclasses.replace(record, receipt=receipt)
+
+
 class RecordStore(RecordEntries):
     """Reads, writes and merges the metadata records of one site.
 
@@ -70,6 +80,8 @@ class RecordStore(RecordEntries):
     :param limits: size limits for user writes; None for the defaults
     :param keys: sign and verify replicated records; None for a store that
         trusts all records, such as the target of a migration
+    :param trash_days: days for which a deleted record is protected from other
+        sites' deletion markers and from Glance's scrubber
     :ivar replication: the version vector, and the records that a peer lacks
     :ivar rollbacks: detects a restored database, and recovers from it
     :ivar rounds: determines the writes that all sites have
@@ -88,8 +100,10 @@ class RecordStore(RecordEntries):
         has_peers: bool = False,
         limits: MetadataLimits | None = None,
         keys: RecordKeys | None = None,
+        trash_days: float = 0.0,
     ):
         super().__init__(backend, site)
+        self._trash_us = trash.period_us(trash_days)
         self.keys = keys
         # Every site can write to a shared backend directly.
         self._signatures = (
@@ -124,6 +138,7 @@ class RecordStore(RecordEntries):
 
     def sign(self, record: Record) -> Record:
         """Return a stored record in the form that other sites accept."""
+        record = _with_receipt(record, None)
         if self._signatures is None:
             return record
         signed = self._signatures.sign(record)
@@ -143,6 +158,26 @@ class RecordStore(RecordEntries):
     def now_us(self) -> int:
         """Return the wall-clock time in microseconds since 1970."""
         return time.time_ns() // 1000
+
+    @property
+    def trash_since_us(self) -> int:
+        """Start of the trash retention period, in microseconds since 1970."""
+        return self.now_us() - self._trash_us
+
+    def _standing(self, site: str) -> trash.SiteStanding:
+        if self._signatures:
+            is_core = self._signatures.is_core_site(site)
+        else:
+            is_core = site != self.site or self.role is Role.CORE
+        return trash.SiteStanding(
+            is_core,
+            any(
+                values.get('retired') or values.get('leaving')
+                for values in map(
+                    resolved_values, self.get_keys([f'site/{site}'])
+                )
+            ),
+        )
 
     @property
     def free_bytes(self) -> int | None:
@@ -260,6 +295,7 @@ class RecordStore(RecordEntries):
                         f'{kind} {id} was deleted, and its ID cannot be reused'
                     )
                 self.replication.writer.check()
+                changes = trash.attribute_deletion(present, changes, self.site)
                 name = self.replication.writer.name()
                 after = self._apply_changes(
                     kind,
@@ -280,6 +316,9 @@ class RecordStore(RecordEntries):
                     # Read the key before rejecting the content: a duplicate
                     # id is reported first, as Glance's SQL backend does.
                     continue
+                after.receipt = trash.next_receipt(
+                    present, after, self.now_us(), self._standing
+                )
                 self.record_former_id(after)
                 try:
                     stored = self.replication.writer.put(after, entry, name)
@@ -409,6 +448,12 @@ class RecordStore(RecordEntries):
         if incoming.is_marker and not incoming.versions:
             return self._receive_edge_marker(incoming.content, is_bootstrap)
         self._signatures.verify(incoming)
+        if incoming.is_marker and any(
+            local.creation == incoming.creation
+            and trash.is_recent(local, self.trash_since_us)
+            for local in self.get_keys([incoming.key])
+        ):
+            return False  # The deletion reached the sender earlier.
         merge = SignedMerge(self, self._signatures, sender)
         changed = self._merge(incoming, merge.reconcile, not is_bootstrap)
         for id in merge.countersign:
@@ -515,6 +560,12 @@ class RecordStore(RecordEntries):
                 )
             if merged.is_marker and previous is not None:
                 self.gc.quarantine_if_live(previous)
+            # A backup supplies its receipts, but a peer never does.
+            if previous or reconciler is not versions.reconcile_trusted:
+                receipt = trash.next_receipt(
+                    previous, merged, self.now_us(), self._standing
+                )
+                merged = _with_receipt(merged, receipt)
             self.record_former_id(merged)
             encoded = codec.encode(merged)
             if len(encoded) > codec.MAX_RECORD_BYTES:

@@ -553,6 +553,18 @@ FAMILIES = (
         'Stored bytes of the replicas that were evicted from the chunk store.',
     ),
     MetricFamily(
+        'trash_bytes',
+        lambda status: status.trash.stored_bytes,
+        'Bytes that this site stores for images in the trash, including '
+        'shared chunks.',
+    ),
+    MetricFamily(
+        'mass_deletion_images{deleted_by}',
+        lambda status: status.trash.mass_deletions,
+        'Number of images that a site deleted in the last hour, if it '
+        'reaches the alert threshold.',
+    ),
+    MetricFamily(
         'images_not_freed',
         lambda status: len(status.not_freed),
         'Number of deleted images whose data could not be removed from a '

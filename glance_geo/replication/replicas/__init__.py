@@ -9,6 +9,7 @@
 - ``sources`` selects the nodes to download from
 - ``eviction`` checks for space and evicts replicas; ``release`` and
   ``maintenance`` free the space of unneeded data
+- ``trash`` measures the trash, and detects mass deletions
 - ``leases`` grants and requests commitments to keep replicas
 - ``inventory`` counts the local chunks, ``reporter`` writes replica reports,
   and ``index_pages`` compacts them

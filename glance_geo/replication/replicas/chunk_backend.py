@@ -89,6 +89,8 @@ class ReplicaSettings:
         which files of deleted images are removed
     :ivar scrub_rate: bytes per second read to detect damage; 0 disables
         scrubbing
+    :ivar deletion_alert_threshold: number of images that one site must delete
+        in an hour to cause a warning; 0 disables the warning
     """
 
     gc_interval: float = 600.0
@@ -97,6 +99,7 @@ class ReplicaSettings:
     compact_rate: float = 0.0
     glance_directories: tuple[str, ...] = ()
     scrub_rate: float = 0.0
+    deletion_alert_threshold: int = 0
 
 
 class BackgroundFetcher(SessionOwner, Protocol):
@@ -202,7 +205,12 @@ class ChunkBackend(ImageController, ReplicaBackend):
             runtime, site, records, store, leases, grantors, self.inventory
         )
         self._releaser = Releaser(
-            runtime.clock, records, store, self.inventory, settings.trash_days
+            runtime.clock,
+            site,
+            records,
+            store,
+            self.inventory,
+            settings.trash_days,
         )
         self.collector = ChunkGarbageCollector(
             store,

@@ -33,6 +33,7 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.placement.capacity import Capacity, stored_size
 from glance_geo.core.placement.shards import Shard
+from glance_geo.core.records import trash
 from glance_geo.core.replicas.eviction import (
     EvictionCandidate,
     EvictionKind,
@@ -172,13 +173,16 @@ class Evictor:
                 # Keep data without a known image, whose record may still
                 # arrive, and data whose record is unreadable.
                 try:
-                    image_info = find_by_manifest(
-                        self._records.images_of(replica.image),
-                        replica.manifest,
-                    )
+                    records = self._records.images_of(replica.image)
                 except (errors.RecordCorrupt, errors.RecordTooNew):
                     continue
+                image_info = find_by_manifest(records, replica.manifest)
                 if image_info is None:
+                    continue
+                # A pending_delete image can be in the trash.
+                if not image_info.ready and any(
+                    trash.is_kept(record, 0, self._site) for record in records
+                ):
                     continue
                 decision = decisions.decide(
                     self._records, image_info, self._site

@@ -240,7 +240,7 @@ class GlanceBackend(ReplicaBackend, ImageController):
         if not locations:
             return
         trash_since = self._clock.time_us() - self._trash_us
-        if read_image_info(record, trash_since).deleted:
+        if read_image_info(record, trash_since, self._site).deleted:
             for location in locations:
                 self._stores.delete(location.url, location.store)
                 self._acknowledge(record.id, location)

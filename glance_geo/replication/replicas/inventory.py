@@ -602,7 +602,7 @@ class ReplicaInventory:
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return  # already logged; must not block other images
         # An image that may be in the trash needs its report for a restore.
-        if record and read_image_info(record, trash_since=0).deleted:
+        if record and read_image_info(record, 0, self._site).deleted:
             self.withdraw(image)
 
     def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:

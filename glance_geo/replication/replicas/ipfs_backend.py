@@ -322,6 +322,7 @@ class PinBackend(ReplicaBackend):
         images, deleted = read_images_under_id(
             self._records.images_of(name),
             self._clock.time_us() - self._trash_us,
+            self._site,
         )
         deleted |= not images and has_only_deletion_marker(self._records, name)
         listed = {

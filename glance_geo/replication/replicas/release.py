@@ -51,12 +51,14 @@ class Releaser:
     def __init__(
         self,
         clock: Clock,
+        site: str,
         records: RecordReader,
         store: LocalChunks,
         inventory: ReplicaInventory,
         trash_days: float,
     ):
         self._clock = clock
+        self._site = site
         self._records = records
         self._store = store
         self._inventory = inventory
@@ -88,7 +90,7 @@ class Releaser:
         """
         image_records = self._records.images_of(name)
         images, deleted = read_images_under_id(
-            image_records, self._clock.time_us() - self._trash_us
+            image_records, self._clock.time_us() - self._trash_us, self._site
         )
         deleted |= not image_records and has_only_deletion_marker(
             self._records, name
@@ -113,13 +115,16 @@ class Releaser:
         if any(
             not (image_info.ready or image_info.deleted)
             and read_image_info(record).deleted
+            and any(
+                self._inventory.has_replica(image_info, manifest)
+                for manifest in image_info.manifests
+            )
             for record, image_info in zip(image_records, images, strict=True)
         ):
             if name not in self._in_trash:
                 LOG.info(
-                    'Image %s was deleted during a concurrent change: its '
-                    'data is kept in the trash until the retention period '
-                    'ends',
+                    'Image %s is in the trash: this node keeps its data until '
+                    'the retention period ends',
                     name,
                 )
             self._in_trash.add(name)

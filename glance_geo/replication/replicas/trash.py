@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Measures the space that the trash uses, and detects mass deletions."""
+
+import collections
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.records import trash
+from glance_geo.core.records.record import DeletionReceipt, Record
+from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas.model import Replica
+from glance_geo.core.status import TrashStatus
+from glance_geo.replication.cluster import membership
+from glance_geo.replication.replicas.watcher import ImageController
+from glance_geo.replication.runtime.clock import Clock
+
+_HOUR_US = 3_600_000_000
+
+
+def stored_bytes(
+    records: RecordReader, image: Record, sites: Iterable[Record]
+) -> dict[str, int]:
+    """Return the bytes that each site reports for an image in the trash.
+
+    Chunks that other images share are included.
+
+    :param sites: the records of the sites to consider
+    """
+    keepers = {
+        site.id: site
+        for site in sites
+        if trash.is_kept(image, 0, site.id) and not membership.retired(site)
+    }
+    image_info = read_image_info(image, 0)
+    stored = collections.Counter[str]()
+    for timed in lookup.read_reports(
+        records, image_info, membership.nodes_at(keepers.values())
+    ):
+        if timed.report.present_chunks:
+            stored[timed.report.site] += timed.report.stored_bytes
+    for location in image_info.site_local:
+        if location.site in keepers:
+            stored[location.site] += image_info.size or 0
+    return dict(stored)
+
+
+class _Deletion(NamedTuple):
+    receipt: DeletionReceipt
+    stored_bytes: int
+
+
+class TrashMonitor(ImageController):
+    """Summarizes the records of recently deleted images for the status.
+
+    :param trash_days: days for which the data of an image in the trash is kept
+    :param threshold: number of images that one site must delete in an hour to
+        cause a warning; 0 disables the warning
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        site: str,
+        records: RecordReader,
+        trash_days: float,
+        threshold: int,
+    ):
+        self._clock = clock
+        self._site = site
+        self._records = records
+        self._trash_us = trash.period_us(trash_days)
+        self._threshold = threshold
+        # Only the watcher's task changes this dictionary.
+        self._deletions: dict[str, _Deletion] = {}
+        self._pruned_us = 0
+
+    def image_changed(self, record: Record, image_info: ImageInfo) -> None:
+        self._update(record)
+
+    def report_changed(self, report: Replica | None) -> None:
+        if (
+            report
+            and report.site == self._site
+            and report.image in self._deletions
+        ):
+            for record in self._read(f'image/{report.image}'):
+                self._update(record)
+
+    def caught_up(self) -> None:
+        now_us = self._clock.time_us()
+        if abs(now_us - self._pruned_us) > _HOUR_US:
+            self._pruned_us = now_us
+            oldest_us = now_us - max(self._trash_us, _HOUR_US)
+            self._deletions = {
+                image: deletion
+                for image, deletion in self._deletions.items()
+                if deletion.receipt.at_us > oldest_us
+            }
+
+    def _read(self, key: str) -> list[Record]:
+        states = self._records.states([key])
+        return [state for state in states if isinstance(state, Record)]
+
+    def _update(self, record: Record) -> None:
+        receipt = trash.receipt_of(record)
+        if receipt is None or receipt.is_purged or not trash.has_data(record):
+            self._deletions.pop(record.id, None)
+            return
+        now_us = self._clock.time_us()
+        if trash.is_kept(record, now_us - self._trash_us, self._site):
+            stored = stored_bytes(
+                self._records, record, self._read(f'site/{self._site}')
+            )
+            self._deletions[record.id] = _Deletion(
+                receipt, sum(stored.values())
+            )
+        elif receipt.at_us > now_us - _HOUR_US:
+            self._deletions[record.id] = _Deletion(receipt, 0)
+        else:
+            self._deletions.pop(record.id, None)
+
+    def status(self) -> TrashStatus:
+        """Return the size of this site's trash, and any mass deletions."""
+        now_us, deletions = self._clock.time_us(), self._deletions.copy()
+        counts = collections.Counter(
+            receipt.site
+            for receipt, _ in deletions.values()
+            if receipt.was_live and receipt.at_us > now_us - _HOUR_US
+        )
+        return TrashStatus(
+            sum(
+                size
+                for receipt, size in deletions.values()
+                if receipt.at_us > now_us - self._trash_us
+            ),
+            {
+                site: count
+                for site, count in sorted(counts.items())
+                if 0 < self._threshold <= count
+            },
+        )

@@ -1,0 +1,263 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A deleting site cannot shorten or bypass the trash of other sites (P10)."""
+
+import dataclasses
+import types
+
+import pytest
+from geolab import uploads
+from glance.context import get_admin_context
+
+from glance_geo.core import errors, health
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.records import deletion_markers
+from glance_geo.core.records.record import REMOVED, DeletionReceipt, Keepers
+from glance_geo.core.records.trash import is_kept
+from glance_geo.core.status import AgentStatus
+from glance_geo.db import api
+from glance_geo.operations import referenced_data, trash
+from glance_geo.replication.cluster.recovery import Recovery
+from glance_geo.replication.replicas.maintenance import InterruptedDeletions
+from glance_geo.replication.replicas.trash import TrashMonitor
+from glance_geo.replication.runtime.clock import SystemClock
+from tests.support.callers import ADMIN
+from tests.support.conflicts import ID, delayed_deletion, scrub
+from tests.support.signed_sites import (
+    DELETION,
+    HONEST,
+    STOLEN,
+    TRASH_DAYS,
+    Thief,
+    cloud,
+    prop,
+)
+
+__all__ = ['cloud']
+
+HOUR_US = 3_600_000_000
+DAY_US = 24 * HOUR_US
+
+
+def create(cloud, home, **fields):
+    cloud.create(home, uploads.fields(home, ID, b'm' * 32, 1) | fields, ID)
+    cloud.sync()
+
+
+def delete(cloud, site):
+    """Delete the image, and date the deletion 1970."""
+    uploads.delete(cloud[site], ID)
+    cloud.sync()
+
+
+def keepers(cloud):
+    return {
+        site
+        for site, records in cloud.items()
+        if read_image_info(
+            records.get('image', ID), records.trash_since_us, site
+        ).manifests
+    }
+
+
+def advance(records, microseconds):
+    now_us = records.now_us
+    records.now_us = lambda: now_us() + microseconds
+
+
+def glance(records):
+    return api.DataAPI(records, api.NoAgent())
+
+
+@pytest.mark.parametrize(
+    'home, deleter, expected',
+    [
+        ('paris', 'paris', ()),
+        ('paris', 'lille', ['paris']),
+        ('paris', STOLEN, ['paris']),
+        ('rennes', 'paris', ['rennes']),
+        ('rennes', STOLEN, ['rennes']),
+        (STOLEN, STOLEN, HONEST),
+    ],
+)
+def test_p10_the_home_and_the_deleter_select_the_keepers(
+    cloud, home, deleter, expected
+):
+    create(cloud, home)
+    delete(cloud, deleter)
+    assert keepers(cloud) == {*expected}
+    for site, records in cloud.items():
+        rebuilt = [*referenced_data.list_locations(records, site, site, False)]
+        assert bool(rebuilt) == (site in expected)
+        advance(records, TRASH_DAYS * DAY_US)
+    assert not keepers(cloud)
+
+
+@pytest.mark.parametrize(
+    'state', [{'leaving': True}, {'retired': {'by': 'paris'}}]
+)
+def test_p10_all_sites_keep_an_image_whose_home_has_left(cloud, state):
+    create(cloud, 'rennes')
+    writer = 'rennes' if 'leaving' in state else 'paris'
+    cloud.write(writer, 'rennes', state, 'site')
+    cloud.sync()
+    delete(cloud, STOLEN)
+    assert keepers(cloud) == {*cloud}
+
+
+@pytest.mark.parametrize('is_separate', [False, True])
+def test_p10_a_handover_does_not_release_the_replicas(cloud, is_separate):
+    create(cloud, STOLEN)
+    cloud.write(STOLEN, ID, {'home': 'paris'})
+    if is_separate:
+        cloud.sync()
+    delete(cloud, STOLEN)
+    assert keepers(cloud) >= {*HONEST}
+
+
+@pytest.mark.parametrize('home', ['paris', STOLEN])
+@pytest.mark.parametrize('writer', ['paris', STOLEN])
+def test_p10_a_false_name_or_receipt_releases_nothing(cloud, home, writer):
+    create(cloud, home)
+    thief, original = Thief(cloud), cloud.signed('paris', ID)
+    deletion = {**DELETION, 'seen': original.context, 'by': 'paris'}
+    receipt = DeletionReceipt(1, 'paris', Keepers.NONE, False, True)
+    state = thief.changed(original, {'deletion': deletion}, writer)
+    for forged in thief.forgeries(state):
+        thief.send(dataclasses.replace(forged, receipt=receipt))
+    assert keepers(cloud) >= ({*HONEST} if home == STOLEN else {home})
+    listed = trash.list_images(cloud['paris'], TRASH_DAYS)
+    assert [i.deleted_by for i in listed] == [STOLEN] * (writer == STOLEN)
+    assert cloud.signed('paris', ID).receipt is None
+
+
+def test_p10_a_rewritten_deletion_keeps_its_receipt(cloud):
+    create(cloud, 'paris')
+    delete(cloud, STOLEN)
+    receipt = cloud['paris'].get('image', ID).receipt
+    for site in (STOLEN, 'paris'):
+        delete(cloud, site)
+        assert cloud['paris'].get('image', ID).receipt == receipt
+
+
+@pytest.mark.parametrize('home', ['paris', STOLEN])
+def test_p10_completing_a_deletion_does_not_adopt_it(cloud, home):
+    create(cloud, home)
+    cloud.write(STOLEN, ID, {'deletion': {'status': 'deleted'}})
+    cloud.send(STOLEN, 'paris')
+    paris = cloud['paris']
+    InterruptedDeletions(SystemClock(), paris).image_changed(
+        paris.get('image', ID), None
+    )
+    cloud.sync(*HONEST)
+    assert keepers(cloud) >= ({*HONEST} if home == STOLEN else {home})
+    (image,) = trash.list_images(cloud['nantes'], TRASH_DAYS)
+    assert image.deleted_by == STOLEN
+
+
+def test_p10_a_scrub_destroys_nothing_and_does_not_outlast_a_revert(cloud):
+    create(cloud, 'paris')
+    paris = cloud['paris']
+    before, since = cloud.values('paris', ID), paris.now_us()
+    delayed_deletion(glance(cloud[STOLEN]))
+    cloud.sync()
+    assert not glance(paris).image_get_all(
+        get_admin_context(show_deleted=True),
+        {'deleted': True, 'status': 'pending_delete'},
+    )
+    scrub(glance(cloud['lille']))
+    cloud.revert(since).run()
+    cloud.sync(*HONEST)
+    assert 'paris' in keepers(cloud)
+    Recovery(paris, 'paris', TRASH_DAYS).resume()
+    cloud.converge(*HONEST)
+    after = cloud.values('nantes', ID)
+    del after['updated_at']
+    assert after == before
+
+
+@pytest.mark.parametrize('kind', ['image', 'namespace'])
+def test_p10_a_tombstone_ages_by_local_time(cloud, kind):
+    if kind == 'image':
+        create(cloud, 'rennes')
+        delete(cloud, STOLEN)
+    else:
+        cloud['rennes'].create(kind, ID, lambda _: {'owner': 'demo'})
+        cloud.sync()
+        cloud.write(STOLEN, ID, {'deleted': True, 'deleted_at': 1}, kind)
+        cloud.sync()
+    paris, rennes = cloud['paris'], cloud['rennes']
+    marker = paris.sign(deletion_markers.make_marker(paris.get(kind, ID)))
+    for is_expired in (False, True):
+        assert any(rennes.gc.tombstones(rennes.trash_since_us)) is is_expired
+        assert rennes.receive(marker, 'paris') is is_expired
+        advance(rennes, TRASH_DAYS * DAY_US)
+
+
+def test_the_home_keeps_an_image_that_has_lost_its_receipt(cloud):
+    create(cloud, 'paris')
+    glance(cloud['rennes']).image_destroy(ADMIN, ID)
+    record = cloud['rennes'].get('image', ID).content
+    since = cloud['paris'].trash_since_us
+    assert [s for s in cloud if is_kept(record, since, s)] == ['paris']
+
+
+def test_p10_only_a_core_site_purges_at_other_sites(cloud):
+    create(cloud, 'rennes', **{'prop:geo_policy': prop('spread')})
+    delete(cloud, STOLEN)
+    with pytest.raises(errors.ConfigurationInvalid, match='or a core site'):
+        trash.purge(cloud[STOLEN], ID, TRASH_DAYS)
+    for site, rest in (('rennes', {*cloud} - {'rennes'}), ('lille', set())):
+        trash.purge(cloud[site], ID, TRASH_DAYS)
+        cloud.converge()
+        assert keepers(cloud) == rest
+
+
+def test_p10_an_old_purge_does_not_apply_to_a_new_deletion(cloud):
+    create(cloud, 'paris', purged=True)
+    delete(cloud, STOLEN)
+    assert keepers(cloud) == {'paris'}
+
+
+def test_the_home_restores_properties_and_tags(cloud):
+    create(cloud, 'rennes')
+    stolen = glance(cloud[STOLEN])
+    stolen.image_update(ADMIN, ID, {'status': 'deleted'}, purge_props=True)
+    stolen.image_destroy(ADMIN, ID)
+    cloud.sync()
+    with pytest.raises(errors.ConfigurationInvalid, match='or a core site'):
+        trash.restore(stolen, ID, TRASH_DAYS, lambda _: True)
+    restored = trash.restore(
+        glance(cloud['rennes']), ID, TRASH_DAYS, lambda _: True
+    )
+    cloud.converge()
+    values = cloud.values('paris', restored.id)
+    assert values['prop:kernel_id'] == prop('original')
+    assert 'tag:stable' in values
+
+
+@pytest.mark.parametrize('end', ['time', 'undeletion', 'purge'])
+def test_p9_a_mass_deletion_is_reported_until_it_ends(cloud, end):
+    paris = cloud['paris']
+    clock = types.SimpleNamespace(time_us=lambda: paris.now_us())
+    monitor = TrashMonitor(clock, 'paris', paris, TRASH_DAYS, 2)
+
+    def warnings():
+        cloud.sync()
+        for record in paris.list('image'):
+            monitor.image_changed(record, read_image_info(record))
+        status = AgentStatus('paris', trash=monitor.status())
+        return [problem.text for problem in health.find_problems(status)]
+
+    for site in ('rennes', STOLEN, STOLEN):
+        image = cloud.create('paris')
+        assert not warnings()
+        uploads.delete(cloud[site], image)
+    (warning,) = warnings()
+    assert warning.startswith(f'site {STOLEN} deleted 2 images')
+    if end == 'time':
+        advance(paris, HOUR_US)
+    elif end == 'undeletion':
+        cloud.write('paris', image, {'deletion': REMOVED})
+    else:
+        trash.purge(paris, image, TRASH_DAYS)
+    assert not warnings()
