@@ -43,6 +43,11 @@ class MetadataImport(output.ShowOne):
     The records in the file are merged with the existing records. The command
     is safe to run again. Changed counts the records that the import added or
     modified.
+
+    Warning: the file is trusted, and its signatures are not verified. A core
+    site signs the imported records, so all sites accept them. Do not import a
+    file from an edge site that may be compromised. Use "bundle create" and
+    "bundle import", which verify each record.
     """
 
     examples = ('metadata import /mnt/backup/paris.metadata',)
@@ -73,6 +78,8 @@ class MetadataMigrate(output.ShowOne):
     too, or the SQL database of a Glance. The source is not modified. Records
     from a metadata backend are merged with those in the target. An image from
     a Glance database that the target already has gains only new locations.
+
+    The source is trusted: the signatures of its records are not verified.
 
     First stop all services that write to the source or the target. If the
     command is interrupted, run it again.
