@@ -11,6 +11,7 @@ This is the only package that selects concrete implementations.
 - ``stores``: opens the chunk store and checks placement for reads and uploads
 - ``image_data``: lists the image data that this node should have
 - ``adoption``: opens another Glance store to import its images
+- ``image_restore``: opens the node to restore single images from a backup
 - ``agent``: builds the agent, with ``ipfs`` and ``site_local_stores``
 - ``local``: connects other processes to this node's agent
 - ``rest``: builds the dependencies of the HTTP API

@@ -6,13 +6,15 @@ import dataclasses
 from pathlib import Path
 
 from glance_geo.assembly import image_data, local, metadata, stores
-from glance_geo.cmd import cells, output
+from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column, format_count, format_names
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options, registration, store_options
-from glance_geo.core import errors
+from glance_geo.core import errors, units
+from glance_geo.core.backups import DAY_SECONDS, DEFAULT_RETENTION_DAYS
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.disk import open_files
-from glance_geo.operations import backups, restore
+from glance_geo.operations import backup_images, backups, restore
 
 _PACK_BYTES = Column('Pack Size', 'pack_bytes', cells.size)
 _COPIED_BYTES = Column('Copied', 'copied_bytes', cells.size)
@@ -30,6 +32,9 @@ _CREATE_COLUMNS = (
     # The table shows a count, because at an edge site this list has most
     # images of the cloud.
     Column('Not Covered', 'not_covered', lambda ids: str(len(ids))),
+    'Deleted Images',
+    'Lost Deleted Images',
+    'Damaged Metadata',
 )
 _RESTORE_COLUMNS = (
     'Created At',
@@ -103,12 +108,16 @@ class BackupCreate(_BackupCommand):
     directory already has a backup, only new packs are copied, and the old
     backup stays valid until the new backup is complete.
 
+    A backup with metadata and image data keeps deleted images for a retention
+    period. Use "backup restore --image" to recover them.
+
     The backup contains the images of all projects, so keep it private. It does
     not contain keys or configuration files.
 
     Every chunk in the backup is verified, and damaged packs are copied again.
     Images that the backup cannot restore are listed as not covered. Exits with
-    status 1 if this node has lost data of an image.
+    status 1 if this node has lost data of an image, or if damage to the
+    previous backup may have destroyed a deleted image.
     """
 
     examples = ('backup create /mnt/backup/paris',)
@@ -118,7 +127,44 @@ class BackupCreate(_BackupCommand):
         '"none" to rely on the replicas at other sites'
     )
 
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            '--retention-days',
+            type=int,
+            metavar='DAYS',
+            help='Days to keep a deleted image, counted from the first backup '
+            'after its deletion. 0 removes all deleted images. (default: the '
+            f'last value for this directory, or {DEFAULT_RETENTION_DAYS})',
+        )
+        confirmation.add_argument(parser)
+        return parser
+
+    def _check_retention(self, parsed_args):
+        days = parsed_args.retention_days
+        if days is None:
+            return
+        if days < 0:
+            raise errors.ConfigurationInvalid(
+                f'--retention-days {days} is negative: give 0 or more days'
+            )
+        if parsed_args.no_metadata or parsed_args.data == 'none':
+            raise errors.ConfigurationInvalid(
+                '--retention-days requires metadata and image data: omit '
+                '--no-metadata and --data none'
+            )
+        previous = backups.read(parsed_args.directory)
+        if previous and days < previous.retention_days:
+            confirmation.confirm(
+                self.app,
+                parsed_args,
+                'This shortens the retention period from '
+                f'{previous.retention_days} to {format_count(days, "day")}, '
+                'and permanently removes older deleted images.',
+            )
+
     def take_action(self, parsed_args):
+        self._check_retention(parsed_args)
         conf = self._read_configuration(parsed_args)
         directory = parsed_args.directory
         with_packs = parsed_args.data == 'packs'
@@ -130,23 +176,29 @@ class BackupCreate(_BackupCommand):
         store = stores.chunk_store(conf) if with_packs else None
         try:
             if parsed_args.no_metadata:
-                result = self._create(conf, directory, None, store)
+                result = self._create(conf, parsed_args, None, store)
             else:
                 with metadata.metadata_reader(
                     conf, conf[options.GROUP].metadata_backend
                 ) as records:
-                    result = self._create(conf, directory, records, store)
+                    result = self._create(conf, parsed_args, records, store)
         finally:
             if store is not None:
                 store.close()
         self.report(*_format_warnings(result))
-        self.exit_code = 1 if result.lost_packs or result.damaged_images else 0
+        if (
+            result.lost_packs
+            or result.damaged_images
+            or result.lost_deleted
+            or result.damaged_metadata
+        ):
+            self.exit_code = 1
         return _CREATE_COLUMNS, (str(directory), *dataclasses.astuple(result))
 
     @staticmethod
-    def _create(conf, directory, records, store):
+    def _create(conf, parsed_args, records, store):
         return backups.create(
-            directory,
+            parsed_args.directory,
             conf[options.GROUP].site_name,
             options.node_name(conf),
             records,
@@ -154,6 +206,7 @@ class BackupCreate(_BackupCommand):
             ProgressBars(),
             ProgressBars(in_bytes=True),
             image_data.site_records(conf) if records is None else None,
+            parsed_args.retention_days,
         )
 
 
@@ -163,6 +216,16 @@ def _format_warnings(result):
         packs = format_count(len(result.repaired_packs), 'damaged pack')
         yield (
             f'Replaced {packs} of the previous backup. Check the backup disk.'
+        )
+    for name in result.damaged_metadata:
+        yield (
+            f'The file {name} of the previous backup was missing or damaged, '
+            'so any deleted images in it were not kept. Check the backup disk.'
+        )
+    for image in result.lost_deleted:
+        yield (
+            f'The backup has lost data of the deleted image {image}. Check '
+            'the backup disk.'
         )
     not_covered = set(result.not_covered)
     for image in result.damaged_images:
@@ -198,9 +261,91 @@ def _format_warnings(result):
         )
 
 
-class BackupRestore(_BackupCommand):
-    """Restore this node from a backup.
+class BackupList(output.Lister):
+    """List the images in a backup, including deleted images.
 
+    Has Data shows whether the image's data was complete and intact when the
+    backup was made. Only those images can be restored with "backup restore
+    --image". Images without data in a geo store are not listed.
+    """
+
+    examples = ('backup list /mnt/backup/paris --deleted',)
+    empty_message = 'The backup has no matching images.'
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            'directory',
+            metavar='DIR',
+            type=Path,
+            help='Directory that holds the backup',
+        )
+        parser.add_argument(
+            '--deleted',
+            action='store_true',
+            help='List only images that were deleted before the last backup',
+        )
+        return parser
+
+    def take_action(self, parsed_args):
+        backup = _select_with_metadata(parsed_args.directory)
+        reader = backup_images.BackupImageReader(parsed_args.directory)
+        period = backup.retention_days * DAY_SECONDS
+        expiry = {
+            image: units.moment((since + period) * 1_000_000)
+            for image, since in backup.deleted_since.items()
+        }
+        covered = set(backup.covered)
+        rows = [
+            (
+                info.image,
+                info.name,
+                info.owner,
+                info.size,
+                info.image in covered,
+                info.image in expiry,
+                expiry.get(info.image),
+            )
+            for info in map(read_image_info, reader.read(backup))
+            if info.image in expiry or not parsed_args.deleted
+        ]
+        for name in reader.damaged:
+            self.exit_code = 1
+            self.report(
+                f'The list is incomplete, because the backup file {name} is '
+                'missing or damaged. Check the backup disk.'
+            )
+        size = Column('Size', 'size', cells.size)
+        return (
+            'ID',
+            'Name',
+            'Owner',
+            size,
+            'Has Data',
+            'Deleted',
+            'Kept Until',
+        ), rows
+
+
+def _select_with_metadata(directory):
+    backup = restore.select_backup(directory, True, True)
+    if backup.metadata is None:
+        raise errors.BackupInvalid(
+            f'the backup in {directory} does not describe its images: use a '
+            'backup that was created without --no-metadata'
+        )
+    return backup
+
+
+class BackupRestore(_BackupCommand):
+    """Restore this node, or single images, from a backup.
+
+    With --image, the command recovers images under new IDs while the services
+    are running, also if the images were deleted. The backup may be that of any
+    node. The command is safe to run again, and exits with status 1 if an image
+    cannot be restored.
+
+    Without --image, the command restores the whole node.
     Stop glance-api and the agent of this node first. The command verifies all
     files of the backup before it changes anything. It fails if the node has
     data that is newer than the backup, unless you give --merge. If the command
@@ -213,6 +358,7 @@ class BackupRestore(_BackupCommand):
     examples = (
         'backup restore /mnt/backup/paris --dry-run',
         'backup restore /mnt/backup/paris',
+        'backup restore /mnt/backup/paris --image ID',
     )
 
     data_help = (
@@ -234,15 +380,63 @@ class BackupRestore(_BackupCommand):
             help='Restore even if the node has data that is newer than the '
             'backup. The newer data is kept, and the missing data is added.',
         )
+        parser.add_argument(
+            '--image',
+            action='append',
+            metavar='ID',
+            help='Restore only this image, under a new ID. Can be given more '
+            'than once. "backup list" shows the IDs.',
+        )
+        confirmation.add_argument(parser)
         return parser
+
+    def _restore_images(self, conf, parsed_args):
+        from glance_geo.assembly import image_restore
+
+        if (
+            parsed_args.merge
+            or parsed_args.no_metadata
+            or parsed_args.data == 'none'
+        ):
+            raise errors.ConfigurationInvalid(
+                '--merge, --no-metadata and --data none apply only to the '
+                'restore of a whole node: omit them, or omit --image'
+            )
+        backup = _select_with_metadata(parsed_args.directory)
+        with image_restore.open_restorer(conf) as restorer:
+            result = restorer.restore(
+                parsed_args.directory,
+                backup,
+                parsed_args.image,
+                parsed_args.dry_run,
+                ProgressBars(in_bytes=True),
+            )
+        for image, reason in result.failed.items():
+            self.exit_code = 1
+            self.report(f'Cannot restore image {image}: {reason}.')
+        heading = 'Would Restore' if parsed_args.dry_run else 'Restored'
+        return (
+            Column(heading, 'restored', _format_new_ids),
+            Column('Already Restored', 'already_restored', _format_new_ids),
+            Column('Failed', 'failed', lambda ids: '\n'.join(ids) or '-'),
+        ), dataclasses.astuple(result)
 
     def take_action(self, parsed_args):
         conf = self._read_configuration(parsed_args)
+        if parsed_args.image:
+            return self._restore_images(conf, parsed_args)
         directory = parsed_args.directory
         backup = restore.select_backup(
             directory, not parsed_args.no_metadata, parsed_args.data == 'packs'
         )
         if not parsed_args.dry_run:
+            # Ask first, so that the checks below are not out of date.
+            confirmation.confirm(
+                self.app,
+                parsed_args,
+                f'This restores node {options.node_name(conf)} from the '
+                f'backup of {backup.made}.',
+            )
             local.require_agent_stopped(conf)
         backups.verify(directory, backup, ProgressBars(in_bytes=True))
         node = _make_restore_target(conf, backup)
@@ -287,6 +481,10 @@ class BackupRestore(_BackupCommand):
                 'site is reachable, "glance-geo site resume" allows writes.'
             )
         return _RESTORE_COLUMNS, dataclasses.astuple(result)
+
+
+def _format_new_ids(ids):
+    return '\n'.join(f'{old} as {new}' for old, new in ids.items()) or '-'
 
 
 def _find_open_files(conf, node):

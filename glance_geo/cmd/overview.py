@@ -71,6 +71,7 @@ TOPICS = {
     ),
     'Backup and migration': (
         'backup create',
+        'backup list',
         'backup restore',
         'metadata export',
         'metadata import',

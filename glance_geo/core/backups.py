@@ -22,6 +22,8 @@ from glance_geo.core.topology import incarnation_order, incarnation_site
 
 MANIFEST = 'backup.json'
 FORMAT = 'glance_geo backup 1'
+DEFAULT_RETENTION_DAYS = 30
+DAY_SECONDS = 86_400
 
 _DIGEST = 'digest'
 _METADATA = re.compile(r'metadata-[0-9a-f]{32}\.geo')
@@ -42,6 +44,21 @@ class BackupFile:
 
 
 @dataclasses.dataclass(frozen=True)
+class DeletedImages:
+    """The deleted images that a backup still keeps.
+
+    :ivar file: the file with their last live records
+    :ivar since: image ID -> time of the first backup after the deletion, in
+        seconds since 1970 by the clock of the node that was backed up
+    :ivar packs: the pack files that only these images need
+    """
+
+    file: BackupFile
+    since: Mapping[str, int]
+    packs: Sequence[BackupFile] = ()
+
+
+@dataclasses.dataclass(frozen=True)
 class Backup:
     """Describes a backup of one node's metadata and image data.
 
@@ -55,6 +72,8 @@ class Backup:
         included
     :ivar store: identifier of the chunk store, which changes if the store is
         lost; '' if image data is not included
+    :ivar retention_days: how long deleted images are kept
+    :ivar covered: IDs of the images whose data was complete and intact
     """
 
     site: str
@@ -65,11 +84,42 @@ class Backup:
     vector: Context
     packs: Sequence[BackupFile] | None
     store: str = ''
+    retention_days: int = DEFAULT_RETENTION_DAYS
+    deleted: DeletedImages | None = None
+    covered: Sequence[str] = ()
+
+    @property
+    def deleted_since(self) -> Mapping[str, int]:
+        """``DeletedImages.since``; empty if no deleted image is kept."""
+        return self.deleted.since if self.deleted else {}
+
+    @property
+    def all_packs(self) -> list[BackupFile]:
+        """The pack files, including those that only deleted images need."""
+        return [
+            *(self.packs or ()),
+            *(self.deleted.packs if self.deleted else ()),
+        ]
 
     @property
     def pack_bytes(self) -> int:
         """The total size of the backup's pack files, in bytes."""
         return sum(pack.size for pack in self.packs or ())
+
+
+def select_retained(
+    deleted: Collection[str], since: Mapping[str, int], now: int, days: int
+) -> dict[str, int]:
+    """Return the deleted images to keep, with the start of their retention.
+
+    :param since: the result for the previous backup
+    :param now: this node's time, in seconds since 1970
+    """
+    return {
+        image: since.get(image, now)
+        for image in sorted(deleted)
+        if max(0, now - since.get(image, now)) < days * DAY_SECONDS
+    }
 
 
 def pack_name(file: str, size: int) -> str:
@@ -142,7 +192,9 @@ def stale_files(names: Collection[str], backup: Backup) -> list[str]:
     :param names: names of the files in the backup's directories
     :param backup: the current backup, whose files are excluded
     """
-    used = {pack.name for pack in backup.packs or ()}
+    used = {pack.name for pack in backup.all_packs}
+    if backup.deleted is not None:
+        used.add(backup.deleted.file.name)
     if backup.metadata is not None:
         used.add(backup.metadata.name)
     return sorted(
@@ -213,7 +265,20 @@ def _parse_backup(body: dict[str, Any]) -> Backup:
             else tuple(_parse_file(p, _PACK) for p in packs)
         ),
         vector=validation.parse_vector(body.pop('vector')),
+        deleted=_parse_deleted(body.pop('deleted')),
+        covered=tuple(body.pop('covered')),
+        retention_days=int(body.pop('retention_days')),
         **body,
+    )
+
+
+def _parse_deleted(fields: Mapping[str, Any] | None) -> DeletedImages | None:
+    if fields is None:
+        return None
+    return DeletedImages(
+        _parse_file(fields['file'], _METADATA),
+        {image: int(since) for image, since in fields['since'].items()},
+        tuple(_parse_file(pack, _PACK) for pack in fields['packs']),
     )
 
 

@@ -29,6 +29,8 @@ format the results. The package itself does not parse arguments or print.
 - ``ipfs``, ``ipfs_setup``: maintaining and configuring the site's IPFS node
 - ``backups``, ``restore``: backing up and restoring a node
 - ``backup_coverage``: which images a backup can restore
+- ``backup_images``: the images in a backup, and retention of deleted images
+- ``image_restore``: restoring single images from a backup
 - ``bundles``, ``bundle_import``: offline replication on removable media
 - ``bundle_files``, ``bundle_chunks``: a bundle's format, and importing chunks
 - ``missing_data``, ``site_inventory``: which chunks a bundle must contain

@@ -8,7 +8,7 @@ garbage-collecting it.
 
 import contextlib
 import dataclasses
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -55,11 +55,13 @@ class BackupCoverage:
     :ivar retained: pack files of earlier backups that the new backup must keep
     :ivar covered: IDs of the images whose data the backup can restore
     :ivar damaged: IDs of the images for which the node has lost data
+    :ivar for_deleted: further old pack files that deleted images need
     """
 
     retained: Sequence[BackupFile]
     covered: frozenset[str]
     damaged: Sequence[str]
+    for_deleted: Sequence[BackupFile] = ()
 
 
 def list_requirements(
@@ -172,6 +174,7 @@ def check(
     directory: Path,
     current: Sequence[BackupFile],
     required: Sequence[BackupRequirement],
+    deleted: Mapping[str, Sequence[bytes]],
     progress: ProgressReporter,
 ) -> BackupCoverage:
     """Verify every chunk of a backup, and find the images it can restore.
@@ -179,6 +182,7 @@ def check(
     :param directory: directory that contains the backup's pack files
     :param current: backup copies of the packs that the chunk store has now
     :param required: the images whose data the backup should contain
+    :param deleted: image ID -> manifests, for the deleted images to keep
     :param progress: receives the number of verified bytes
     """
     paths = {directory / pack.name for pack in current}
@@ -195,7 +199,7 @@ def check(
                 covered.add(requirement.image)
             elif requirement.is_protected or requirement.is_expected:
                 incomplete.append(requirement)
-        if incomplete:
+        if incomplete or deleted:
             for path in sorted(set(directory.iterdir()) - paths):
                 if backups.is_pack(path.name) and _is_readable(path):
                     inventory.add(path)
@@ -211,7 +215,27 @@ def check(
                 and sources.files - paths
             ):
                 damaged.add(requirement.image)
+        needed, intact = _find_deleted(inventory, deleted)
     retained: list[BackupFile] = []
     for path in sorted(old):
         retained.append(pack_backup.retain(path, [*current, *retained]))
-    return BackupCoverage(retained, frozenset(covered), sorted(damaged))
+    for_deleted = [
+        BackupFile(path.name, path.stat().st_size, pack_backup.digest(path))
+        for path in sorted(needed - paths - old)
+    ]
+    return BackupCoverage(
+        retained, frozenset(covered | intact), sorted(damaged), for_deleted
+    )
+
+
+def _find_deleted(
+    inventory: PackInventory, deleted: Mapping[str, Sequence[bytes]]
+) -> tuple[set[Path], set[str]]:
+    """Return the packs that deleted images need, and the complete images."""
+    files, complete = set[Path](), set()
+    for image, manifests in deleted.items():
+        for sources in map(inventory.sources, manifests):
+            files |= sources.files
+            if sources.is_complete:
+                complete.add(image)
+    return files, complete

@@ -12,7 +12,7 @@ import dataclasses
 import os
 import time
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from glance_geo.core import backups, errors, units
@@ -25,8 +25,11 @@ from glance_geo.core.interfaces.progress import (
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.disk import exclusive_directory, ownership
-from glance_geo.operations import backup_coverage, metadata
-from glance_geo.operations.backup_coverage import BackupCoverage
+from glance_geo.operations import backup_coverage, backup_images, metadata
+from glance_geo.operations.backup_coverage import (
+    BackupCoverage,
+    BackupRequirement,
+)
 from glance_geo.replication.cluster import retirement
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -51,6 +54,11 @@ class BackupResult:
         Those that are not in ``not_covered`` can be restored from the backup.
     :ivar not_covered: IDs of the active images whose data the backup cannot
         restore, for example because the node has no complete replica
+    :ivar deleted_images: number of deleted images that can be restored
+    :ivar lost_deleted: IDs of the deleted images whose data was damaged in the
+        previous backup
+    :ivar damaged_metadata: damaged metadata files of the previous backup,
+        whose deleted images could not be kept
     """
 
     made: str
@@ -63,6 +71,9 @@ class BackupResult:
     repaired_packs: Sequence[str]
     damaged_images: Sequence[str]
     not_covered: Sequence[str]
+    deleted_images: int
+    lost_deleted: Sequence[str]
+    damaged_metadata: Sequence[str]
 
 
 def packs_directory(directory: Path) -> Path:
@@ -94,6 +105,8 @@ def create(
     progress: ProgressReporter = ignore_progress,
     in_bytes: ProgressReporter = ignore_progress,
     catalogue: RecordReader | None = None,
+    retention_days: int | None = None,
+    clock: Callable[[], float] = time.time,
 ) -> BackupResult:
     """Back up a node's metadata and image data to a directory.
 
@@ -106,6 +119,9 @@ def create(
     :param progress: receives the number of records written
     :param in_bytes: receives the number of bytes copied and verified
     :param catalogue: lists the site's images if ``records`` is None
+    :param retention_days: how long to keep deleted images; None for the period
+        of the previous backup, or the default
+    :param clock: returns this node's time in seconds since 1970
     :raises ConfigurationInvalid: the directory contains unrelated files,
         another node's backup, or a backup of data that this node has lost
     :raises MigrationIncomplete: a record cannot be read; the previous backup
@@ -120,8 +136,13 @@ def create(
         previous = _read_previous(
             directory, node, records is not None, store is not None
         )
-        created_at = units.moment(time.time_ns() // 1000)
+        now = int(clock())
+        created_at = units.moment(now * 1_000_000)
         backup = Backup(site, node, created_at, None, 0, {}, None)
+        if retention_days is None:
+            retention_days = (previous or backup).retention_days
+        backup = dataclasses.replace(backup, retention_days=retention_days)
+        reader = backup_images.BackupImageReader(directory)
         # Otherwise each backup that fails on a full disk would leave less free
         # space. Packs are kept, because this backup can reuse them.
         _remove_stale(directory, previous or backup)
@@ -143,13 +164,12 @@ def create(
                 if requirement.is_active
             }
             saved = _save_packs(directory, store, previous, in_bytes)
-            coverage = backup_coverage.check(
-                packs_directory(directory), saved.packs, requirements, in_bytes
+            live = {(r.image, r.manifest) for r in requirements if r.is_active}
+            retained = backup_images.retain_deleted(
+                directory, reader, previous, backup, live, now
             )
-            backup = dataclasses.replace(
-                backup,
-                packs=(*saved.packs, *coverage.retained),
-                store=saved.store,
+            backup, coverage = _add_packs(
+                directory, backup, saved, requirements, retained, in_bytes
             )
         _write_manifest(directory, backup)
         for subdirectory in (directory, packs_directory(directory)):
@@ -157,8 +177,8 @@ def create(
     return BackupResult(
         created_at,
         backup.records,
-        len(backup.packs or ()),
-        backup.pack_bytes,
+        len(backup.all_packs),
+        sum(pack.size for pack in backup.all_packs),
         saved.copied_bytes if saved else 0,
         saved.lost if saved else (),
         (
@@ -174,7 +194,40 @@ def create(
         if store
         else (),
         sorted(active - coverage.covered),
+        len(backup.deleted_since.keys() & coverage.covered),
+        sorted(
+            (backup.deleted_since.keys() - coverage.covered)
+            & set((previous or backup).covered)
+        ),
+        reader.damaged,
     )
+
+
+def _add_packs(
+    directory: Path,
+    backup: Backup,
+    saved: pack_backup.PackBackupResult,
+    requirements: Sequence[BackupRequirement],
+    retained: backup_images.RetainedImages,
+    progress: ProgressReporter,
+) -> tuple[Backup, BackupCoverage]:
+    """Verify the packs, and return the backup with all that it needs."""
+    coverage = backup_coverage.check(
+        packs_directory(directory),
+        saved.packs,
+        requirements,
+        retained.manifests,
+        progress,
+    )
+    backup = dataclasses.replace(
+        backup,
+        packs=(*saved.packs, *coverage.retained),
+        store=saved.store,
+        covered=sorted(coverage.covered),
+        deleted=retained.deleted
+        and dataclasses.replace(retained.deleted, packs=coverage.for_deleted),
+    )
+    return backup, coverage
 
 
 def _active_images(records: RecordReader | None) -> set[str]:

@@ -540,7 +540,7 @@ def test_p1_node_and_backup_are_damaged_in_different_chunks(paris, attempt):
     assert paris.read() == paris.told
 
 
-def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
+def test_a_lost_pack_is_pruned_once_the_retention_ends(paris):
     paris.create(IMAGE, data_of(1_500_000, holes=False))
     paris.save()
     for path in paris.store.pack_files():
@@ -551,6 +551,8 @@ def test_a_lost_pack_is_pruned_once_its_image_is_deleted(paris):
     paris.store.release_obsolete(IMAGE, frozenset(), deleted=True)
     paris.store.collect()
     result = paris.save()
+    assert not result.damaged_images and result.deleted_images == 1
+    result = paris.save(retention_days=0)
     assert not result.damaged_images and result.pack_bytes < 1000
 
 

@@ -79,7 +79,7 @@ class Paris:
         return digests
 
     # -- operators --------------------------------------------------------
-    def save(self, packs=True):
+    def save(self, packs=True, **options):
         reader = open_reader(self.url, 'paris')
         try:
             return backups.create(
@@ -88,6 +88,7 @@ class Paris:
                 NODE,
                 reader,
                 self.store if packs else None,
+                **options,
             )
         finally:
             reader.backend.close()

@@ -78,7 +78,7 @@ class Outcome:
 class NotAdopted(Exception):
     """One image could not be migrated from an old store to the geo store.
 
-    The exception is always caught within this package, and the migration
+    The exception is always caught within ``operations``, and the migration
     continues with the next image. It is not a ``GeoError``, because those must
     be reconstructible from a class name and a message alone.
 

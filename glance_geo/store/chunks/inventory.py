@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """An inventory of the intact chunks in pack files outside a chunk store.
 
-A backup uses it to prove that its packs contain each image.
+A backup uses it to prove that its packs contain each image, and to read single
+images.
 """
 
 import sqlite3
@@ -13,6 +14,8 @@ from glance_geo.core import errors
 from glance_geo.core.images import compression, manifest
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.packs import PackEntry
+
+_ZERO_BLOCK_BYTES = 1024 * 1024
 
 
 class ManifestPacks(NamedTuple):
@@ -88,6 +91,21 @@ class PackInventory:
         """
         files = set(map(self._file_of, self._chunks(name)))
         return ManifestPacks(frozenset(filter(None, files)), None not in files)
+
+    def read_image(self, name: bytes) -> Iterator[bytes]:
+        """Yield the data of an image, verifying each chunk.
+
+        :param name: hash of the image's manifest
+        :raises ChunkMissing: a chunk is not intact in any pack
+        :raises ManifestInvalid: the manifest is malformed
+        """
+        for ref in manifest.parse_root(self._read(name)).segments:
+            for extent in manifest.parse_segment(ref, self._read(ref.name)):
+                if extent.name is not None:
+                    yield self._read(extent.name)
+                    continue
+                for rest in range(extent.length, 0, -_ZERO_BLOCK_BYTES):
+                    yield bytes(min(rest, _ZERO_BLOCK_BYTES))
 
     def _chunks(self, name: bytes) -> Iterator[bytes | None]:
         """Yield the hashes that a manifest needs, and None for each unreadable
