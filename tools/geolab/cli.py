@@ -41,6 +41,13 @@ def _parser():
         help='comma-separated site names (default: %(default)s)',
     )
     up.add_argument(
+        '--core',
+        action='append',
+        metavar='SITE',
+        help='make this site a core site; can be given more than once '
+        '(default: the first site). The other sites are edge sites.',
+    )
+    up.add_argument(
         '--metadata',
         default='sqlite',
         help='metadata backend: sqlite, redis (one server per site), '
@@ -245,6 +252,7 @@ def _run(arguments):
             keystone=arguments.keystone,
             status_page=arguments.status_page,
             stock=arguments.stock,
+            cores=arguments.core,
         )
         for site in lab.sites:
             print(f'{site:12} {_client(lab, site)} image list')

@@ -26,6 +26,7 @@ from geolab.links_relay import RelayLinks
 from geolab.links_wan import WanLinks
 from geolab.processes import LabError, program
 from geolab.shaping import Shape
+from glance_geo.core.roles import Role
 from glance_geo.replication.pki import ca
 
 _LINKS = {'relay': RelayLinks, 'wan': WanLinks, 'hosts': HostLinks}
@@ -94,6 +95,7 @@ class Lab:
         status_page=False,
         stock=False,
         hosts=None,
+        cores=None,
     ):
         """Start a lab and wait until its services respond.
 
@@ -104,8 +106,13 @@ class Lab:
         :param hosts: {site: address} if sites run on dedicated machines;
             ``names`` then lists the sites of this machine, and all machines
             must share ``ca``
+        :param cores: the core sites; None means the first site
         """
         self._check(names, metadata, stores, stock, wan is not None or hosts)
+        all_sites = list(hosts or names)
+        cores = cores or all_sites[:1]
+        if unknown := sorted({*cores} - {*all_sites}):
+            raise LabError(f'--core {unknown[0]}: use a name from --sites')
         (self.folder / 'run').mkdir(parents=True, exist_ok=True)
         plan = planning.of(self.folder, names, wan, hosts)
         if keystone:
@@ -126,7 +133,7 @@ class Lab:
         )
         self._write_sites(plan['sites'])
         try:
-            self._keys(plan['sites'])
+            self._keys(plan['sites'], cores)
             for name, site in plan['sites'].items():
                 layout.write_site(
                     self.folder / name,
@@ -269,7 +276,7 @@ class Lab:
             },
         }
 
-    def _keys(self, sites):
+    def _keys(self, sites, cores):
         ca_dir = self.folder / 'ca'
         # A lab that is restarted in its directory keeps its data and keys.
         if not ca_dir.exists():
@@ -282,6 +289,7 @@ class Lab:
                 name,
                 site['addresses'],
                 overwrite=True,
+                role=Role.CORE if name in cores else Role.EDGE,
             )
 
     # -- processes --------------------------------------------------------

@@ -30,7 +30,8 @@ def lab_for(nemesis: str, engine: str, folder: Path) -> Lab:
     lab = Lab(folder)
     # Sites can't join a lab whose links are shaped.
     wan = None if nemesis == 'membership' else 'delay=10ms'
-    lab.up(list(nemeses.SITES), engine, wan)
+    # The membership nemesis invites and retires at any of these sites.
+    lab.up(list(nemeses.SITES), engine, wan, cores=nemeses.SITES)
     return lab
 
 
