@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import functools
+import logging
 import os
 import socket
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from oslo_config import cfg
 
+from glance_geo.assembly.glance import record_keys
 from glance_geo.assembly.metadata import records
 from glance_geo.assembly.stores import local_chunks
 from glance_geo.conf import (
@@ -24,6 +26,7 @@ from glance_geo.conf import (
 )
 from glance_geo.conf.glance_directories import glance_directories
 from glance_geo.core import errors
+from glance_geo.core.roles import Role
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.replication.runtime.clock import SystemClock
@@ -40,6 +43,8 @@ if TYPE_CHECKING:
     from glance_geo.replication.rpc.peer_client import PeerClient
     from glance_geo.replication.rpc.transport import Transport
     from glance_geo.replication.settings import AgentSettings
+
+LOG = logging.getLogger(__name__)
 
 
 def credentials(conf: cfg.ConfigOpts) -> Credentials:
@@ -221,6 +226,7 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     registration.register(conf)
     options.check_site(conf)
     settings = _settings(conf)
+    _check_record_keys(conf)
     chunks = local_chunks(conf)
     agent = Agent(
         Runtime.system(),
@@ -242,6 +248,19 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     )
 
     return agent
+
+
+def _check_record_keys(conf: cfg.ConfigOpts) -> None:
+    """Fail now if this node cannot sign records, not at every later sync."""
+    group = conf[options.GROUP]
+    credential, _ = record_keys(conf).sign(b'')
+    if group.zone and credential.role is Role.EDGE:
+        LOG.warning(
+            'The option [glance_geo] zone is ignored at an edge site. Remove '
+            'it, and run "glance-geo site set %s --zone %s" at a core site',
+            group.site_name,
+            group.zone,
+        )
 
 
 def reload(conf: cfg.ConfigOpts, agent: Agent) -> None:

@@ -3,7 +3,7 @@
 
 from pathlib import Path
 
-from glance_geo.cmd import keys, output
+from glance_geo.cmd import confirmation, keys, output
 from glance_geo.operations import certificates
 
 
@@ -49,7 +49,7 @@ class CAInit(output.ShowOne):
         return ('Directory', 'Files'), (str(created.path), created.files)
 
 
-class SiteInit(output.ShowOne):
+class SiteInit(confirmation.DestructiveCommand):
     """Create the private key and certificate of a node.
 
     Run this command on the machine that has the directory of the certificate
@@ -72,6 +72,11 @@ class SiteInit(output.ShowOne):
         )
         keys.add_ca_dir_argument(parser)
         keys.add_days_argument(parser)
+        keys.add_role_argument(
+            parser,
+            'the role that the CA last issued to the site; otherwise core '
+            'for the first site of the CA, and edge for all others',
+        )
         parser.add_argument(
             '--dir',
             default='/etc/glance-geo',
@@ -94,6 +99,11 @@ class SiteInit(output.ShowOne):
         )
         return parser
 
+    def describe_effect(self, parsed_args):
+        if not parsed_args.overwrite:
+            return None
+        return f'This replaces any keys in {parsed_args.dir}.'
+
     def take_action(self, parsed_args):
         created = certificates.create_node(
             Path(parsed_args.ca_dir),
@@ -103,13 +113,15 @@ class SiteInit(output.ShowOne):
             parsed_args.address,
             parsed_args.overwrite,
             parsed_args.days,
+            parsed_args.role,
         )
         self.report(
             'Move the directory to the node, and make it readable by the user '
             'that runs glance-api and the agent.'
         )
-        return ('Site', 'Directory', 'Files'), (
+        return ('Site', 'Role', 'Directory', 'Files'), (
             parsed_args.site,
+            str(created.role),
             str(created.path),
             created.files,
         )

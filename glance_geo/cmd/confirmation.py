@@ -1,8 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Asks the operator to confirm a destructive command."""
 
+import abc
 import sys
 
+from glance_geo.cmd import output
 from glance_geo.core import errors
 
 
@@ -28,3 +30,21 @@ def confirm(app, parsed_args, effect):
             'nothing was changed because you did not confirm: answer y, or '
             'give --yes'
         )
+
+
+class DestructiveCommand(output.ShowOne):
+    """A command that takes ``--yes``, and otherwise asks before it starts."""
+
+    @abc.abstractmethod
+    def describe_effect(self, parsed_args):
+        """Return the warning to confirm, or None if nothing is destroyed."""
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        add_argument(parser)
+        return parser
+
+    def run(self, parsed_args):
+        if effect := self.describe_effect(parsed_args):
+            confirm(self.app, parsed_args, effect)
+        return super().run(parsed_args)

@@ -3,12 +3,12 @@
 
 import dataclasses
 
-from glance_geo.assembly import local
-from glance_geo.cmd import cells, output
+from glance_geo.assembly import local, metadata
+from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
-from glance_geo.operations import drain
+from glance_geo.operations import drain, sites
 
 _COLUMNS = (
     'Site',
@@ -90,23 +90,29 @@ def _format_unfinished(site, status):
     return text
 
 
-class SiteLeave(output.ShowOne):
+class SiteLeave(confirmation.DestructiveCommand):
     """Drain this site and then remove it permanently.
 
-    The command does the same as "glance-geo site drain", and then asks another
+    The command does the same as "glance-geo site drain", and then asks a core
     site to retire this site. After that, this site rejects writes and its
     certificates are revoked. Stop glance-api first, so that users do not get
     errors. Exits with status 1 if the site has not been retired.
 
     To remove a site that is no longer running, use "glance-geo site retire" at
-    another site.
+    a core site. The last core site cannot leave.
     """
 
     examples = ('site leave',)
 
+    def describe_effect(self, parsed_args):
+        return (
+            'This permanently removes this site and revokes its certificates.'
+        )
+
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         site = conf[options.GROUP].site_name
+        sites.check_can_leave(metadata.records(conf))
         status, retired_by = drain.leave(
             local.local_agent(conf),
             ProgressBars(in_bytes=True),

@@ -9,13 +9,14 @@ from glance_geo.cmd import keys, output
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.cmd.sites import add_export_argument
 from glance_geo.conf import options
+from glance_geo.core.roles import Role
 from glance_geo.operations import join, sites
 
 
 class SiteInvite(output.ShowOne):
     """Create a token with which a new site can join.
 
-    Run this command at a member site, and pass the token to "glance-geo site
+    Run this command at a core site, and pass the token to "glance-geo site
     join" at the new site. The token can be used once, and expires after
     --hours. Anyone who has the token can join as the new site, so send it as
     you would send a password.
@@ -30,6 +31,13 @@ class SiteInvite(output.ShowOne):
         parser = super().get_parser(prog_name)
         keys.add_ca_dir_argument(parser)
         keys.add_days_argument(parser)
+        keys.add_role_argument(parser, 'edge')
+        parser.set_defaults(role=Role.EDGE)
+        parser.add_argument(
+            '--zone',
+            default='',
+            help='Zone of the new site (default: no zone)',
+        )
         parser.add_argument(
             'site', metavar='SITE', help='Name of the new site'
         )
@@ -61,14 +69,17 @@ class SiteInvite(output.ShowOne):
             parsed_args.address,
             parsed_args.hours,
             parsed_args.days,
+            parsed_args.role,
+            parsed_args.zone,
         )
         self.report(
             f'Run "glance-geo site join TOKEN" at site {invitation.site} '
             f'before {invitation.expires_at}. That site must be able to reach '
             f'{invitation.address}.'
         )
-        return ('Site', 'Address', 'Expires At', 'Token'), (
+        return ('Site', 'Role', 'Address', 'Expires At', 'Token'), (
             invitation.site,
+            parsed_args.role.value,
             invitation.address,
             invitation.expires_at,
             invitation.token,

@@ -5,7 +5,9 @@ import dataclasses
 from pathlib import Path
 
 from glance_geo.assembly import agent, metadata
-from glance_geo.cmd import output
+from glance_geo.cmd import confirmation, output
+from glance_geo.core import errors
+from glance_geo.core.roles import Role
 from glance_geo.operations import certificates
 
 _COLUMNS = (
@@ -15,6 +17,7 @@ _COLUMNS = (
     'Expires At',
     'Signed By',
     'Addresses',
+    'Role',
 )
 
 
@@ -36,6 +39,17 @@ def add_days_argument(parser):
         default=certificates.DAYS,
         metavar='N',
         help='Days until the new certificate expires (default: %(default)s)',
+    )
+
+
+def add_role_argument(parser, default):
+    """Add ``--role``. ``default`` describes the default for ``--help``."""
+    parser.add_argument(
+        '--role',
+        type=Role,
+        choices=list(Role),
+        help='Role of the site. Only core sites can administer the cloud '
+        f'(default: {default}).',
     )
 
 
@@ -66,6 +80,9 @@ class KeysRenew(output.Lister):
     which are recorded in the directory of the certificate authority (CA). The
     files of each site are written to a separate directory. Copy site.key and
     site.crt to the site. Its agent loads them within a minute.
+
+    To change the role of a site, give --role, install the files on all of its
+    nodes, and then run "glance-geo keys revoke" at a core site.
     """
 
     examples = ('keys renew --ca-dir ~/glance-geo-ca --dir ./renewed paris',)
@@ -75,6 +92,9 @@ class KeysRenew(output.Lister):
         parser = super().get_parser(prog_name)
         add_ca_dir_argument(parser)
         add_days_argument(parser)
+        add_role_argument(
+            parser, 'the role that the CA last issued to the site, or edge'
+        )
         parser.add_argument(
             'site',
             nargs='*',
@@ -110,6 +130,13 @@ class KeysRenew(output.Lister):
         return parser
 
     def take_action(self, parsed_args):
+        if parsed_args.role and (
+            parsed_args.all or parsed_args.expiring_within is not None
+        ):
+            raise errors.ConfigurationInvalid(
+                '--role cannot be combined with --all or --expiring-within: '
+                'name the sites whose role to change'
+            )
         ca_dir = Path(parsed_args.ca_dir)
         selected = certificates.select_for_renewal(
             ca_dir,
@@ -119,7 +146,11 @@ class KeysRenew(output.Lister):
             parsed_args.all,
         )
         renewed = certificates.renew(
-            ca_dir, selected, Path(parsed_args.dir), parsed_args.days
+            ca_dir,
+            selected,
+            Path(parsed_args.dir),
+            parsed_args.days,
+            parsed_args.role,
         )
         return (*_COLUMNS, 'Directory'), [
             (*dataclasses.astuple(certificate), str(directory))
@@ -127,12 +158,13 @@ class KeysRenew(output.Lister):
         ]
 
 
-class KeysRevoke(output.ShowOne):
+class KeysRevoke(confirmation.DestructiveCommand):
     """Revoke the previous certificates of a site.
 
     Use this command if the keys of a site may have been stolen. First install
-    new keys at that site, and then run the command at any site. All sites then
-    reject the certificates that are older than the site's current certificate.
+    new keys at that site, and then run the command at a core site. All sites
+    then reject the certificates that are older than the site's current
+    certificate. The command also completes a change of the site's role.
     """
 
     examples = ('keys revoke lyon',)
@@ -146,14 +178,21 @@ class KeysRevoke(output.ShowOne):
         )
         return parser
 
+    def describe_effect(self, parsed_args):
+        return (
+            'This permanently revokes the previous certificates of site '
+            f'{parsed_args.site}.'
+        )
+
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
         records = metadata.records(conf)
+        certificates.check_can_revoke(records)
         cutoff = certificates.revoke(records, agent.certificate(conf, site))
         return ('Site', 'Revoked Before'), (site, cutoff)
 
 
-class CAFinish(output.ShowOne):
+class CAFinish(confirmation.DestructiveCommand):
     """Finish the replacement of a certificate authority (CA).
 
     The command removes the old CA from the file ca.crt of the new CA. When all
@@ -172,6 +211,12 @@ class CAFinish(output.ShowOne):
             'certificates. Those sites will be rejected.',
         )
         return parser
+
+    def describe_effect(self, parsed_args):
+        return (
+            'Sites that receive the new ca.crt will reject all certificates'
+            ' of the old CA.'
+        )
 
     def take_action(self, parsed_args):
         path = certificates.finish_ca_rotation(

@@ -5,7 +5,7 @@ import dataclasses
 from pathlib import Path
 
 from glance_geo.assembly import local
-from glance_geo.cmd import output
+from glance_geo.cmd import confirmation
 from glance_geo.core import errors
 from glance_geo.operations import location_keys as keys
 
@@ -13,7 +13,7 @@ _FILE_COLUMNS = ('File', 'Signing Key', 'Accepted', 'Next Step')
 _SITE_COLUMNS = ('Signing Key', 'Accepted', 'Mismatches', 'Next Step')
 
 
-class KeysRotate(output.ShowOne):
+class KeysRotate(confirmation.DestructiveCommand):
     """Rotate the keys that sign image locations.
 
     With --ca-dir, the command adds a new signing key to the key file in that
@@ -43,6 +43,11 @@ class KeysRotate(output.ShowOne):
             'long as a site accepts that key.',
         )
         return parser
+
+    def describe_effect(self, parsed_args):
+        if not parsed_args.remove:
+            return None
+        return f'This permanently deletes key {parsed_args.remove}.'
 
     def take_action(self, parsed_args):
         if parsed_args.ca_dir:

@@ -4,7 +4,7 @@
 import dataclasses
 
 from glance_geo.assembly import local, metadata
-from glance_geo.cmd import output
+from glance_geo.cmd import confirmation, output
 from glance_geo.operations import nodes
 
 
@@ -27,7 +27,7 @@ class NodeList(output.Lister):
         )
 
 
-class NodeRemove(output.ShowOne):
+class NodeRemove(confirmation.DestructiveCommand):
     """Permanently remove a node from this site.
 
     Use this command for a node that will not return. Its replicas are treated
@@ -51,6 +51,12 @@ class NodeRemove(output.ShowOne):
             'node has. That data is lost.',
         )
         return parser
+
+    def describe_effect(self, parsed_args):
+        return (
+            f'This permanently removes node {parsed_args.node}, and treats '
+            'its replicas as lost.'
+        )
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

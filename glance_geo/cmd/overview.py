@@ -84,6 +84,7 @@ TOPICS = {
         'site invite',
         'site join',
         'site admit',
+        'site set',
         'site drain',
         'site leave',
         'site retire',

@@ -2,7 +2,7 @@
 """Commands that inspect quarantined records."""
 
 from glance_geo.assembly import metadata
-from glance_geo.cmd import cells, output
+from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column
 from glance_geo.core import units
 from glance_geo.operations import quarantine
@@ -122,7 +122,9 @@ class QuarantineRestore(_QuarantineEntryCommand, output.ShowOne):
         return ('Kind', 'ID'), (record.kind, record.id)
 
 
-class QuarantineDiscard(_QuarantineEntryCommand, output.ShowOne):
+class QuarantineDiscard(
+    _QuarantineEntryCommand, confirmation.DestructiveCommand
+):
     """Delete an entry from the quarantine.
 
     If a peer sent the record, this site ignores that version from now on. An
@@ -131,6 +133,9 @@ class QuarantineDiscard(_QuarantineEntryCommand, output.ShowOne):
     """
 
     examples = ('quarantine discard $ID',)
+
+    def describe_effect(self, parsed_args):
+        return f'This permanently deletes entry {parsed_args.id}.'
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records

@@ -4,10 +4,11 @@
 import dataclasses
 
 from glance_geo.assembly import agent, local, metadata
-from glance_geo.cmd import cells, output
+from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options
+from glance_geo.core.roles import Role
 from glance_geo.operations import sites
 
 
@@ -27,6 +28,8 @@ _COLUMNS = (
     'Release',
     Column('Certificate Expires', 'certificate_days_left', _format_expiry),
     'Error',
+    'Role',
+    Column('Zone', 'zone', is_detail=True),
 )
 
 
@@ -62,10 +65,10 @@ def _make_table_row(site):
     return tuple(row.values())
 
 
-class SiteRetire(output.ShowOne):
+class SiteRetire(confirmation.DestructiveCommand):
     """Permanently remove a site and revoke its certificates.
 
-    Run this command at another site. The remaining sites stop waiting for the
+    Run this command at a core site. The remaining sites stop waiting for the
     retired site and reject its agents. Its current certificates never become
     valid again. The retired site stops accepting writes when it learns of its
     retirement.
@@ -90,6 +93,12 @@ class SiteRetire(output.ShowOne):
             'image data that no other site has. That data is lost.',
         )
         return parser
+
+    def describe_effect(self, parsed_args):
+        return (
+            f'This permanently removes site {parsed_args.site} and revokes '
+            'its certificates.'
+        )
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
@@ -129,7 +138,7 @@ def _format_lost_replicas(site, replicas):
 class SiteAdmit(output.ShowOne):
     """Admit a new site, or readmit a retired site.
 
-    Run this command at any member site. All other sites then trust the
+    Run this command at a core site. All other sites then trust the
     admitted site too. A site that was retired needs new keys, and must
     reinitialize its metadata with "glance-geo site bootstrap".
     """
@@ -162,7 +171,41 @@ class SiteAdmit(output.ShowOne):
         return ('Site', 'State'), (site, result.state)
 
 
-class SiteResume(output.ShowOne):
+class SiteSet(confirmation.DestructiveCommand):
+    """Assign a site to a zone.
+
+    Run this command at a core site. The zone determines which images with the
+    property geo_zones the site may store. It overrides the site's option
+    [glance_geo] zone.
+    """
+
+    examples = ('site set lyon --zone eu-west',)
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            'site', metavar='SITE', help='Name of the site to change'
+        )
+        parser.add_argument(
+            '--zone',
+            required=True,
+            help='New zone of the site, or "" for no zone',
+        )
+        return parser
+
+    def describe_effect(self, parsed_args):
+        return (
+            f'Site {parsed_args.site} will evict the images that its new '
+            'zone may not store.'
+        )
+
+    def take_action(self, parsed_args):
+        site, zone = parsed_args.site, parsed_args.zone
+        sites.set_zone(metadata.records(self.app.configuration()), site, zone)
+        return ('Site', 'Zone'), (site, zone or None)
+
+
+class SiteResume(confirmation.DestructiveCommand):
     """Allow writes at this site although its metadata is stale.
 
     After its metadata is restored from a backup, a site rejects writes until
@@ -174,6 +217,12 @@ class SiteResume(output.ShowOne):
     """
 
     examples = ('site resume',)
+
+    def describe_effect(self, parsed_args):
+        return (
+            'Users will be able to change images that other sites have '
+            'already changed or deleted.'
+        )
 
     def take_action(self, parsed_args):
         was_stale = sites.resume(metadata.records(self.app.configuration()))
@@ -197,7 +246,7 @@ def add_export_argument(parser):
     )
 
 
-class SiteBootstrap(output.ShowOne):
+class SiteBootstrap(confirmation.DestructiveCommand):
     """Replace this site's metadata with that of another site.
 
     Use this command for a new site, for a readmitted site, or if the local
@@ -219,10 +268,17 @@ class SiteBootstrap(output.ShowOne):
             required=True,
             metavar='SITE',
             help='Site to copy the metadata from; must be listed in the '
-            'option [glance_geo] peers',
+            'option [glance_geo] peers. Use a core site if one is reachable. '
+            'A readmitted site must use a core site.',
         )
         add_export_argument(parser)
         return parser
+
+    def describe_effect(self, parsed_args):
+        return (
+            'This replaces all metadata of this site with that of site '
+            f'{parsed_args.source}.'
+        )
 
     def take_action(self, parsed_args):
         conf, source = self.app.configuration(), parsed_args.source
@@ -232,6 +288,12 @@ class SiteBootstrap(output.ShowOne):
             records, peer, parsed_args.export, ProgressBars()
         )
         self.report(*_format_omissions(result, source, parsed_args.export))
+        if peer.certificate and peer.certificate.role is Role.EDGE:
+            self.report(
+                f'Warning: site {source} is an edge site, so the copy may '
+                'lack the IDs of deleted images. Start the agent, and run '
+                '"glance-geo audit" when a core site is reachable.'
+            )
         return zip(
             ('Records', result.records),
             ('Differing', result.differing),

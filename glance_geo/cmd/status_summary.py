@@ -76,6 +76,7 @@ def _format_figures(status: AgentStatus) -> Iterator[tuple[str, str]]:
     """Yield the label and the text of each line of key figures."""
     uptime = cells.duration(status.uptime_seconds)
     yield 'Node', f'{status.node}, release {status.release}, up {uptime}'
+    yield 'Role', status.roles.get(status.site, '-')
     yield 'Chunk store', _format_store(status.store)
     yield 'Pulls', _format_pulls(status)
     yield 'Replicas', _format_replicas(status)

@@ -41,7 +41,10 @@ site_opts = [
         help='Name of the zone that contains this site, such as a country, '
         'a region or a failure domain. The image property ``geo_zones`` '
         'restricts image data to the listed zones. Set the same value on '
-        'all nodes of a site. If empty, the site is in no zone.',
+        'all nodes of a site. If empty, the site is in no zone. Only core '
+        'sites use this option. To set the zone of an edge site, run '
+        '``glance-geo site set SITE --zone ZONE`` at a core site. That '
+        'command also overrides this option.',
     ),
     cfg.StrOpt(
         'metadata_backend',

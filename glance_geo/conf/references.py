@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 
 from oslo_config import cfg
 
-from glance_geo.conf import placement_options, transfer_options
+from glance_geo.conf import options, placement_options, transfer_options
 from glance_geo.core.placement import policy
 
 
@@ -18,6 +18,13 @@ def unmatched(conf: cfg.ConfigOpts, zones: Mapping[str, str]) -> Iterator[str]:
     :param zones: site -> zone for all member sites; '' if the site has no zone
     :raises ConfigurationInvalid: an option is malformed
     """
+    group = conf[options.GROUP]
+    if group.zone and zones.get(group.site_name, group.zone) != group.zone:
+        yield (
+            f'the option zone = {group.zone} has no effect: remove it, or run '
+            f'"glance-geo site set {group.site_name} --zone {group.zone}" at '
+            'a core site'
+        )
     _, rates_by_site = transfer_options.transfer_rates(conf)
     for site in sorted(rates_by_site.keys() - zones.keys()):
         yield f'site_transfer_rate names the unknown site {site}'

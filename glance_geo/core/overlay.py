@@ -14,6 +14,9 @@ import math
 import random
 from collections.abc import Callable, Collection, Mapping
 
+# Number of sites whose turn it is at each core site during one draw.
+_TURNS_PER_CORE = 4
+
 
 def degree(sites: int) -> int:
     """Return how many gossip peers each site uses in a cluster of ``sites``
@@ -61,6 +64,27 @@ def select_gossip_peers(
     remaining = [other for other in reachable if other not in peers]
     peers.update(remaining[: max(0, count - len(peers))])
     return frozenset(peers)
+
+
+def core_peer(
+    site: str, others: Collection[str], cores: Collection[str], draw: int
+) -> str | None:
+    """Return the core site with which ``site`` must sync during a draw.
+
+    Deletion markers and arbitration come from core sites, so no site may
+    depend on edge sites alone. The sites take turns, because hundreds of
+    permanent peers would overload the link of a core site.
+
+    :param others: all other member sites
+    :param cores: the reachable core sites among ``others``
+    :returns: None if it is not the turn of ``site``
+    """
+    if not cores:
+        return None
+    period = math.ceil((len(others) + 1) / (len(cores) * _TURNS_PER_CORE))
+    rank = sum(other < site for other in others)
+    turn, wait = divmod(rank + draw, period)
+    return None if wait else sorted(cores)[turn % len(cores)]
 
 
 def _hash(text: str) -> bytes:

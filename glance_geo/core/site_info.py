@@ -8,6 +8,7 @@ from typing import Any, Self
 from glance_geo.core.records import fields
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.roles import Role
 
 FIELD = 'site'
 """The field of a site record that contains the site's description."""
@@ -61,12 +62,34 @@ class SiteInfo:
 
     @classmethod
     def from_record(cls, record: Record | None) -> Self:
-        """Decode the description in a site record.
+        """Decode a site's description, and apply what core sites assigned.
+
+        An assigned zone replaces the zone in the description. A site that was
+        last seen with an edge certificate is an edge site whatever its
+        description says, and the zone that an edge site claims is ignored.
+        """
+        values = resolved_values(record) if record else {}
+        info = cls._decode(values.get(FIELD))
+        role, zone = info.role, info.zone
+        if Role.EDGE in (role, values.get('role')):
+            role, zone = Role.EDGE.value, ''
+        if 'zone' in values:
+            zone = values['zone'] or ''
+        if (role, zone) == (info.role, info.zone):
+            return info
+        return dataclasses.replace(info, role=role, zone=zone)
+
+    @classmethod
+    def as_published(cls, record: Record | None) -> Self:
+        """Decode the description exactly as the site wrote it.
 
         :returns: an instance with default values if there is no record, or if
             the description is missing or malformed
         """
-        document = record and resolved_values(record).get(FIELD)
+        return cls._decode(record and resolved_values(record).get(FIELD))
+
+    @classmethod
+    def _decode(cls, document: Any) -> Self:
         if not document or not fields.is_value('site', FIELD, document):
             return cls()
         values = {
@@ -102,4 +125,4 @@ class SiteInfo:
     @property
     def is_published(self) -> bool:
         """False if the site has not described itself yet."""
-        return self != SiteInfo()
+        return self != SiteInfo(role=self.role, zone=self.zone)

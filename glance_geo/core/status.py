@@ -483,6 +483,7 @@ class AgentStatus:
     retired: Sequence[str] = ()
     leaving: Sequence[str] = ()
     zones: Mapping[str, str] = field(default_factory=dict)
+    roles: Mapping[str, str] = field(default_factory=dict)
     releases: Mapping[str, str] = field(default_factory=dict)
     trusted_sites: Mapping[str, str] = field(default_factory=dict)
     peers: Sequence[PeerStatus] = ()

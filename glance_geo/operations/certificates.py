@@ -9,6 +9,7 @@ from pathlib import Path
 from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.roles import Role
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import ca, certificates
 from glance_geo.replication.pki.ca import IssuedCertificate
@@ -23,10 +24,12 @@ class KeyDirectory:
     """A directory that contains private keys and certificates.
 
     :ivar files: sorted names of the files in the directory
+    :ivar role: the role in the node's certificate; None for a CA
     """
 
     path: Path
     files: Sequence[str]
+    role: Role | None = None
 
 
 def _list_directory(directory: Path) -> KeyDirectory:
@@ -54,6 +57,7 @@ def create_node(
     addresses: Sequence[str],
     overwrite: bool,
     days: int,
+    role: Role | None = None,
 ) -> KeyDirectory:
     """Create a node's private key and a certificate signed by the CA.
 
@@ -64,6 +68,7 @@ def create_node(
     :param addresses: host names or IP addresses at which peers reach the node
     :param overwrite: replace existing keys
     :param days: validity period of the certificate
+    :param role: None selects ``ca.default_role``
     :raises ConfigurationInvalid: a name is malformed, or keys already exist
     """
     for name in (site, node):
@@ -72,10 +77,18 @@ def create_node(
                 f'invalid site or node name {name!r}: use lower-case '
                 'letters, digits and hyphens'
             )
+    role = role or ca.default_role(ca_dir, site)
     ca.create_node(
-        ca_dir, directory, site, node or site, addresses, overwrite, days
+        ca_dir,
+        directory,
+        site,
+        node or site,
+        addresses,
+        overwrite,
+        days,
+        role=role,
     )
-    return _list_directory(directory)
+    return dataclasses.replace(_list_directory(directory), role=role)
 
 
 def select_for_renewal(
@@ -139,6 +152,7 @@ class CertificateSummary:
     expires_at: str
     signed_by: str
     addresses: Sequence[str]
+    role: str
 
 
 def _summarize(entry: IssuedCertificate) -> CertificateSummary:
@@ -150,6 +164,7 @@ def _summarize(entry: IssuedCertificate) -> CertificateSummary:
         certificates.date(certificate.expires_at),
         certificate.authority,
         list(entry.addresses),
+        certificate.role.value,
     )
 
 
@@ -167,21 +182,28 @@ def renew(
     selected: Sequence[IssuedCertificate],
     directory: Path,
     days: int,
+    role: Role | None = None,
 ) -> list[tuple[CertificateSummary, Path]]:
     """Issue new keys and certificates with the same names and addresses.
 
     :param directory: output directory, which gets one subdirectory per node
     :param days: validity period of the new certificates
+    :param role: the new role; None keeps the role that the CA has recorded
     :returns: each new certificate, and the directory that contains it
     """
     renewed = []
     for entry in selected:
         node_dir = directory / entry.label
-        ca.renew_node(ca_dir, node_dir, entry, days)
+        ca.renew_node(ca_dir, node_dir, entry, days, role)
         renewed.append(
             (_summarize(ca.read_issued(node_dir / 'site.crt')), node_dir)
         )
     return renewed
+
+
+def check_can_revoke(records: SiteRecords) -> None:
+    """Raise PeerRefused if this site is an edge site."""
+    membership.require_core(records, 'revoke certificates')
 
 
 def revoke(records: SiteRecords, current: Certificate) -> str:

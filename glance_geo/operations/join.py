@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Adds a site to the cluster with a single-use invitation token.
 
-A member site issues the token, and keeps the new site's keys in encrypted
+A core site issues the token, and keeps the new site's keys in encrypted
 form. The new site presents the token to download them.
 """
 
@@ -15,8 +15,9 @@ from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.operations import agents
-from glance_geo.replication.cluster import trust
+from glance_geo.core.roles import Role
+from glance_geo.operations import agents, sites
+from glance_geo.replication.cluster import membership, trust
 from glance_geo.replication.pki import ca, certificates, tokens
 from glance_geo.replication.pki.ca import NodeKeys
 from glance_geo.replication.pki.certificates import Certificate
@@ -57,6 +58,8 @@ def invite(
     addresses: Sequence[str],
     hours: float,
     days: int,
+    role: Role = Role.EDGE,
+    zone: str = '',
 ) -> Invitation:
     """Issue keys for a new site, and return the token with which it fetches
     them.
@@ -70,11 +73,15 @@ def invite(
     :param addresses: host names or IP addresses at which peers will reach it
     :param hours: validity period of the token
     :param days: validity period of the new site's certificate
+    :param zone: assigned to the site when it joins; empty for no zone
     :raises ConfigurationInvalid: the name is malformed, or this site
         advertises no address or does not trust the CA
-    :raises PeerRefused: a site with that name already exists
+    :raises PeerRefused: a site with that name already exists, or this site is
+        an edge site
     :raises AgentAbsent: the agent is not running
     """
+    membership.require_core(records, f'invite site {site}')
+    sites.check_zone(zone)
     if not options.is_name(site):
         raise errors.ConfigurationInvalid(
             f'invalid site name {site!r}: use lower-case letters, digits and '
@@ -97,7 +104,9 @@ def invite(
             f'only {", ".join(trusted)}: specify the directory of a trusted '
             'CA'
         )
-    token_keys, site_keys = ca.invite(ca_dir, site, addresses, hours, days)
+    token_keys, site_keys = ca.invite(
+        ca_dir, site, addresses, hours, days, role
+    )
     token = Token(local_site, address, token_keys)
     local_messages.INVITE.call(
         agent,
@@ -106,6 +115,7 @@ def invite(
             token.certificate.issued,
             token.certificate.expires_at,
             tokens.seal(token_keys, site_keys),
+            zone,
         ),
     )
     return Invitation(

@@ -14,6 +14,7 @@ from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record
+from glance_geo.core.roles import Role
 from glance_geo.core.status import AgentStatus, PeerStatus
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
@@ -52,6 +53,8 @@ class SiteStatus:
     release: str | None = None
     days_left: int | None = None
     error: str | None = None
+    role: str | None = None
+    zone: str | None = None
 
 
 def list_sites(agent: AgentCalls) -> list[SiteStatus]:
@@ -67,6 +70,8 @@ def list_sites(agent: AgentCalls) -> list[SiteStatus]:
         dataclasses.replace(
             _make_status(status, site, peers.get(site), probes.get(site)),
             release=status.releases.get(site),
+            role=status.roles.get(site),
+            zone=status.zones.get(site) or None,
         )
         for site in status.sites
     ]
@@ -132,8 +137,10 @@ def retire(
         sites that ``local_site`` now vouches for
     :raises Unreachable: the site is unreachable, and may have unreplicated
         writes
-    :raises PeerRefused: the site has the only replica of some images
+    :raises PeerRefused: the site has the only replica of some images, or this
+        site is an edge site
     """
+    membership.require_core(records, f'retire site {site}')
     site_vector = None
     if peer is not None:
         try:
@@ -183,7 +190,9 @@ def admit(
     :param configured: the sites in this site's ``peers`` option
     :param is_new: accept a name that no site knows yet
     :raises ConfigurationInvalid: the name is malformed or unknown
+    :raises PeerRefused: this site is an edge site
     """
+    membership.require_core(records, f'admit site {site}')
     if not options.is_name(site):
         raise errors.ConfigurationInvalid(
             f'invalid site name {site!r}: use lower-case letters, digits and '
@@ -210,6 +219,40 @@ def admit(
     return AdmissionResult('member' if was_retired else 'trusted')
 
 
+def check_can_leave(records: RecordStore) -> None:
+    """Check, before a long drain, that this site may leave the cluster.
+
+    :raises PeerRefused: this site is the last core site
+    """
+    membership.check_can_leave(records, records.site)
+
+
+def check_zone(zone: str) -> None:
+    """Raise ConfigurationInvalid unless a zone name is valid or empty."""
+    if zone and not options.is_name(zone):
+        raise errors.ConfigurationInvalid(
+            f'invalid zone name {zone!r}: use lower-case letters, digits and '
+            'hyphens'
+        )
+
+
+def set_zone(records: SiteRecords, site: str, zone: str) -> None:
+    """Assign a site to a zone, overriding its option. Safe to run again.
+
+    :param zone: empty to put the site in no zone
+    :raises ConfigurationInvalid: the zone is malformed or the site is unknown
+    :raises PeerRefused: this site is an edge site
+    """
+    membership.require_core(records, f'set the zone of site {site}')
+    check_zone(zone)
+    if records.get('site', site) is None:
+        raise errors.ConfigurationInvalid(
+            f'cannot set the zone of site {site}: it is unknown. Check the '
+            'name with "glance-geo site list", and that its agent has started'
+        )
+    records.update('site', site, lambda present: {'zone': zone or None})
+
+
 def join(
     records: RecordStore,
     peer: PeerClient,
@@ -233,7 +276,8 @@ def join(
     record_count = None
     if not records.replicates:
         record_count = bootstrap_from(records, peer, export, progress).records
-    trust.vouch_for(records, records.site, peer.site)
+    if records.role is Role.CORE:  # an edge site trusts all core sites
+        trust.vouch_for(records, records.site, peer.site)
     return record_count
 
 

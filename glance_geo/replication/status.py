@@ -38,6 +38,11 @@ def metadata_status(site: str, records: SiteRecords) -> AgentStatus:
             record.id for record in sites if membership.leaving(record)
         ),
         zones=decisions.member_zones(sites),
+        roles={
+            record.id: role
+            for record in sites
+            if (role := SiteInfo.from_record(record).role)
+        },
         releases={
             record.id: release
             for record in sites

@@ -279,8 +279,10 @@ class MetadataSyncService:
     def leaves(self, caller: Certificate, request: LeaveRequest) -> Empty:
         """Handle a site's request to be retired.
 
-        :raises PeerRefused: writes or image data exist only at that site
+        :raises PeerRefused: writes or image data exist only at that site, or
+            this site is an edge site
         """
+        membership.require_core(self._records, f'retire site {caller.site}')
         site, named = caller.site, self.contacts.admission.named
         trust.take_over(self._records, self.contacts.site, site, named)
         retirement.release(

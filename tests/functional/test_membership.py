@@ -37,7 +37,7 @@ class Agents(Lab):
 @pytest.fixture
 def quiet(tmp_path):
     deployment = Agents(tmp_path / 'lab')
-    deployment.up(SITES[:2])
+    deployment.up(SITES[:2], cores=SITES[:2])
     yield deployment
     deployment.down()
 
@@ -45,7 +45,7 @@ def quiet(tmp_path):
 @pytest.fixture
 def lab(tmp_path):
     deployment = Lab(tmp_path / 'lab')
-    deployment.up(SITES)
+    deployment.up(SITES, cores=SITES[:2])
     yield deployment
     deployment.down()
 
@@ -153,7 +153,7 @@ def test_rejected_joins_explain_what_to_do(quiet):
     quiet.start('lyon', 'agent')
     assert refused('lyon', 'drain') == (
         f'site lyon was retired at site {by}. To rejoin, run '
-        f'"glance-geo site admit lyon" at site {by} or another active '
+        f'"glance-geo site admit lyon" at site {by} or another core '
         f'site, create new keys for it on the host with the CA '
         f'("glance-geo site init lyon --overwrite"), and at lyon stop '
         f'glance-api and '

@@ -360,7 +360,9 @@ def test_p7_site_removed_from_all_peer_lists_is_rejected(sites):
     # Neither its own record nor that of an invented site counts.
     for name in ('nantes', 'lyon'):
         paris.records.update(
-            'site', name, lambda present: {'site': {'peers': ['nantes']}}
+            'site',
+            name,
+            lambda present: {'site': {'role': 'core', 'peers': ['nantes']}},
         )
     assert not gets_in(paris)
     announces(paris, 'rennes', 'nantes')
@@ -371,7 +373,7 @@ NAMES = st.sampled_from('abcdefg')
 
 
 def site_record(name, peers, retired=False):
-    fields = {'site': {'peers': sorted(peers)}}
+    fields = {'site': {'role': 'core', 'peers': sorted(peers)}}
     if retired:
         fields['retired'] = {'by': 'a'}
     return Record(

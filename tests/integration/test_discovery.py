@@ -220,20 +220,13 @@ def test_p3_discovery_continues_beyond_the_untried_limit(
     syncs.stop()
 
 
-def test_p6_fake_sites_displace_only_sites_of_the_same_member():
-    trusted = {
-        'here': 'here',
-        'evil': 'here',
-        'good': 'here',
-        **{f'x{number}': 'evil' for number in range(5000)},
-        **{f'y{number}': 'good' for number in range(100)},
-    }
+def test_p6_the_number_of_discovered_sites_is_limited():
+    trusted = {f'x{number}': 'here' for number in range(5000)}
     addresses = dict.fromkeys(trusted, Address('a', 1))
     selected = discovery.select_peers(
         trusted, addresses, discovery.MAX_DISCOVERED_SITES
     )
     assert len(selected) == discovery.MAX_DISCOVERED_SITES
-    assert {'evil', 'good', *(f'y{n}' for n in range(100))} <= selected.keys()
 
 
 @pytest.mark.parametrize(

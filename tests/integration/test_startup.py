@@ -543,3 +543,17 @@ def test_the_systemd_unit_may_write_where_the_configuration_says():
     assert len(named) > 4
     for path in named:
         assert any(path.startswith(directory) for directory in writable), path
+
+
+def test_an_agent_that_cannot_sign_does_not_start(
+    tmp_path, authority, monkeypatch
+):
+    monkeypatch.setattr(
+        ca.record_keys, 'credential_uri', lambda *arguments: 'other:'
+    )
+    process = Site(tmp_path, authority).run('agent')
+    try:
+        _, error = process.communicate(timeout=120)
+    finally:
+        process.kill()
+    assert process.returncode and 'cannot sign records' in error

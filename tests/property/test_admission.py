@@ -14,7 +14,7 @@ SITES = [f's{number:02}' for number in range(24)]
 
 def record(name, peers, retired=False):
     """Return the site record that a site publishes."""
-    fields = {'site': {'peers': sorted(peers)}}
+    fields = {'site': {'role': 'core', 'peers': sorted(peers)}}
     if retired:
         fields['retired'] = {'by': name}
     return Record(

@@ -148,3 +148,18 @@ def test_p9_state_about_a_site_ends_with_its_retirement():
         assert not [
             task.errors for task in first.leader.runtime.tasks if task.errors
         ]
+
+
+def test_a_site_selects_a_core_site_in_every_turn(runtime, simulation):
+    records = RecordStore(MemoryBackend(), 'paris')
+    records.update('site', 's0', lambda present: {'site': {'role': 'core'}})
+    names = [f's{number}' for number in range(39)]
+    peers = peer_table('paris', records, names, runtime.clock)
+    syncs = PeerSyncs(sync_context(runtime, records, peers))
+    syncs.selection_task.start()
+    for _ in range(20):
+        selected = []
+        for _ in range(10):
+            simulation.run(600)
+            selected.append(peers['s0'].is_gossip_peer)
+        assert any(selected)

@@ -165,7 +165,7 @@ def _parser():
         '--by',
         required=True,
         metavar='SITE',
-        help='site that issues the invitation',
+        help='core site that issues the invitation',
     )
     for name, text in (
         ('exec', "run a command with a site's client environment"),

@@ -30,7 +30,7 @@ REQUESTED_BY = 'requested_by'
 """Field of an image: the site on whose request the home made the write that
 set this field."""
 
-_ADMINISTRATIVE_FIELDS = ('retired', 'invited', 'zone')
+_ADMINISTRATIVE_FIELDS = ('retired', 'invited', 'zone', 'role')
 _HOME_FIELDS = ('data', 'home', PURGED, REQUESTED_BY)
 _CONTENT_SCHEMES = ('geo', 'ipfs')
 _SCHEME = re.compile(r'([a-z][a-z0-9+.-]*):')

@@ -320,6 +320,8 @@ _FIELDS: dict[str, dict[str, Check]] = {
         ),
         'location_keys': _texts,
         'invited': _names,
+        'role': is_name,
+        'zone': _optional(is_name),
         'leaving': _flag,
     },
     'holding': {

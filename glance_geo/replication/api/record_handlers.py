@@ -154,9 +154,7 @@ class RecordHandlers:
             caller.site, vector, topology.parse_address(request.address)
         )
         if request.bootstrap:
-            self._allow_bootstrap(
-                caller.site, request.bootstrap == framing.FETCH
-            )
+            self._allow_bootstrap(caller, request.bootstrap == framing.FETCH)
         page = self._page(caller.site, vector, request)
         self._sent_vectors.remember(page.vector)
         attestations: Iterable[bytes] = ()
@@ -199,12 +197,13 @@ class RecordHandlers:
             vector, framing.PAGE, marked
         )
 
-    def _allow_bootstrap(self, peer: str, fetch_only: bool) -> None:
+    def _allow_bootstrap(self, peer: Certificate, fetch_only: bool) -> None:
         """Allow a site to reinitialize from this site's records.
 
         :param fetch_only: the site still has its old records, and rejoins
             later
         :raises SiteStale: this site's own metadata is stale
+        :raises PeerRefused: the caller is retired, and this is an edge site
         """
         if self._records.replication.stale_reason:
             raise errors.SiteStale(
@@ -214,8 +213,13 @@ class RecordHandlers:
                 'reinitialized from it: use another site, or wait until '
                 'this one has caught up'
             )
+        # Refuse the download too, before the caller deletes its metadata.
+        if membership.retired(self._records.get('site', peer.site)):
+            membership.require_core(
+                self._records, f'reinstate the retired site {peer.site}'
+            )
         if not fetch_only:
-            membership.reinstate(self._records, peer)
+            membership.reinstate(self._records, peer.site, peer.role)
 
     def _states(
         self, caller: Certificate, request: StatesRequest

@@ -44,25 +44,12 @@ def select_peers(
 ) -> dict[str, Address]:
     """Choose up to ``limit`` discovered sites as peers.
 
-    A site is trusted if another trusted site vouches for it. The selection is
-    round-robin over the vouching sites, so that a malicious site cannot crowd
-    out the others by vouching for many fictitious sites.
-
     :param trusted: maps each trusted site to the site that vouches for it
     :param addresses: the advertised addresses; sites without one are skipped
     :returns: the address of each chosen site
     """
-    by_voucher: dict[str, list[str]] = {}
-    for site, voucher in trusted.items():
-        if site in addresses:
-            by_voucher.setdefault(voucher, []).append(site)
-    in_turn = (
-        site
-        for turn in itertools.zip_longest(*by_voucher.values())
-        for site in turn
-        if site is not None
-    )
-    return {site: addresses[site] for site in itertools.islice(in_turn, limit)}
+    known = (site for site in trusted if site in addresses)
+    return {site: addresses[site] for site in itertools.islice(known, limit)}
 
 
 class Discovery:

@@ -3,10 +3,10 @@
 revocation.
 
 A site writes its own record (its nodes and the sites that it trusts), and
-another site writes to it to retire it. A retired site no longer blocks
+a core site writes to it to retire it. A retired site no longer blocks
 tombstone collection. Its requests are rejected, because its writes could
 resurrect records that were collected without it, and its certificates are
-revoked permanently. To return, it must be readmitted at another site, get new
+revoked permanently. To return, it must be readmitted at a core site, get new
 certificates and bootstrap again.
 """
 
@@ -20,6 +20,7 @@ from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import (
     Address,
@@ -100,6 +101,46 @@ def nodes_at(records: Iterable[Record]) -> list[NodeName]:
 def retired_sites(site_records: Iterable[Record]) -> set[str]:
     """Return the names of the retired sites among the given site records."""
     return {record.id for record in site_records if retired(record)}
+
+
+def core_sites(site_records: Iterable[Record]) -> list[str]:
+    """Return the sorted names of the core sites that are not retired."""
+    return sorted(
+        record.id
+        for record in site_records
+        if SiteInfo.from_record(record).role == Role.CORE
+        and not retired(record)
+    )
+
+
+def require_core(records: SiteRecords, action: str) -> None:
+    """Check that this site may administer the cluster.
+
+    :param action: completes the sentence "cannot ..."
+    :raises PeerRefused: this site is an edge site
+    """
+    if records.role is Role.CORE:
+        return
+    own = incarnation_site(records.replication.incarnation)
+    cores = [name for name in core_sites(records.list('site')) if name != own]
+    raise errors.PeerRefused(
+        f'cannot {action} at the edge site {own}, because only a core site '
+        'can do that. Use a core site: '
+        f'{", ".join(cores) or "none is known here yet"}'
+    )
+
+
+def check_can_leave(records: RecordReader, site: str) -> None:
+    """Check that the cluster can still be administered without a site.
+
+    :raises PeerRefused: the site is the last core site
+    """
+    if core_sites(records.list('site')) == [site]:
+        raise errors.PeerRefused(
+            f'site {site} cannot leave, because it is the last core site. '
+            'First promote another site with "glance-geo keys renew SITE '
+            '--role core". If no other site remains, switch this site off'
+        )
 
 
 def members(records: RecordReader, named: Iterable[str]) -> list[str]:
@@ -239,7 +280,7 @@ def rejoin_instructions(
         f'It was admitted at site {by}: to rejoin,'
         if admitted
         else f'To rejoin, run "glance-geo site admit {site}" at site {by} or '
-        'another active site,'
+        'another core site,'
     )
     last = (
         'restart glance-geo-agent'
@@ -298,8 +339,12 @@ def revoke(records: SiteRecords, current: Certificate) -> None:
     """Revoke all certificates of a site that were issued before ``current``.
     Idempotent.
 
-    :raises PeerRefused: the site is unknown
+    The role in ``current`` is recorded, because a demoted site might never
+    update its own description.
+
+    :raises PeerRefused: the site is unknown, or this site is an edge site
     """
+    require_core(records, 'revoke certificates')
     if records.get('site', current.site) is None:
         raise errors.PeerRefused(
             f'cannot revoke the certificates of site {current.site}: it is '
@@ -308,18 +353,19 @@ def revoke(records: SiteRecords, current: Certificate) -> None:
     records.update(
         'site',
         current.site,
-        lambda present: {},
+        lambda present: {'role': current.role.value},
         extra={REVOKED: current.issued - 1},
     )
 
 
-def reinstate(records: SiteRecords, site: str) -> None:
+def reinstate(records: SiteRecords, site: str, role: Role = Role.EDGE) -> None:
     """Make a previously removed (retired) site a cluster member again.
 
     This is the last step of rejoining: the site has been readmitted, and now
     reloads its metadata from a peer (bootstraps). Does nothing for an active
     site.
 
+    :param role: the role in the site's new certificate
     :raises SiteRetired: the site is retired and has not been readmitted
     """
 
@@ -329,6 +375,6 @@ def reinstate(records: SiteRecords, site: str) -> None:
             return None
         if not since.get('admitted'):
             raise errors.SiteRetired(refusal(records, site, since))
-        return {'retired': None}
+        return {'retired': None, 'role': role.value}
 
     records.update('site', site, change)

@@ -19,6 +19,7 @@ from glance_geo.core.placement import capacity
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.status import LocationKeysStatus
 from glance_geo.core.topology import Address, NodeName
@@ -50,7 +51,7 @@ class LocalNode:
     """The facts about this node that it publishes.
 
     :ivar node: the node's full name, ``<site>/<node>``
-    :ivar zone: the site's placement zone, or an empty string
+    :ivar zone: the ``zone`` option, which only a core site publishes
     :ivar address: returns this node's advertised address, or None
     :ivar free_bytes: returns the space that is available for new replicas
     :ivar retired_marker: path of the file that tells glance-api that the site
@@ -107,21 +108,26 @@ class SiteRecordPublisher:
             return
         address = self.local.address()
         stated = self._records.get('site', self._site)
-        invited = trust.invited_by(stated)
         nodes = self._reached()
-        named = trust.peers_to_list(
-            self._site, self.peers, self._records.list('site')
-        )
+        role = self._records.role
+        named: set[str] = set()
+        if role is Role.CORE:
+            named.update(
+                trust.invited_by(stated),
+                trust.peers_to_list(
+                    self._site, self.peers, self._records.list('site')
+                ),
+            )
         present = SiteInfo(
             name=self._site,
             node=self.local.node,
             record_version=codec.VERSION,
             reads_index_pages=True,
-            peers=tuple(sorted({*named, *invited})),
+            peers=tuple(sorted(named)),
             release=self.release,
             address=None if address is None else str(address),
-            role=self._records.role.value,
-            zone=self.local.zone,
+            role=role.value,
+            zone=self.local.zone if role is Role.CORE else '',
             free_bytes=capacity.advertised_free_space(
                 self.local.free_bytes(),
                 SiteInfo.from_record(stated).free_bytes,
@@ -130,7 +136,7 @@ class SiteRecordPublisher:
         )
 
         def change(record: Record | None) -> Mapping[str, Any] | None:
-            if SiteInfo.from_record(record) == present:
+            if SiteInfo.as_published(record) == present:
                 return None
             return {'site': present.to_document()}
 

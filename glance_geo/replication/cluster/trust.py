@@ -2,10 +2,10 @@
 """Decides which sites may connect to this site, and admits invited sites.
 
 A certificate from the CA is not sufficient. A site is trusted only if this
-site lists it in the ``peers`` option, or if a trusted member site vouches for
-it by listing or inviting it. A site that is removed from ``peers`` everywhere
-is therefore rejected everywhere. A site cannot vouch for itself, and the lists
-of untrusted sites are ignored.
+site lists it in the ``peers`` option, or if a trusted core site vouches for
+it by listing or inviting it. The lists of edge sites and of untrusted sites
+are ignored. An edge site also trusts every core site whose record it has, so
+it can find the cluster through another edge site.
 
 An invited site redeems a one-time token for its member certificate. The
 credentials are kept in the inviting site's local state, so any of its nodes
@@ -30,6 +30,7 @@ from glance_geo.core import errors, overlay, topology
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import REVOKED, Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import membership
@@ -56,17 +57,22 @@ STATE_KEY = 'invitations'
 """Local state key of the pending invitations, a mapping by site name.
 
 Each has ``issued`` (issue time of the token's certificate, which identifies
-the token) and ``ends`` (expiry), both in microseconds since 1970, and
-``sealed`` (the encrypted credentials).
+the token) and ``ends`` (expiry), both in microseconds since 1970,
+``sealed`` (the encrypted credentials) and ``zone`` (empty for none).
 """
 
 
 def vouched_sites(record: Record) -> Iterable[str]:
     """Return the sites that a site's record declares as trusted.
 
-    These are the site's configured peers and the sites that it invited.
+    These are a core site's configured peers and the sites that it invited.
+    Invitations outlast a demotion, because only a core site can write them.
     """
-    return {*SiteInfo.from_record(record).peers, *invited_by(record)}
+    info = SiteInfo.from_record(record)
+    return {
+        *(info.peers if info.role == Role.CORE else ()),
+        *invited_by(record),
+    }
 
 
 def invited_by(record: Record | None) -> Iterable[str]:
@@ -109,7 +115,10 @@ def address_of(record: Record) -> Address | None:
 
 
 def trusted_sites(
-    site: str, named: Collection[str], site_records: Collection[Record]
+    site: str,
+    named: Collection[str],
+    site_records: Collection[Record],
+    role: Role = Role.CORE,
 ) -> dict[str, str]:
     """Return the trusted sites, each mapped to a site that vouches for it.
 
@@ -119,6 +128,7 @@ def trusted_sites(
     :param site: name of this site
     :param named: the sites in this site's ``peers`` option
     :param site_records: the records of all sites
+    :param role: the role of this site
     """
     # A retired site vouches only for the site that retired it, which takes its
     # place in the chain of trust.
@@ -134,7 +144,8 @@ def trusted_sites(
     own_record = next(
         (record for record in site_records if record.id == site), None
     )
-    vouches[site] = {*named, *invited_by(own_record)}
+    cores = membership.core_sites(site_records) if role is Role.EDGE else ()
+    vouches[site] = {*named, *invited_by(own_record), *cores}
     vouched_by: dict[str, str] = {site: site}
     waiting = deque([site])
     while waiting:
@@ -149,7 +160,7 @@ def trusted_sites(
 def peers_to_list(
     site: str, peers: Collection[str], site_records: Iterable[Record]
 ) -> Collection[str]:
-    """Choose the peers that a site lists as trusted in its record.
+    """Choose the peers that a core site lists as trusted in its record.
 
     Trust is transitive, so a subset of ``peers`` is enough for all of them to
     be trusted. If hundreds of sites all listed each other, every record would
@@ -166,11 +177,11 @@ def peers_to_list(
         record.id: vouched_sites(record)
         for record in site_records
         if not membership.retired(record)
+        and SiteInfo.from_record(record).role == Role.CORE
     }
 
     def next_ones(voucher: str, candidates: Iterable[str]) -> Iterator[str]:
-        # A site without a record vouches for no other site, so it does not
-        # count.
+        # Only core sites with a record vouch for others, so only they count.
         with_record = 0
         for name in overlay.ring_order(voucher, {*candidates}):
             yield name
@@ -318,8 +329,8 @@ class Admission:
         if not self.is_trusted(site):
             raise errors.PeerRefused(
                 f'site {site} is not a trusted member: run "glance-geo site '
-                f'admit {site} --new" at site {self._site} or another active '
-                f'site, or add {site}@host:port to [glance_geo] peers there'
+                f'admit {site} --new" at a core site, or add {site}@host:port '
+                f'to [glance_geo] peers at site {self._site}'
             )
 
     def expect(self, site_hosts: Iterable[tuple[str, str]]) -> None:
@@ -424,7 +435,9 @@ class Admission:
             }
         self._trusted = {
             **before,
-            **trusted_sites(self._site, self.named, site_records),
+            **trusted_sites(
+                self._site, self.named, site_records, self._records.role
+            ),
         }
         self.retired = membership.retired_sites(site_records)
         self.nodes = {
@@ -533,6 +546,7 @@ class Invitations:
         :raises PeerRefused: a site with this name already exists
         """
         site = request.site
+        membership.require_core(self._records, f'invite site {site}')
         check_new(self._records, site)
         now_us = self._records.now_us()
         self._records.local_state.change(
@@ -547,6 +561,7 @@ class Invitations:
                     'issued': request.issued,
                     'ends': request.ends,
                     'sealed': request.sealed,
+                    'zone': request.zone,
                 },
             },
         )
@@ -564,6 +579,7 @@ class Invitations:
             retry
         """
         site = caller.site
+        membership.require_core(self._records, f'admit site {site}')
         _check_unused(self._records.get('site', site), caller)
         invitation = self._records.local_state.get(STATE_KEY).get(site)
         if invitation is None or invitation['issued'] != caller.issued:
@@ -582,7 +598,8 @@ class Invitations:
         def spend(present: Record | None) -> dict[str, Any]:
             # Another node of this site may have redeemed the token meanwhile.
             _check_unused(present, caller)
-            return {}
+            zone = invitation['zone']
+            return {'zone': zone} if zone else {}
 
         # Revoke the token's certificate at all sites.
         self._records.update(

@@ -98,6 +98,29 @@ def list_issued(authority: Path) -> list[IssuedCertificate]:
     )
 
 
+def issued_role(authority: Path, site: str) -> Role | None:
+    """Return the role that a CA last issued to any node of a site, or None.
+
+    :raises ConfigurationInvalid: the directory contains no CA
+    """
+    roles = {
+        entry.certificate.issued: entry.certificate.role
+        for entry in list_issued(authority)
+        if entry.certificate.site == site
+    }
+    return roles[max(roles)] if roles else None
+
+
+def default_role(authority: Path, site: str) -> Role:
+    """Return a site's last role. Of new sites, only a CA's first is core.
+
+    :raises ConfigurationInvalid: the directory contains no CA
+    """
+    if not any((authority / _ISSUED_DIRECTORY).glob('*.crt')):
+        return Role.CORE
+    return issued_role(authority, site) or Role.EDGE
+
+
 def copy_issued(previous: Path, authority: Path) -> None:
     """Copy the issued certificates from a previous CA's directory to a new
     CA's.
@@ -431,6 +454,7 @@ def renew_node(
     directory: Path,
     previous: IssuedCertificate,
     days: int = DAYS,
+    role: Role | None = None,
 ) -> None:
     """Write a new key and certificate with the names and addresses of a
     previous one.
@@ -441,6 +465,9 @@ def renew_node(
 
     :param authority: directory of the certificate authority (CA)
     :param directory: where ``site.crt`` and ``site.key`` are written
+    :param role: None for the role that the CA last issued to the site, or
+        edge. The role in ``previous`` is ignored, because a site may have
+        supplied that file.
     :raises ConfigurationInvalid: there is no usable CA
     """
     certificate = previous.certificate
@@ -449,7 +476,7 @@ def renew_node(
         certificate.node,
         previous.addresses,
         days,
-        certificate.role,
+        role or issued_role(authority, certificate.site) or Role.EDGE,
     )
     ownership.make_directory(directory)
     _write_pair(directory, *pair)

@@ -596,18 +596,22 @@ class DrainController:
         self.task.wake()
 
     def leave(self) -> str:
-        """Ask the nearest reachable site to retire this site from the cluster.
+        """Ask the nearest reachable core site to retire this site.
 
-        Other sites are tried in order of distance if it refuses.
+        Other core sites are tried in order of distance if it refuses.
 
         :returns: the name of the site that accepted the request
         :raises PeerRefused: no site accepted; the message lists the reasons
         """
         local_vector = self._records.replication.vector()
         causes = []
-        for target in _nearest(
-            self._peers, self._staying_sites(self._records.sites())
-        ):
+        membership.check_can_leave(self._records, self._site)
+        site_records = list(self._records.sites())
+        cores = membership.core_sites(site_records)
+        staying = self._staying_sites(site_records)
+        for target in _nearest(self._peers, staying):
+            if target.site not in cores:
+                continue
             peer = target.client
             try:
                 # already retired
@@ -623,7 +627,7 @@ class DrainController:
             except errors.GeoError as error:
                 causes.append(str(error))
         raise errors.PeerRefused(
-            f'cannot retire site {self._site}, because no other site '
+            f'cannot retire site {self._site}, because no core site '
             'accepted the request: '
             f'{"; ".join(causes) or "none can be reached"}'
         )

@@ -211,6 +211,7 @@ class InviteRequest(Message, frozen=True):
     issued: Count
     ends: Count
     sealed: bytes
+    zone: str = ''
 
 
 class SiteQuery(Message, frozen=True):

@@ -17,6 +17,7 @@ from typing import Any
 from glance_geo.core import errors, overlay, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
@@ -164,8 +165,21 @@ class PeerSyncs(Mapping[str, PeerSync]):
                 down,
                 draw,
             )
+            if len(selected) < len(candidates):
+                cores = self._core_sites().intersection(candidates) - {*down}
+                core = overlay.core_peer(
+                    self._peers.site, candidates, cores, draw
+                )
+                if core and cores.isdisjoint(selected):
+                    selected |= {core}
             self._chosen = inputs, selected
         return self._chosen[1]
+
+    def _core_sites(self) -> set[str]:
+        try:
+            return {*membership.core_sites(self._context.records.list('site'))}
+        except errors.GeoError:
+            return set()  # the exchanges report the failure of the backend
 
     def _probe_one(self, unreachable: Collection[Peer]) -> None:
         """Probe one of the unreachable sites that are not gossip peers, in
