@@ -353,7 +353,7 @@ def test_p7_site_removed_from_all_peer_lists_is_rejected(sites):
     assert not gets_in(paris) and not gets_in(rennes)
     with pytest.raises(
         errors.PeerRefused,
-        match=r'"glance-geo site admit nantes --new" at site paris or .*'
+        match=r'"glance-geo site admit nantes --new" at a core site, or '
         r'add nantes@host:port to \[glance_geo\] peers',
     ):
         pull(nantes.records, nantes.client('paris', paris.port))

@@ -12,6 +12,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import ignore_progress
+from glance_geo.core.roles import Role
 from glance_geo.core.status import to_document
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -20,6 +21,7 @@ from glance_geo.replication.api.listeners import serve_peers
 from glance_geo.replication.cluster import membership, retirement, trust
 from glance_geo.replication.pki import ca, tokens
 from glance_geo.replication.pki.ca import NodeKeys
+from glance_geo.replication.pki.record_keys import FileRecordKeys
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.clock import SystemClock
@@ -59,7 +61,7 @@ class Member(Site):
             }
         return self.agent.local_server._dispatch(path, message)
 
-    def invite(self, name, hours=1, ca_dir=None):
+    def invite(self, name, hours=1, ca_dir=None, role=Role.EDGE):
         return join.invite(
             self,
             self.records,
@@ -69,6 +71,7 @@ class Member(Site):
             ['127.0.0.1'],
             hours,
             30,
+            role,
         ).token
 
 
@@ -79,7 +82,9 @@ class JoiningSite(Member):
         self.name, self.settings = name, {}
         self.folder = directory / f'new-{name}'
         self.paths = [str(self.folder / each) for each in NodeKeys._fields]
-        self.records = RecordStore(MemoryBackend(), name)
+        self.records = RecordStore(
+            MemoryBackend(), name, keys=FileRecordKeys(name, *self.paths[:3])
+        )
 
     def accept(self, token):
         return join.accept(token, self.name, self.paths)
@@ -161,7 +166,8 @@ def test_the_inviter_of_all_other_sites_can_leave(tmp_path, paris):
         JoiningSite(name, tmp_path) for name in ('lyon', 'nice', 'metz')
     ]
     for site in invited:
-        site.join(paris.invite(site.name))
+        role = Role.CORE if site.name == 'nice' else Role.EDGE
+        site.join(paris.invite(site.name, role=role))
         site.begin()
     try:
         for site in invited:
@@ -173,7 +179,7 @@ def test_the_inviter_of_all_other_sites_can_leave(tmp_path, paris):
                 )
             )
         _, retired_by = drain.leave(agents.Commands(paris), ignore_progress)
-        assert retired_by in ('lyon', 'nice', 'metz')
+        assert retired_by == 'nice'
         for site in invited:
             wait(
                 lambda s=site: membership.retired(
