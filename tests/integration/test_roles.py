@@ -137,6 +137,8 @@ def test_p10_a_demoted_site_cannot_remain_a_core_site(sites, authority):
 def test_a_site_leaves_and_returns_through_a_core_site(sites):
     paris, nantes = sites['paris'], sites['nantes']
     with pytest.raises(errors.PeerRefused, match='last core site'):
+        operations.check_can_leave(paris.records)
+    with pytest.raises(errors.PeerRefused, match='no core site accepted'):
         paris.agent.storage.drain.leave()
     for peer in nantes.agent.peer_table.values():
         peer.record_success()

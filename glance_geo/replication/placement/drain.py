@@ -605,7 +605,6 @@ class DrainController:
         """
         local_vector = self._records.replication.vector()
         causes = []
-        membership.check_can_leave(self._records, self._site)
         site_records = list(self._records.sites())
         cores = membership.core_sites(site_records)
         staying = self._staying_sites(site_records)
