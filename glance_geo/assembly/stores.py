@@ -142,10 +142,10 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
     """
     site = conf[options.GROUP].site_name
     for image_info, placement in _known_images(conf, image):
-        decision = placement.at(site)
-        if not decision.allowed and any(
-            file.cid == cid for file in image_info.files
-        ):
+        if any(file.cid == cid for file in image_info.files):
+            decision = placement.at(site)
+            if decision.allowed:
+                return  # An alias must not hide the image.
             raise user_messages.read_forbidden_error(
                 image, site, decision.reason
             )

@@ -14,7 +14,8 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageInfo
+from glance_geo.core.images import aliases
+from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import (
     defaults,
@@ -27,10 +28,12 @@ from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.quota import ReplicaDemand
 from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import PREFETCHES, PROPERTIES
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 
 
@@ -39,6 +42,15 @@ def zone_of(record: Record | None) -> str:
     none.
     """
     return SiteInfo.from_record(record).zone
+
+
+def is_core_site(records: RecordReader, site: str) -> bool:
+    """Return True if a site's record shows that it is a core site."""
+    try:
+        record = records.get('site', site)
+    except (errors.RecordCorrupt, errors.RecordTooNew):
+        return False
+    return SiteInfo.from_record(record).role == Role.CORE
 
 
 def replica_set_of(record: Record | None) -> ReplicaSet | None:
@@ -124,6 +136,16 @@ class Placement:
         :param sites: all known sites; if given, the reason mentions any
             unknown sites that the policy names
         """
+        if self._originals and not any(
+            _may_store(self._records, original, site)
+            for original in self._originals
+        ):
+            return Decision(
+                False,
+                False,
+                f'the data belongs to image {self._originals[0].id}, whose '
+                'placement excludes this site',
+            )
         decision = policy.decide(
             self._image_info.properties,
             self._image_info.home,
@@ -151,6 +173,39 @@ class Placement:
         if decision.required and not decision.shard or not decision.allowed:
             return decision
         return prefetch.apply_request(decision, self.requests.get(site))
+
+    @functools.cached_property
+    def _originals(self) -> list[Record]:
+        """The images whose placement also applies, because an edge site that
+        may not store their data created this image as an alias of them.
+
+        ``alias_denial`` cannot detect an alias that arrives first.
+        """
+        records, origin = self._records, self._image_info.moved_from
+        if origin in (None, self._image_info.image):
+            return []
+        try:
+            alias = records.get('image', self._image_info.image)
+            images = records.images_of(str(origin))
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            return []  # Requests for chunks fail on the same records.
+        if not (alias and alias.creation) or _is_original(records, alias):
+            return []
+        originals = [
+            other
+            for other in images
+            if _is_original(records, other)
+            and aliases.contents(other) & aliases.contents(alias)
+        ]
+        permitted = set[bytes | str]().union(
+            *(
+                aliases.contents(other)
+                for other in originals
+                if _may_store(records, other, alias.creation.site)
+            )
+        )
+        forbidden = aliases.contents(alias) - permitted
+        return [o for o in originals if aliases.contents(o) & forbidden]
 
     @functools.cached_property
     def selected_replicas(self) -> ReplicaSet | None:
@@ -288,6 +343,73 @@ def decide(
         False to save a read if only the result's ``allowed`` matters.
     """
     return Placement(records, image_info, include_prefetch).at(site)
+
+
+def must_keep(records: RecordReader, image_info: ImageInfo, site: str) -> bool:
+    """Return True if a site is an image's home or a required replica site."""
+    return (
+        image_info.home == site or decide(records, image_info, site).required
+    )
+
+
+def _is_original(records: RecordReader, image: Record) -> bool:
+    """Return True unless an image is an alias that an edge site created."""
+    return MOVED_FROM not in image.extra or (
+        image.creation is not None
+        and is_core_site(records, image.creation.site)
+    )
+
+
+def _may_store(records: RecordReader, image: Record, site: str) -> bool:
+    """Return True if an image's own placement allows a site to store it."""
+    image_info = dataclasses.replace(read_image_info(image), moved_from=None)
+    return (
+        site == image_info.home
+        or decide(records, image_info, site, include_prefetch=False).allowed
+    )
+
+
+def alias_denial(
+    records: RecordReader, alias: Record, site: str, known: Collection[Record]
+) -> str | None:
+    """Check that an edge site may use the data in an image's locations.
+
+    The home of an image may restore it. Another site may have uploaded the
+    same data under the same ID, which is accepted if it may read that image.
+
+    :param known: accepted states of the alias, whose data is not checked again
+    :returns: the reason why the site may not do so, or None
+    :raises RecordCorrupt, RecordTooNew: one of the other images is unreadable
+    """
+    origin = alias.extra.get(MOVED_FROM)
+    if alias.kind != 'image':
+        return None
+    if aliases.foreign_urls(alias).difference(
+        *map(aliases.foreign_urls, known)
+    ):
+        return (
+            'a location refers to the data of another image, or to a '
+            'site-local store of other sites'
+        )
+    if origin is None:
+        return None
+    added = aliases.contents(alias).difference(*map(aliases.contents, known))
+    used: set[bytes | str] = set()
+    for other in records.images_of(origin) if added else ():
+        image_info = read_image_info(other)
+        if image_info.home == site or (
+            other.id == origin
+            and image_info.ready
+            and _may_store(records, other, site)
+        ):
+            added -= aliases.contents(other)
+        used |= aliases.contents(other)
+    if added.isdisjoint(used):
+        return None
+    return (
+        f'only the home site of image {origin} or a core site can use its '
+        'data for another image'
+    )
 
 
 def read_shard_set(

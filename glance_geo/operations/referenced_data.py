@@ -63,7 +63,9 @@ def list_locations(
             reported += [
                 (report.image, bytes.fromhex(report.manifest))
                 for report in live_reports([record])
-                if report.node == node and report.manifest
+                if report.node == node
+                and report.manifest
+                and report.site == site
             ]
             if replica_index.owner_of(record.id) == node:
                 reported += records.gc.load_page_images(record.id).items()

@@ -14,7 +14,12 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.images import compression
 from glance_geo.core.images.chunker import Chunker, Data, Hole
-from glance_geo.core.images.manifest import Extent, ManifestBuilder, extent_of
+from glance_geo.core.images.manifest import (
+    Extent,
+    ManifestBuilder,
+    extent_of,
+    split_roots,
+)
 from glance_geo.store.body import ImageBody, Readable
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.session import WriteSession
@@ -71,9 +76,11 @@ class _Splitter:
         ends the input.
         """
         pieces = list(
-            self._chunker.finish()
-            if data is None
-            else self._chunker.feed(data)
+            split_roots(
+                self._chunker.finish()
+                if data is None
+                else self._chunker.feed(data)
+            )
         )
         extents = [extent_of(piece) for piece in pieces]
         # Skip the chunks that an earlier block of this image is already

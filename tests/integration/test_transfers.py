@@ -272,6 +272,8 @@ def test_p2_a_read_survives_a_change_of_dedup_scope(sites, monkeypatch):
     wait(lambda: transfer._waiters)
     monkeypatch.setattr(fetcher._sources, 'permit', lambda *image: 'another')
     rennes.store.drop_replica(IMAGE, manifest)
+    # A new replica would need the manifest from paris, which is blocked.
+    rennes.store.add_replica(IMAGE, manifest, 'another')
     fetcher.ensure(IMAGE, manifest, [manifest])
     assert transfer not in fetcher._dispatcher.downloads.values()
     release.set()

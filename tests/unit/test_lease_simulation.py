@@ -67,6 +67,7 @@ def metadata(layout, draining):
     records = RecordStore(MemoryBackend(), 'metz')
     for site in SITES:
         info = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
+        info['role'] = 'core'
         records.update('site', site, lambda _, info=info: {'site': info})
     if draining:
         membership.set_leaving(records, draining, True)

@@ -12,6 +12,7 @@ from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.status import to_document
 from glance_geo.db.backends.memory import MemoryBackend
@@ -150,6 +151,20 @@ def test_p8_file_that_does_not_fit_is_not_fetched(site, simulation, change):
     )
     if 'deletion' not in change:
         assert reported_progress(records).state is ReplicaState.NONE
+
+
+def test_p10_an_alias_does_not_unpin_a_required_file(site, simulation):
+    records, node, backend = site
+    node.gives = SIZE
+    simulation.run(3)
+    fields = resolved_values(records.get('image', IMAGE)) | {'home': 'thief'}
+    del fields['prop:geo_policy']
+    alias = records.create(
+        'image', OTHER, lambda _: fields, {'moved_from': IMAGE}
+    )
+    backend._pins._is_complete_at_home = lambda *_: True  # a false report
+    backend._pins.release(read_image_info(alias))
+    assert node.kept
 
 
 def test_p9_a_lost_file_is_reported_until_it_is_found(site, simulation):

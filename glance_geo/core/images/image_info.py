@@ -16,6 +16,7 @@ from glance_geo.core.images.site_local_stores import (
 )
 from glance_geo.core.placement import defaults, policy, quota
 from glance_geo.core.records import trash
+from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
@@ -43,6 +44,7 @@ class ImageInfo:
         default, and from which default; None if none do
     :ivar quota_denial: the reason why a quota prevents the replication that
         the placement policy requests, or None
+    :ivar moved_from: the image's ID before a collision or a restore, or None
     """
 
     image: str
@@ -61,6 +63,7 @@ class ImageInfo:
     has_http_location: bool = False
     default_origin: str | None = None
     quota_denial: str | None = None
+    moved_from: str | None = None
 
     @property
     def needs_replica_set(self) -> bool:
@@ -150,7 +153,7 @@ def read_image_info(
             and data['status'] != 'pending_delete'
             and not (
                 in_trash
-                and (data['deleted_at'] or 0) > trash.removal_time(record)
+                and (data.get('deleted_at') or 0) > trash.removal_time(record)
             )
         )
         try:
@@ -189,6 +192,7 @@ def read_image_info(
         ),
         defaults.describe_origin(default, properties),
         values.get(quota.FIELD),
+        record.extra.get(MOVED_FROM),
     )
 
 
@@ -264,6 +268,24 @@ def find_by_manifest(
         if manifest in image_info.manifests
     ]
     return max(listing, key=lambda image_info: image_info.ready, default=None)
+
+
+def other_users(
+    records: Iterable[Record], image: str, content: bytes | str
+) -> list[ImageInfo]:
+    """Return the images other than ``image`` that use a manifest or a CID,
+    including deleted images that may still be in the trash.
+    """
+    others = (
+        read_image_info(record, trash_since=0)
+        for record in records
+        if record.id != image
+    )
+    return [
+        other
+        for other in others
+        if content in (*other.manifests, *(file.cid for file in other.files))
+    ]
 
 
 def report_id(image: str, node: str) -> str:

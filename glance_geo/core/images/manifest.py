@@ -25,7 +25,7 @@ import dataclasses
 import itertools
 import struct
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import blake3
 
@@ -205,6 +205,25 @@ class ManifestBuilder:
             _ROOT_ENTRY.pack(ref.length, ref.size, ref.name)
             for ref in self._refs
         )
+
+
+def is_root(data: Data) -> bool:
+    """Return True if data has the header and the length of a manifest root."""
+    if data[:4] != _ROOT_MAGIC or len(data) < _ROOT_HEAD.size:
+        return False
+    count: int = _ROOT_HEAD.unpack_from(data)[2]
+    return len(data) == _ROOT_HEAD.size + count * _ROOT_ENTRY.size
+
+
+def split_roots(pieces: Iterable[Hole | Data]) -> Iterator[Hole | Data]:
+    """Split the chunks that look like a manifest root, because a chunk store
+    never returns a root as image data.
+    """
+    for piece in pieces:
+        if not isinstance(piece, Hole) and is_root(piece):
+            yield from (piece[:1], piece[1:])
+        else:
+            yield piece
 
 
 def parse_root(data: bytes) -> Manifest:

@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.interfaces.keys import RecordKeys
 from glance_geo.core.records import (
     access,
@@ -21,6 +21,7 @@ from glance_geo.core.records import (
     validation,
     versions,
 )
+from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.quarantine import DROPPED
 from glance_geo.core.records.record import REVOKED, Record, SignedVersion, join
 from glance_geo.core.roles import Role
@@ -165,6 +166,15 @@ class RecordSignatures:
         """
         if self.role is Role.CORE:
             return
+        if any(map(LOCATIONS.has, changes)) and (
+            denial := decisions.alias_denial(
+                self._records, after, self._site, [present] if present else []
+            )
+        ):
+            raise errors.WriteForbidden.public(
+                f'cannot write image {after.id} at the edge site '
+                f'{self._site}: {denial}'
+            )
         if present is None or present.creation != after.creation:
             if after.creation is not None:
                 return
@@ -310,11 +320,32 @@ class SignedMerge:
             for version in admitted
         ):
             _check_edge_limits(merged)
+            self._check_alias(local, merged)
         if local is not None:
             self._report_lost_edits(local, merged, denials)
         if refused or self._should_countersign(merged):
             self.countersign.add(merged.id)
         return merged
+
+    def _check_alias(self, local: Record | None, merged: Record) -> None:
+        """Reject an image in which an edge site lists others' data."""
+        known = [v.state for v in merged.versions if v.is_core]
+        known += [local] if local else []
+        for version in merged.versions:
+            if version.is_core or not version.for_home:
+                continue
+            # Another version may contribute the former ID.
+            state = dataclasses.replace(version.state, extra=merged.extra)
+            try:
+                denial = decisions.alias_denial(
+                    self._records, state, version.signer.site, known
+                )
+            except UNREADABLE as error:
+                raise errors.RecordInvalid(
+                    f"cannot check the image's locations: {error}"
+                ) from error
+            if denial:
+                raise errors.RecordUnauthorized(denial)
 
     def _should_countersign(self, merged: Record) -> bool:
         home = authority.home_of(merged)

@@ -16,6 +16,7 @@ from glance_geo.core.images.image_info import (
     ImageInfo,
     chunk_project,
     find_by_manifest,
+    read_image_info,
 )
 from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
@@ -277,7 +278,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
             if not image_info.deleted:
                 project = chunk_project(image_info, self._site_wide)
                 for name in image_info.names:
-                    self._store.share(name, project)
+                    if self._owns_data_under(name, image_info):
+                        self._store.share(name, project)
             self.evictor.track_shard(image_info)
             for name in image_info.names:
                 self.collector.update_evictable(name)
@@ -287,6 +289,18 @@ class ChunkBackend(ImageController, ReplicaBackend):
                 f'Replica update of image {image_info.image}', error
             )
             self._releaser.postpone(image_info.names)
+
+    def _owns_data_under(self, name: str, image_info: ImageInfo) -> bool:
+        """Return False for an alias of a stored image, which must not make
+        that image's chunks public.
+        """
+        if name == image_info.image:
+            return True
+        record = self._records.get('image', name)
+        return record is None or not any(
+            self._store.find_image_id([name], manifest)
+            for manifest in read_image_info(record).manifests
+        )
 
     def report(self, image_info: ImageInfo, is_batched: bool) -> None:
         if is_batched and image_info.deleted:

@@ -25,6 +25,7 @@ from glance_geo.core import decisions, errors, units
 from glance_geo.core.images.image_info import (
     ImageInfo,
     find_by_manifest,
+    other_users,
     read_image_info,
 )
 from glance_geo.core.images.manifest import Coverage
@@ -177,7 +178,12 @@ class Evictor:
                 except (errors.RecordCorrupt, errors.RecordTooNew):
                     continue
                 image_info = find_by_manifest(records, replica.manifest)
-                if image_info is None:
+                if image_info is None or any(
+                    decisions.must_keep(self._records, other, self._site)
+                    for other in other_users(
+                        records, image_info.image, replica.manifest
+                    )
+                ):
                     continue
                 # A pending_delete image can be in the trash.
                 if not image_info.ready and any(
@@ -315,9 +321,8 @@ class Evictor:
             present, total, size = view.chunk_counts()
             # A partial or damaged replica does not count towards the policy.
             is_complete = total > 0 and present == total
-            grantors = self._client.acquire(
-                self._lease_need(replica, is_complete),
-                self._grantors.lease_grantors(replica.image, replica.manifest),
+            grantors = self._acquire(
+                replica.image, self._lease_need(replica, is_complete)
             )
             self._store.drop_replica(replica.image, replica.manifest)
         self._incidents.ended(_task_name(replica.image))
@@ -333,6 +338,34 @@ class Evictor:
         self.stats.blocked = None
         self._reporter.report_evicted(replica.image)
         return size
+
+    def _acquire(self, image: str, need: LeaseNeed) -> list[str]:
+        """Obtain leases such that no chunk depends on one edge site, unless
+        that site is the image's home (P10). Return the granting sites.
+
+        :raises ImageDataUnavailable: too few sites granted a lease
+        """
+        nodes = self._grantors.lease_grantors(image, need.manifest)
+        image_info = find_by_manifest(
+            self._records.images_of(image), need.manifest
+        )
+        home = image_info.home if image_info else None
+        untrusted = frozenset(
+            site
+            for site in {node.site for node in nodes} - {self._site, home}
+            if not decisions.is_core_site(self._records, site)
+        )
+        if need.shard_set is None:
+            need = dataclasses.replace(need, untrusted=untrusted)
+        elif need.shard_set.chunk_replicas < 2 and (
+            sole_holders := untrusted.intersection(need.shard_set.sites)
+        ):
+            raise errors.ImageDataUnavailable(
+                f'the edge site {min(sole_holders)} would have the only '
+                f'replica of some chunks of image {image}: spread the image '
+                'over at least three sites with geo_replicas=2'
+            )
+        return self._client.acquire(need, nodes)
 
     def _lease_need(
         self, replica: EvictionCandidate, is_complete: bool
@@ -394,6 +427,7 @@ class Evictor:
             or self._site not in shard_set.sites
             or manifest not in image_info.manifests
             or stored_id is None
+            or other_users(self._records.images_of(stored_id), image, manifest)
         ):
             return 0
         key = stored_id, manifest
@@ -404,9 +438,9 @@ class Evictor:
             return 0
         check_replica_count(image_info, shard_set)
         with self._leases.evicting(key):
-            self._client.acquire(
+            self._acquire(
+                image,
                 LeaseNeed.for_shards(image, manifest, shard_set, self._site),
-                self._grantors.lease_grantors(image, manifest),
             )
             self._leases.schedule_trim(key, shard)
             self._store.mark_partial(stored_id, manifest)

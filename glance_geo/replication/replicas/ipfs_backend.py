@@ -20,10 +20,11 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
+    other_users,
     read_image_info,
     read_images_under_id,
 )
-from glance_geo.core.images.location import IPFSLocation
+from glance_geo.core.images.location import IPFSLocation, is_image_id
 from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
 from glance_geo.core.interfaces.pins import (
@@ -310,7 +311,17 @@ class PinBackend(ReplicaBackend):
             decisions.decide(self._records, image_info, self._site).required
         ):
             for reference in downloaded:
-                if self._is_complete_at_home(image_info, reference.cid):
+                others = other_users(
+                    self._records.images_of(reference.image),
+                    image_info.image,
+                    reference.cid,
+                )
+                if self._is_complete_at_home(
+                    image_info, reference.cid
+                ) and not any(
+                    decisions.must_keep(self._records, other, self._site)
+                    for other in others
+                ):
                     self._unpin(reference)
 
     def _release_obsolete(self, name: str, listing: _PinListing) -> None:
@@ -551,7 +562,8 @@ class ReplicaPublisher:
 
     def _views(self, image_info: ImageInfo) -> dict[bytes, ChunkView]:
         """Return the replicas of an image that may be published."""
-        if not image_info.ready or not (
+        # The ID becomes part of a path in the IPFS node.
+        if not (image_info.ready and is_image_id(image_info.image)) or not (
             decisions.decide(
                 self._records, image_info, _ANY_SITE, include_prefetch=False
             ).allowed

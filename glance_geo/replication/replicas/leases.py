@@ -333,12 +333,15 @@ class LeaseNeed:
 
     :ivar minimum: number of different sites that must grant a lease
     :ivar shard_set: if set, the leases are on the shards of its sites
+    :ivar untrusted: sites whose lease is not sufficient alone, because a
+        stolen edge site can grant a lease on data that it lacks
     """
 
     image: str
     manifest: bytes
     minimum: int = 1
     shard_set: ReplicaSet | None = None
+    untrusted: frozenset[str] = frozenset()
 
     @classmethod
     def for_shards(
@@ -365,7 +368,13 @@ class LeaseOutcome:
     @property
     def is_sufficient(self) -> bool:
         """Whether enough sites have granted a lease."""
-        return len(self.grantors) >= self.need.minimum
+        return len(self.grantors) >= self._minimum
+
+    @property
+    def _minimum(self) -> int:
+        if self.need.untrusted.isdisjoint(self.grantors):
+            return self.need.minimum
+        return max(2, self.need.minimum)
 
     def describe_failure(self, site: str) -> str:
         """Return why the leases are not sufficient.
@@ -383,7 +392,7 @@ class LeaseOutcome:
                 f'{need.image}: {reason}'
             )
         summary = (
-            f'{need.minimum} other sites must keep a replica, but only '
+            f'{self._minimum} other sites must keep a replica, but only '
             f'{", ".join(sorted(self.grantors))} granted a lease'
             if self.grantors
             else 'no other site granted a lease to keep a replica'

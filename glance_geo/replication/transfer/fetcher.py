@@ -251,8 +251,13 @@ class Fetcher:
                 ):
                     return
                 continue
-            download = self._download_to_store(image_id, manifest)
+            is_new = self._store.find_image_id([image_id], manifest) is None
+            download = self._download_to_store(image_id, manifest, is_new)
             try:
+                if is_new:
+                    self._absent(download, ())  # fails if the store is full
+                    self._fetch_manifest(download, view, priority, reading)
+                    missing = view.missing(missing)
                 absent = self._absent(download, missing)
                 self._fetch_absent(download, view, absent, priority, reading)
             except errors.StoreFull:
@@ -580,13 +585,20 @@ class Fetcher:
         with self._lock:
             return self._dispatcher.downloads.get((image, manifest, False))
 
-    def _download_to_store(self, image: str, manifest: bytes) -> Download:
+    def _download_to_store(
+        self, image: str, manifest: bytes, is_new: bool = False
+    ) -> Download:
         """Return the download of an image into the store, creating it if
         necessary.
+
+        :param is_new: the node has no replica yet. ``_fetch_manifest`` adds it
+            after a source has sent the manifest root for this image. Reusing
+            another image's root would give that image's data to any site that
+            knows its hash (P10).
         """
-        project = self._store.add_replica(
-            image, manifest, self._sources.permit(image, manifest)
-        )
+        project = self._sources.permit(image, manifest)
+        if not is_new:
+            project = self._store.add_replica(image, manifest, project)
         return self._open_download(DownloadKey(image, manifest, project))
 
     def _absent(
@@ -662,6 +674,8 @@ class Fetcher:
                         retry_until,
                     )
                 )
+                # The image may have been deleted during the request.
+                self._download_to_store(key.image, key.manifest)
                 # Readers request the other chunks as soon as the manifest is
                 # stored, so mark all of them as received before storing any.
                 with self._lock:

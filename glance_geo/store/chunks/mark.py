@@ -153,10 +153,10 @@ def mark(
                 evictable_marks.add(domain, names)
             # A replica's manifest part may not have been downloaded yet. That
             # is not damage, and the chunks that the part lists cannot be here
-            # either.
+            # either. Nor is a malformed part, which any site can send.
             if not is_readable and (
                 usage.uploaded
-                or view.locate(names)
+                or (view.locate(names) and not view.is_malformed(names[0]))
                 or store.damaged.has(names[0])
             ):
                 unreadable |= usage.images

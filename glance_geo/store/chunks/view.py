@@ -3,6 +3,10 @@
 
 An image sees only the chunks in its own deduplication domain. Whether another
 project stores the same data is not observable (guarantee P7).
+
+The root of another manifest is never returned. Every site knows the hashes of
+all roots, and could otherwise list one as a chunk of its own image to learn
+the hashes of a forbidden image's chunks (P10).
 """
 
 from __future__ import annotations
@@ -151,7 +155,12 @@ class LocalChunkView:
             # damaged.
             for name, location in self.locate(unread).items():
                 with suppress(errors.ChunkMissing):
-                    yield self._read_or_quarantine(name, location)
+                    verified = self._read_or_quarantine(name, location)
+                    if not self._is_hidden(name, verified[-1]):
+                        yield verified
+
+    def _is_hidden(self, name: bytes, data: Data) -> bool:
+        return manifest.is_root(data) and name != self._name
 
     def _read_intact(
         self, locations: Mapping[bytes, ChunkLocation]
@@ -174,7 +183,8 @@ class LocalChunkView:
                     )
                 except errors.ChunkCorrupt:
                     continue
-                yield name, location, stored, data
+                if not self._is_hidden(name, data):
+                    yield name, location, stored, data
 
     def _read_or_quarantine(
         self, name: bytes, location: ChunkLocation
@@ -392,3 +402,18 @@ class SnapshotView(LocalChunkView):
 
     def _domains(self) -> Sequence[int]:
         return self._fixed
+
+    def _is_hidden(self, name: bytes, data: Data) -> bool:
+        return False  # A hidden part would count as damage.
+
+    def is_malformed(self, name: bytes) -> bool:
+        """Return True if a part of the manifest is intact, but invalid."""
+        try:
+            for ref in self.manifest().distinct:
+                if ref.name == name:
+                    manifest.parse_names(ref, self.read(name))
+        except errors.ManifestInvalid:
+            return True
+        except errors.ChunkMissing:
+            pass
+        return False
