@@ -473,9 +473,15 @@ class ImageHandoff:
             raise HandoffPending(_NO_REACHABLE_SITE)
         # Distribute the images among the nearest sites.
         target = targets[zlib.crc32(image_info.image.encode()) % len(targets)]
-        self._records.update(
-            'image', image_info.image, lambda present: {'home': target}
-        )
+        try:
+            self._records.update(
+                'image', image_info.image, lambda present: {'home': target}
+            )
+        except errors.WriteForbidden as error:
+            raise HandoffBlocked(
+                'only this edge site has the data, but it is not the home of '
+                f'the image: download the image at site {target}'
+            ) from error
         LOG.info(
             'Image %s: changed its home site to %s for the drain',
             image_info.image,
