@@ -11,6 +11,7 @@ import time
 from geolab import processes
 
 from glance_geo.core import errors
+from glance_geo.core.records import authority
 from glance_geo.replication.pki import ca
 from tests.support import nodes, preloaded
 from tests.support.disks import SmallDisks
@@ -195,10 +196,11 @@ class ReusableSites:
 
 
 def delete(site, image):
-    """Delete an image at a site, as its glance-api does."""
+    """Delete an image at a core site, and purge it from the trash."""
     deletion = {
         'status': 'deleted',
         'deleted': True,
         'deleted_at': time.time_ns() // 1000,
     }
-    site.records.update('image', image, lambda present: {'deletion': deletion})
+    changes = {'deletion': deletion, authority.PURGED: True}
+    site.records.update('image', image, lambda present: changes)
