@@ -11,7 +11,7 @@ import time
 from geolab import processes
 
 from glance_geo.core import errors
-from glance_geo.core.records import authority
+from glance_geo.core.records.authority import PURGED
 from glance_geo.replication.pki import ca
 from tests.support import nodes, preloaded
 from tests.support.disks import SmallDisks
@@ -202,5 +202,5 @@ def delete(site, image):
         'deleted': True,
         'deleted_at': time.time_ns() // 1000,
     }
-    changes = {'deletion': deletion, authority.PURGED: True}
+    changes = {'deletion': deletion, PURGED: True}
     site.records.update('image', image, lambda present: changes)

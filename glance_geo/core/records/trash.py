@@ -34,17 +34,14 @@ _DELETION_FIELDS = {'image': 'deletion', 'namespace': 'deleted'}
 _DAY_US = 86_400_000_000
 
 
-class SiteStanding(NamedTuple):
-    """The facts about a site that decide where deleted data is kept.
+class SiteLookup(NamedTuple):
+    """Looks up the facts about a site that decide where deleted data is kept.
 
-    :ivar is_leaving: the site is drained or retired
+    :ivar is_leaving: returns True for a drained or retired site
     """
 
-    is_core: bool = True
-    is_leaving: bool = False
-
-
-Standings = Callable[[str], SiteStanding]
+    is_core: Callable[[str], bool] = lambda site: True
+    is_leaving: Callable[[str], bool] = lambda site: False
 
 
 def period_us(days: float) -> int:
@@ -99,7 +96,7 @@ def has_data(record: Record) -> bool:
 
 # -- judging a deletion -------------------------------------------------------
 def next_receipt(
-    before: Record | None, after: Record, now_us: int, standing: Standings
+    before: Record | None, after: Record, now_us: int, sites: SiteLookup
 ) -> DeletionReceipt | None:
     """Return the receipt to store with a new state of a record.
 
@@ -113,7 +110,7 @@ def next_receipt(
         before = None
     receipt = receipt_of(before) if before else None
     if receipt is None:
-        site, keepers = _judge(before, after, standing)
+        site, keepers = _judge(before, after, sites)
         receipt = DeletionReceipt(now_us, site, keepers, before is not None)
     # An earlier purge does not apply to a second deletion of the image.
     old_purges = before.fields.get(PURGED, {}) if before else {}
@@ -132,7 +129,7 @@ def receipt_of(record: Record) -> DeletionReceipt | None:
         return None
     if record.receipt is not None:
         return record.receipt
-    site, keepers = _judge(None, record, lambda site: SiteStanding())
+    site, keepers = _judge(None, record, SiteLookup())
     if record.kind != 'image' or 'seen' not in _value(record, 'deletion'):
         keepers = Keepers.NONE  # Glance's SQL database has no trash.
     return DeletionReceipt(
@@ -141,7 +138,7 @@ def receipt_of(record: Record) -> DeletionReceipt | None:
 
 
 def _judge(
-    before: Record | None, after: Record, standing: Standings
+    before: Record | None, after: Record, sites: SiteLookup
 ) -> tuple[str, Keepers]:
     """Return the site that deleted a record, and the sites that keep data."""
     deletions = _deletions(after)
@@ -156,15 +153,15 @@ def _judge(
             # Only the home can sign such a value.
             return home, Keepers.ALL
         if first := value.data.get(DELETED_BY):
-            is_doubtful |= not standing(home).is_core
-            site = first if standing(site).is_core else site
+            is_doubtful |= not sites.is_core(home)
+            site = first if sites.is_core(site) else site
         deleters.add(site)
     site = min(deleters, key=lambda name: (name != home, name))
     if is_doubtful or home != home_of(after):
         return site, Keepers.ALL
-    if site == home and standing(home).is_core:
+    if site == home and sites.is_core(home):
         return site, Keepers.NONE
-    if standing(home).is_leaving or not all(
+    if sites.is_leaving(home) or not all(
         _is_complete_at(state, home) for state in (before or after, after)
     ):
         return site, Keepers.ALL

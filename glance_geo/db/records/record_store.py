@@ -164,19 +164,21 @@ class RecordStore(RecordEntries):
         """Start of the trash retention period, in microseconds since 1970."""
         return self.now_us() - self._trash_us
 
-    def _standing(self, site: str) -> trash.SiteStanding:
+    def _next_receipt(
+        self, before: Record | None, after: Record
+    ) -> DeletionReceipt | None:
+        sites = trash.SiteLookup(self._is_core, self._is_leaving)
+        return trash.next_receipt(before, after, self.now_us(), sites)
+
+    def _is_core(self, site: str) -> bool:
         if self._signatures:
-            is_core = self._signatures.is_core_site(site)
-        else:
-            is_core = site != self.site or self.role is Role.CORE
-        return trash.SiteStanding(
-            is_core,
-            any(
-                values.get('retired') or values.get('leaving')
-                for values in map(
-                    resolved_values, self.get_keys([f'site/{site}'])
-                )
-            ),
+            return self._signatures.is_core_site(site)
+        return site != self.site or self.role is Role.CORE
+
+    def _is_leaving(self, site: str) -> bool:
+        return any(
+            values.get('retired') or values.get('leaving')
+            for values in map(resolved_values, self.get_keys([f'site/{site}']))
         )
 
     @property
@@ -316,9 +318,7 @@ class RecordStore(RecordEntries):
                     # Read the key before rejecting the content: a duplicate
                     # id is reported first, as Glance's SQL backend does.
                     continue
-                after.receipt = trash.next_receipt(
-                    present, after, self.now_us(), self._standing
-                )
+                after.receipt = self._next_receipt(present, after)
                 self.record_former_id(after)
                 try:
                     stored = self.replication.writer.put(after, entry, name)
@@ -562,9 +562,7 @@ class RecordStore(RecordEntries):
                 self.gc.quarantine_if_live(previous)
             # A backup supplies its receipts, but a peer never does.
             if previous or reconciler is not versions.reconcile_trusted:
-                receipt = trash.next_receipt(
-                    previous, merged, self.now_us(), self._standing
-                )
+                receipt = self._next_receipt(previous, merged)
                 merged = _with_receipt(merged, receipt)
             self.record_former_id(merged)
             encoded = codec.encode(merged)
