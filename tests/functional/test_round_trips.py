@@ -86,10 +86,11 @@ def test_on_redis(redis):
 def test_on_riak(tmp_path):
     if metadata_backends.os.environ.get('GLANCE_GEO_TEST_RIAK'):
         pytest.skip('only the stand-in counts what it is asked')
-    import riak.pb.messages as m
-
     server = metadata_backends.server('riak')
     data_api = api.load(metadata_backends.url('riak', tmp_path))
+    # The package can be imported only after the backend has prepared it.
+    import riak.pb.messages as m
+
     fill(data_api)
 
     def cost(call, *arguments, **options):
