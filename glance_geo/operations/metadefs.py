@@ -12,6 +12,7 @@ from glance_geo.core.interfaces.progress import (
     make_step_counter,
 )
 from glance_geo.db.migration import metadef_files
+from glance_geo.replication.cluster import membership
 
 
 @dataclasses.dataclass(frozen=True)
@@ -55,7 +56,10 @@ def load(
     :param data_api: Glance's data API
     :param documents: the parsed contents of Glance's metadata definition JSON
         files
+    :raises PeerRefused: this is an edge site, which cannot sign definitions
+        that belong to no site
     """
+    membership.require_core(data_api.records, 'load metadata definitions')
     step = make_step_counter('namespaces', len(documents), progress)
     created = metadef_files.load(data_api, documents, lambda name: step())
     return MetadefLoadResult(len(documents), created)

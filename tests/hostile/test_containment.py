@@ -3,6 +3,7 @@
 
 import dataclasses
 import shutil
+import types
 
 import pytest
 
@@ -17,6 +18,7 @@ from glance_geo.core.records import (
 from glance_geo.core.records.quarantine import DROPPED, UNAUTHORIZED
 from glance_geo.core.records.record import REMOVED, REVOKED, Creation, Record
 from glance_geo.core.roles import Role
+from glance_geo.operations import metadefs
 from glance_geo.replication.cluster import membership, recovery
 from glance_geo.replication.pki import ca
 from glance_geo.replication.placement import home
@@ -401,6 +403,27 @@ def test_signed_versions_do_not_count_towards_the_size_limit(cloud):
     image = cloud.create('paris', old)
     cloud.sync()
     cloud.write('rennes', image, new)
+    cloud.converge()
+
+
+@pytest.mark.parametrize('kind', ['namespace', 'resource_type'])
+def test_p4_an_edge_reuses_a_name_that_another_site_deleted(cloud, kind):
+    cloud.write('paris', 'A', {'deleted': True}, kind)
+    cloud.sync()
+    cloud['rennes'].create(kind, 'A', lambda _: {'deleted': False})
+    cloud.converge()
+    assert not any(map(cloud.quarantined, cloud))
+
+
+def test_definition_files_are_loaded_at_a_core_site(cloud):
+    edge, core = (
+        types.SimpleNamespace(records=cloud[s]) for s in ('rennes', 'paris')
+    )
+    with pytest.raises(errors.PeerRefused, match='Use a core site'):
+        metadefs.load(edge, [{'namespace': 'A'}])
+    metadefs.load(core, [{'namespace': 'A'}])
+    cloud.sync()
+    cloud.write('rennes', 'A', {'owner': 'ops'}, 'namespace')
     cloud.converge()
 
 

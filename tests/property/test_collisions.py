@@ -199,7 +199,10 @@ def history(rng, count, steps):
 
 
 def encoded_records(site):
-    return {record.key: codec.encode(record) for record in site.everything()}
+    return {
+        record.key: codec.encode(record.content)
+        for record in site.everything()
+    }
 
 
 def check_history(seed):

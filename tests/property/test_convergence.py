@@ -331,7 +331,10 @@ class Convergence(RuleBasedStateMachine):
 
     def check(self):
         states = [
-            {record.key: codec.encode(record) for record in store.everything()}
+            {
+                record.key: codec.encode(record.content)
+                for record in store.everything()
+            }
             for store in self.sites.values()
         ]
         assert all(state == states[0] for state in states), [

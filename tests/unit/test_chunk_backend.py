@@ -80,7 +80,10 @@ def test_p9_a_report_does_not_outlive_a_concurrent_deletion(
         changes.pop_unreported.return_value = set()
 
     def delete_and_publish(report):
-        deletion = {'deletion': {'deleted': True, 'deleted_at': 1}}
+        deletion = {
+            'deletion': {'deleted': True, 'deleted_at': 1},
+            'purged': True,
+        }
         records.update('image', IMAGE, lambda present: deletion)
         inventory.withdraw(IMAGE)
         publish(report)

@@ -178,6 +178,7 @@ def log():
     records = RecordStore(MemoryBackend(), 'paris')
     for site in SITES:
         site_info = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
+        site_info['role'] = 'core'  # One lease then permits an eviction.
         records.update(
             'site', site, lambda _, site_info=site_info: {'site': site_info}
         )

@@ -60,7 +60,10 @@ def exchange(stores):
 
 def check_equal(stores):
     states = [
-        {record.key: codec.encode(record) for record in store.everything()}
+        {
+            record.key: codec.encode(record.content)
+            for record in store.everything()
+        }
         for store in stores
     ]
     assert all(state == states[0] for state in states)

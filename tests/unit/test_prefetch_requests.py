@@ -294,7 +294,8 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
     assert node.follow() == 1 and not stored_requests(records)
     for key in (f'image/{ID}', f'placement/{ID}'):
         gone = {
-            entry.key: token for entry, token in records.gc.tombstones(NOW)
+            entry.key: token
+            for entry, token in records.gc.tombstones(records.now_us())
         }
         assert records.gc.compact_tombstone(
             records.get(*key.split('/')), gone[key]

@@ -211,6 +211,8 @@ def decided(each, *shard_sets):
     views = []
     for sites in shard_sets:
         records = RecordStore(MemoryBackend(), 'paris')
+        for site in SITES:
+            records.update('site', site, lambda _: {'site': {'role': 'core'}})
         properties = {'geo_policy': 'spread', 'geo_replicas': str(each)}
         uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)
         document = replica_set.to_document(

@@ -380,17 +380,15 @@ def test_p2_inconsistent_manifests_are_rejected(store, rng):
         stored = crafted(store, root, segment, chunk)
         with pytest.raises(errors.ManifestInvalid, match=text):
             get(store, stored)
-    # A manifest cannot contain its own hash, and another root is not a
-    # segment.
+    # A manifest cannot contain its own hash, and another root is never
+    # returned as a segment.
     inner = honest
     outer = honest[:16] + honest[16:].replace(
         name_of(segment), name_of(inner)
     ).replace(
         len(segment).to_bytes(4, 'little'), len(inner).to_bytes(4, 'little')
     )
-    with pytest.raises(
-        errors.ManifestInvalid, match='segment has the wrong size'
-    ):
+    with pytest.raises(errors.ImageDataUnavailable, match='not stored'):
         get(store, crafted(store, outer, inner, segment, chunk))
 
 

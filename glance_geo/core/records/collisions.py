@@ -49,6 +49,9 @@ PLACE = 'place'
 derived, and the number of the attempt that produced the key.
 """
 
+FROM_FILE = Creation(0, 'metadefs', 'metadefs')
+"""The creation of every namespace that a core site loads from a file."""
+
 ISOLATED_OFFSET = 1 << 62
 """Added to the creation time at a site that has peers but has not yet
 contacted any. Such a creation loses against those of connected sites,

@@ -98,22 +98,24 @@ def _preference(field: str, item: tuple[Dot, Sibling]) -> tuple[Any, ...]:
     """Return a sort key that is greatest for the winning value."""
     data = item[1].data
     last = _order(item)
+    # In another kind of record, a field of the same name can have any type.
+    items = data if isinstance(data, Mapping) else {}
     if field == 'visibility':
         return (_NARROWNESS.get(str(data), -1), last)
     if field == 'data':
-        bound = bool(data and data.get('bound'))
+        bound = bool(items.get('bound'))
         # The earliest completed upload wins, and the dot breaks ties.
         return (1, -last[0], last[1]) if bound else (0, *last)
     if field == 'deletion':
-        return (_deletion_rank(data), last)
+        return (_deletion_rank(items), last)
     if field == 'deactivated':
         return (bool(data), last)
     if field == 'retired':
-        return (0 if data and data.get('admitted') else 2 if data else 1, last)
+        return (0 if items.get('admitted') else 2 if data else 1, last)
     if field == 'updated_at':
-        return (data or 0, last)
+        return (data if isinstance(data, int) else 0, last)
     if MEMBERS.has(field):
-        return (bool(data.get('removed')), last)
+        return (bool(items.get('removed')), last)
     if isinstance(data, Mapping) and 'removed' in data:
         return (not data['removed'], last)
     return (0, last)
@@ -166,7 +168,7 @@ def conflicting_deletion_time(record: Record) -> int | None:
     :returns: microseconds since 1970, or None if the image is not deleted or
         the deletion had seen all changes
     """
-    siblings = record.fields.get('deletion')
+    siblings = record.fields.get('deletion') if record.kind == 'image' else {}
     if not siblings:
         return None
     deletion = resolve('deletion', siblings)
@@ -203,7 +205,7 @@ def acknowledge_deletion(
     :returns: the changes to write; unmodified if the record is not deleted or
         already has a change that conflicts with the deletion
     """
-    siblings = record.fields.get('deletion')
+    siblings = record.fields.get('deletion') if record.kind == 'image' else {}
     if not siblings or changes.get('deletion') is REMOVED:
         return changes
     deletion = changes.get('deletion') or resolve('deletion', siblings)

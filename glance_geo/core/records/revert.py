@@ -11,13 +11,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from glance_geo.core.placement import quota
-from glance_geo.core.records import authority, trash
+from glance_geo.core.records import access, authority, trash
 from glance_geo.core.records.families import PREFETCHES, TAGS
 from glance_geo.core.records.record import (
     NO_SITE,
     REMOVED,
     Dot,
     Record,
+    Sibling,
     Siblings,
     ValueRemoval,
     covers,
@@ -28,6 +29,10 @@ from glance_geo.core.topology import incarnation_site
 KINDS = ('image', 'namespace', 'resource_type', 'placement')
 """The record kinds that are reverted. Tasks expire, and a site's own record
 and replica reports lose their effect when the site is retired."""
+
+_REQUESTABLE = access.FIELDS | {'home', authority.REQUESTED_BY}
+# Removing these fields could widen access, or leave an image without an owner.
+_INDISPENSABLE = access.FIELDS | {'owner', 'visibility'}
 
 
 class FieldChange(NamedTuple):
@@ -98,8 +103,10 @@ class _Merge:
         if dot[0].startswith(NO_SITE):
             sites = {v.signer.site for v in self._fresh if v.for_home}
         requests = self._after.fields.get(authority.REQUESTED_BY, {})
-        if dot in requests:
-            sites.add(requests[dot].data)
+        # Renumbering after a rollback changes dots, but no clock readings.
+        hlc = self._after.fields[name][dot].hlc
+        if name in _REQUESTABLE and self._after.kind == 'image':
+            sites.update(v.data for v in requests.values() if v.hlc == hlc)
         if name == 'deletion' and self._after.kind == 'image':
             # Another site can rewrite a deletion concurrently with its revert.
             deletion = self._after.fields[name][dot].data
@@ -144,6 +151,8 @@ def attribute(before: Record | None, after: Record) -> dict[str, SiteChange]:
     ):
         before = Record(after.kind, after.id)
         creator = after.creation.site if after.creation else None
+        if after.kind == 'resource_type' and len(after.context) == 1:
+            creator = incarnation_site(*after.context)
     merge = _Merge(before, after)
     changes: dict[str, SiteChange] = {}
     states = [after, *(version.state for version in after.versions)]
@@ -156,13 +165,19 @@ def attribute(before: Record | None, after: Record) -> dict[str, SiteChange]:
             for site in merge.writers(name, dot):
                 by_site.setdefault(site, {})[dot] = value
         if removed and not added:
-            by_site = {site: {} for site in merge.removers(name, removed)}
+            # The remaining values show later that the field is unchanged.
+            remaining = after.fields.get(name, {})
+            by_site = dict.fromkeys(merge.removers(name, removed), remaining)
         for site, values in by_site.items():
             previous = {
                 dot: value
                 for dot, value in removed.items()
                 if _site(dot) != site or covers(before.context, dot)
             }
+            if not added:
+                previous |= values
+            elif creator and not previous and name in _INDISPENSABLE:
+                continue  # The original value never reached this site.
             changes.setdefault(site, SiteChange()).fields[name] = FieldChange(
                 values, previous
             )
@@ -204,10 +219,22 @@ def inverse(
 
 def _undo(name: str, values: Siblings, change: FieldChange) -> Siblings:
     added, removed = change
-    if name == 'deletion':
-        return removed  # Every later write to the image copies this field.
-    if not values.keys().isdisjoint(added):
-        return _without(values, added) | removed
+    # Every later write to a deleted image copies its deletion.
+    deleters = {*map(_site, added)} if name == 'deletion' else set()
+
+    def is_added(value: Sibling) -> bool:
+        return value in added.values() or (
+            isinstance(value.data, Mapping)
+            and value.data.get(trash.DELETED_BY) in [*deleters]
+        )
+
+    others = {
+        dot: value
+        for dot, value in values.items()
+        if dot not in added and not is_added(value)
+    }
+    if others != values:
+        return others | removed
     # The home removes a tombstone once every site has it.
     return removed if not values and _are_tombstones(added) else values
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core.records import collisions, image_fields
-from glance_geo.core.records.record import NO_SITE, Creation, Record, Sibling
+from glance_geo.core.records.record import NO_SITE, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records.record_store import RecordStore
 
@@ -138,7 +138,7 @@ def _record(kind: str, id: str, fields: dict[str, Any]) -> Record:
         kind,
         id,
         (
-            Creation(0, _ORIGIN, _ORIGIN)
+            collisions.FROM_FILE
             if kind in collisions.USER_KEYED_KINDS
             else None
         ),
@@ -176,7 +176,7 @@ def load(
     """Load Glance's metadata definitions into the metadata backend.
 
     Creates the namespaces and resource types that do not exist yet. Safe to
-    run again, and at any site.
+    run again, and at several core sites.
 
     :param data_api: glance_geo's implementation of Glance's database API
     :param documents: the parsed JSON definition files, one per namespace

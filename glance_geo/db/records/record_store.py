@@ -363,13 +363,21 @@ class RecordStore(RecordEntries):
         hlc = self.clock.next()
         base = present
         if base is None or create is not None:
+            context = dict(present.context) if present else {}
+            if (
+                self._signatures
+                and self.role is Role.EDGE
+                and kind in collisions.USER_KEYED_KINDS
+            ):
+                # Other sites have signed only the record that is replaced.
+                context = versions.writes_of(context, self.site)
             base = Record(
                 kind,
                 id,
                 None
                 if kind not in collisions.USER_KEYED_KINDS
                 else self._creation(hlc),
-                dict(present.context) if present else {},
+                context,
                 extra={
                     **(create or {}),
                     **collisions.replacement_entries(
@@ -377,6 +385,8 @@ class RecordStore(RecordEntries):
                     ),
                 },
             )
+            if present and present.creation is None:
+                base.versions = present.versions
             if collisions.MOVED_FROM in base.extra:
                 # The creator already knows the record's new key.
                 changes = {**changes, 'accepted': True}

@@ -143,6 +143,13 @@ class RecordSignatures:
                 version.signature,
             )
             validation.check_record(version.state)
+            if (
+                not version.is_core
+                and version.signer.site in version.state.context
+            ):
+                raise errors.RecordUnauthorized(
+                    'the record has a write without a valid incarnation'
+                )
             if version.state.is_marker != incoming.is_marker or (
                 incoming.is_marker and not version.is_core
             ):
@@ -205,7 +212,9 @@ class RecordSignatures:
         """Add the changes of edge sites to the undo log of a core site."""
         if self.role is not Role.CORE:
             return
-        roles = {v.signer.site: v.is_core for v in after.versions}
+        # A demoted site can have signed with both roles.
+        by_age = sorted(after.versions, key=lambda v: v.signer.issued)
+        roles = {v.signer.site: v.is_core for v in by_age}
         for site, change in revert.attribute(before, after).items():
             is_core = roles[site] if site in roles else self.is_core_site(site)
             # An edge home chooses the value of ``requested_by``.
@@ -421,7 +430,8 @@ class SignedMerge:
         creation = record.creation
         assert creation is not None
         return creation.hlc < collisions.ISOLATED_OFFSET and (
-            self._signatures.is_core_site(creation.site)
+            creation == collisions.FROM_FILE
+            or self._signatures.is_core_site(creation.site)
             or any(
                 version.is_core and version.signer.site == creation.site
                 for version in record.versions

@@ -19,7 +19,7 @@ from glance_geo.core.interfaces.progress import (
     with_progress,
 )
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import authority, fields, revert
+from glance_geo.core.records import fields, revert, trash
 from glance_geo.core.records.record import REMOVED, Record, ValueRemoval, write
 from glance_geo.core.records.resolution import (
     acknowledge_deletion,
@@ -134,7 +134,7 @@ class Recovery:
                 continue  # Another process has reverted the record.
             try:
                 result = self._revert_record(key, entries, dry_run)
-            except errors.GeoError as error:
+            except Exception as error:  # An attacker chose the values.
                 yield _failure(entries, str(error))
                 continue
             # Newest first: the oldest entry has the original values.
@@ -167,20 +167,17 @@ class Recovery:
         """Return the outcome for a record, and the write that achieves it."""
         key, at_us, first = entries[0]
         now_us = self._records.now_us()
-        deleted_at = [
-            entry.at_us
+        was_deleted = any(
+            entry.change.fields.keys() & {'deletion', 'deleted'}
             for entry in entries
-            if entry.change.fields.keys() & {'deletion', 'deleted'}
-        ]
+        )
+        receipt = trash.receipt_of(present) if present else None
         is_gone = present is None or (
             present.kind == 'image'
-            and revert.is_deleted(present)
-            and (
-                authority.PURGED in present.fields
-                or min(deleted_at, default=now_us) < now_us - self._trash_us
-            )
+            and receipt is not None
+            and (receipt.is_purged or receipt.at_us < now_us - self._trash_us)
         )
-        if is_gone and deleted_at and not first.is_creation:
+        if is_gone and was_deleted and not first.is_creation:
             return _failure(
                 entries,
                 'it is no longer in the trash; restore it from a backup',
