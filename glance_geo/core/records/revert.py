@@ -95,7 +95,19 @@ class _Merge:
             and dot not in new
             and not covers(self._before.context, dot)
         }
-        return FieldChange(_without(new, old), _without(old, new) | skipped)
+        # A value that only received another dot has not changed.
+        added, removed = (
+            {
+                dot: value
+                for dot, value in values.items()
+                if value not in others.values()
+            }
+            for values, others in (
+                (_without(new, old), old),
+                (_without(old, new) | skipped, new),
+            )
+        )
+        return FieldChange(added, removed)
 
     def writers(self, name: str, dot: Dot) -> set[str]:
         """Return the sites that can be responsible for a new value."""
