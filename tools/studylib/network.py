@@ -122,7 +122,10 @@ class Network:
             path,
             overhead.exchange(path, len(body), len(content)),
         )
+        received = self.traffic[caller]
         self.clock.wait(one_way + len(content) / _BYTES_PER_SECOND)
+        if (caller, callee) in self.cuts:  # The response never arrives.
+            received.into -= len(content)
         self._reach(here, host)
         self._used[here, host] = self.clock.now
         return RawResponse(
