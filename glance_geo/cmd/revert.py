@@ -147,7 +147,10 @@ def _format_notes(site, report):
         if row.error:
             key = cells.Cell(row.key).human_readable()
             yield f'Cannot revert {key}: {row.error}.'
+    planted = {row.key for row in report.records if row.outcome == 'deleted'}
     for replica in report.lost:
+        if f'image/{replica.image}' in planted:
+            continue
         image = cells.Cell(f'{replica.image} ({replica.name})')
         yield (
             f'Only site {site} is known to have the data of image '

@@ -146,7 +146,8 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
         collect(lab, site)
 
     revert = 'site', 'revert', STOLEN, '--since', since
-    print(command(lab, CORE, 'glance-geo', *revert, '--dry-run'))
+    preview = command(lab, CORE, 'glance-geo', *revert, '--dry-run')
+    assert planted in preview and f'data of image {planted}' not in preview
     assert not core.show(ordinary[0])
     outcomes = {
         row['record']: row['outcome'] for row in geo(lab, CORE, *revert)
