@@ -3,6 +3,7 @@
 
 - ``sqlite``: opens SQLite databases that several processes share
 - ``write_queue``: a fair queue for the writers of one file
+- ``atomic_write``: replaces small files atomically
 - ``ownership``: gives files that root creates to the service user
 - ``exclusive_directory``: locks an output directory for one command
 - ``free_space``: checks free disk space before it runs out

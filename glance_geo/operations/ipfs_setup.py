@@ -13,6 +13,7 @@ from pathlib import Path
 
 from glance_geo.core import errors
 from glance_geo.disk import ownership
+from glance_geo.disk.atomic_write import write_file
 from glance_geo.store.ipfs import kubo_config
 
 _KEY_PREFIX = '/key/swarm/psk/1.0.0/'
@@ -147,12 +148,7 @@ def _with_http(api: str | list[str]) -> str:
 
 def _write(path: Path, text: str, mode: int = 0o600) -> None:
     """Write a file atomically, with restricted permissions."""
-    new = path.with_name(f'{path.name}.new')
-    with open(new, 'w', opener=ownership.opener_with_mode(mode)) as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)
+    write_file(path, text.encode(), mode)
 
 
 def _install_swarm_key(settings: KuboSettings) -> Path:

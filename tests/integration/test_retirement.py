@@ -3,6 +3,8 @@
 reports are removed, and it accepts no more writes.
 """
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 import webob.exc
 
@@ -220,6 +222,20 @@ WRITES = {
         )
     ),
 }
+
+
+def test_threads_can_write_the_retirement_marker_at_once(sites, tmp_path):
+    """The request to leave and a background task both write the marker."""
+    sync_sites(sites)
+    records, marker = sites['paris'].records, tmp_path / 'retired'
+    retirement.retire(records, 'nantes', 'paris', True)
+    with ThreadPoolExecutor(4) as pool:
+        writes = [
+            pool.submit(membership.mark, records, 'nantes', marker)
+            for _ in range(200)
+        ]
+    assert not any(write.exception() for write in writes)
+    assert 'site nantes was retired' in marker.read_text()
 
 
 def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):

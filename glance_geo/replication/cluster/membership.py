@@ -28,7 +28,7 @@ from glance_geo.core.topology import (
     incarnation_site,
     node_name,
 )
-from glance_geo.disk import ownership
+from glance_geo.disk.atomic_write import write_file
 from glance_geo.replication.pki.certificates import Certificate
 
 LOG = logging.getLogger(__name__)
@@ -247,10 +247,7 @@ def mark(records: SiteRecords, site: str, marker: Path) -> None:
         )
     # Always rewrite the file, because the instructions change after
     # readmission.
-    fresh = marker.with_suffix('.new')
-    with open(fresh, 'w', encoding='utf-8', opener=ownership.opener) as file:
-        file.write(retired_write_message(records, site, since))
-    fresh.replace(marker)
+    write_file(marker, retired_write_message(records, site, since).encode())
 
 
 def refusal(records: SiteRecords, site: str, since: Mapping[str, Any]) -> str:

@@ -8,7 +8,6 @@ copies, so the operator does not have to enter them again.
 
 import datetime
 import ipaddress
-import os
 import secrets
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,6 +21,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from glance_geo.core import errors
 from glance_geo.core.roles import Role
 from glance_geo.disk import ownership
+from glance_geo.disk.atomic_write import write_file
 from glance_geo.replication.pki import certificates, record_keys
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.runtime.clock import Clock, SystemClock
@@ -48,6 +48,13 @@ class IssuedCertificate(NamedTuple):
         return site if node == site else f'{site}.{node}'
 
 
+def _parse_issued(encoded: bytes) -> IssuedCertificate:
+    certificate = x509.load_pem_x509_certificate(encoded)
+    return IssuedCertificate(
+        certificates.read(certificate), certificates.addresses(certificate)
+    )
+
+
 def read_issued(path: Path) -> IssuedCertificate:
     """Read a node's identity and addresses from a PEM certificate file.
 
@@ -55,10 +62,7 @@ def read_issued(path: Path) -> IssuedCertificate:
         certificate
     """
     try:
-        certificate = x509.load_pem_x509_certificate(path.read_bytes())
-        return IssuedCertificate(
-            certificates.read(certificate), certificates.addresses(certificate)
-        )
+        return _parse_issued(path.read_bytes())
     except (OSError, ValueError, errors.ConfigurationInvalid) as error:
         raise errors.ConfigurationInvalid(
             f'cannot read a node certificate from {path}: {error}'
@@ -74,10 +78,7 @@ def save_issued(authority: Path, encoded: bytes) -> None:
     """
     directory = authority / _ISSUED_DIRECTORY
     ownership.make_directory(directory, 0o700)
-    temporary = directory / 'new'
-    with open(temporary, 'wb', opener=ownership.opener) as file:
-        file.write(encoded)
-    temporary.rename(directory / f'{read_issued(temporary).label}.crt')
+    write_file(directory / f'{_parse_issued(encoded).label}.crt', encoded)
 
 
 def list_issued(authority: Path) -> list[IssuedCertificate]:
@@ -133,18 +134,6 @@ DAYS = 730
 """Default validity period of a node certificate, in days."""
 _AUTHORITY_DAYS = 20 * 365
 _SYSTEM_CLOCK = SystemClock()
-
-
-def _write(path: Path, data: bytes, mode: int) -> None:
-    """Write a file atomically, with the given permissions from the start."""
-    temporary = path.with_name(f'.{path.name}.{os.getpid()}')
-    with open(
-        temporary, 'xb', opener=ownership.opener_with_mode(mode)
-    ) as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.rename(path)
 
 
 def _key_bytes(key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -245,13 +234,13 @@ def create_authority(
         )
         copy_issued(replaces, directory)
     certificate = builder.sign(key, hashes.SHA256())
-    _write(directory / 'location.keys', location_keys, 0o600)
-    _write(
+    write_file(directory / 'location.keys', location_keys, 0o600)
+    write_file(
         directory / 'ca.crt',
         certificate.public_bytes(serialization.Encoding.PEM) + trusted,
         0o644,
     )
-    _write(directory / 'ca.key', _key_bytes(key), 0o600)
+    write_file(directory / 'ca.key', _key_bytes(key), 0o600)
 
 
 def remove_replaced_ca(directory: Path, force: bool = False) -> None:
@@ -281,7 +270,7 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
             'certificate of each. Renew these certificates with "glance-geo '
             'keys renew", or use --force if no such site exists any more'
         )
-    _write(
+    write_file(
         directory / 'ca.crt',
         ca_certificate.public_bytes(serialization.Encoding.PEM),
         0o644,
@@ -444,8 +433,8 @@ def create_node(
         )
     pair = ca.issue(site, node, addresses, days, role)
     ownership.make_directory(directory)
-    _write(directory / 'ca.crt', ca.trusted, 0o644)
-    _write(directory / 'location.keys', ca.location_keys, 0o640)
+    write_file(directory / 'ca.crt', ca.trusted, 0o644)
+    write_file(directory / 'location.keys', ca.location_keys, 0o640)
     _write_pair(directory, *pair)
 
 
@@ -547,9 +536,9 @@ def write_keys(keys: NodeKeys, *paths: str) -> None:
         map(Path, paths), keys, (0o644, 0o644, 0o640, 0o640), strict=True
     ):
         ownership.make_directory(path.parent)
-        _write(path, data, mode)
+        write_file(path, data, mode)
 
 
 def _write_pair(directory: Path, certificate: bytes, key: bytes) -> None:
-    _write(directory / 'site.crt', certificate, 0o644)
-    _write(directory / 'site.key', key, 0o640)
+    write_file(directory / 'site.crt', certificate, 0o644)
+    write_file(directory / 'site.key', key, 0o640)

@@ -179,6 +179,11 @@ class LocalAgent:
             ) from error
         if response.status_code == 200:
             return framing.unpack(response.content, _RESPONSE_MAXIMUM)
+        if response.status_code == 500:
+            raise errors.GeoError(
+                f'glance-geo-agent failed to handle the request {path}; the '
+                'cause is in its log ("journalctl -u glance-geo-agent")'
+            )
         if ERROR_HEADER not in response.headers:  # rejected by the HTTP server
             raise errors.AgentUnavailable(response.text.strip())
         # An agent of another release may send an unknown error class.
