@@ -69,6 +69,17 @@ def test_p9_an_unavailable_image_logs_few_lines(sites, said):
     assert all(text.count(IMAGE) == 1 for text in lines), lines
 
 
+def test_p9_a_source_without_the_record_does_not_repeat_the_image_id(sites):
+    """The receiver quotes this refusal in a message that names the image."""
+    peer = sites[1].agent.peers['paris']
+    with (
+        pytest.raises(errors.PeerRefused, match='has no record') as refused,
+        peer.chunks(IMAGE, bytes(32), [bytes(32)]),
+    ):
+        pass
+    assert IMAGE not in str(refused.value)
+
+
 def test_p9_a_link_failure_and_its_recovery_are_logged_once(sites, said):
     paris, rennes, nantes = sites
     syncs = [site.agent.syncs['paris'] for site in (rennes, nantes)]

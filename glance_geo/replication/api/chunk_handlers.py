@@ -532,8 +532,7 @@ class ChunkHandlers:
         image_info = find_by_manifest(self._records.images_of(image), manifest)
         if image_info is None:
             raise errors.PeerRefused(
-                f'site {self._site} cannot send chunks of image {image}: it '
-                'has no record of the requested image data'
+                f'site {self._site} has no record of the requested image data'
             )
         decision = decisions.decide(
             self._records, image_info, site, include_prefetch=False

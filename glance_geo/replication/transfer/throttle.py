@@ -140,7 +140,7 @@ class Pauses:
             )
         if image in self._images:
             raise errors.TransferPaused(
-                f'transfers of image {image} are paused: run "glance-geo '
+                'transfers of this image are paused: run "glance-geo '
                 'transfer resume" at the site that paused them'
             )
 
