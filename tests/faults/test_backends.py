@@ -265,7 +265,7 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
             '..',
             'doc',
             'source',
-            'engines.rst',
+            'redis.rst',
         )
         with open(guide) as file:
             (rule,) = (
