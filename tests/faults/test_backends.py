@@ -260,12 +260,7 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
     server = servers.RedisServer(*servers.RedisServer.DURABLE)
     try:
         guide = os.path.join(
-            os.path.dirname(__file__),
-            '..',
-            '..',
-            'doc',
-            'source',
-            'redis.rst',
+            os.path.dirname(__file__), '..', '..', 'doc', 'source', 'redis.rst'
         )
         with open(guide) as file:
             (rule,) = (

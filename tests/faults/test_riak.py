@@ -18,6 +18,7 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.records import change_feed
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
+from tests.riak.model import DETECTION_SECONDS, MAX_SIBLINGS
 from tests.support.callers import ADMIN
 
 COUNT = 60
@@ -173,6 +174,34 @@ def test_unsuitable_bucket_type_is_rejected_at_startup(riak, kind, why):
     with pytest.raises(errors.ConfigurationInvalid, match=why) as caught:
         open_riak(riak, options=f'type={kind}')
     assert 'riak admin bucket-type create' in str(caught.value)
+
+
+def test_missing_bucket_type_is_not_an_outage_for_a_reader(riak):
+    reader = open_backend(riak.url(options='type=none'), read_only=True)
+    with pytest.raises(errors.ConfigurationInvalid, match='does not exist'):
+        reader.get('image/1')
+
+
+def test_p4_partition_hangs_before_it_is_detected(riak):
+    fill(riak)
+    backend = open_riak(riak, 0)
+    riak.ring.partition(4)
+    assert answers(backend)['there'] == COUNT
+    with pytest.raises(errors.BackendUnavailable, match='timeout'):
+        backend.scan('images')
+    riak.ring.advance(DETECTION_SECONDS)
+    assert len(open_riak(riak, 0).scan('images')) == COUNT
+
+
+def test_key_with_the_maximum_of_siblings_is_repaired_by_a_write(riak):
+    store = RecordStore(open_riak(riak), 'paris')
+    store.update('image', 'one', lambda present: {'name': 'x'})
+    (value,) = store.backend.get('image/one').values
+    with pytest.raises(errors.BackendUnavailable, match='too_many_siblings'):
+        for _ in range(MAX_SIBLINGS):
+            store.backend.put('image/one', value, None, ())
+    store.update('image', 'one', lambda present: {'name': 'y'})
+    assert len(store.backend.get('image/one').values) == 1
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ import time
 import msgpack
 
 from glance_geo.db.backends.riak import client_import
-from tests.riak.model import COPIES, Refused, Ring
+from tests.riak.model import KEY_INDEXES, Refused, Ring
 
 client_import.load()
 
@@ -27,10 +27,15 @@ import riak.pb.riak_kv_pb2 as kv  # noqa: E402
 import riak.pb.riak_pb2 as pb  # noqa: E402
 from google.protobuf.internal import encoder  # noqa: E402
 
-_NAMED = {
-    (1 << 32) - 2: 1,
-    (1 << 32) - 3: COPIES // 2 + 1,
-    (1 << 32) - 4: COPIES,
+# Riak closes the connection after an error that starts with this text.
+_CRASH = 'Error processing incoming message: error:'
+_ONE, _QUORUM, _ALL, _DEFAULT = ((1 << 32) - n for n in (2, 3, 4, 5))
+_PROPERTIES = {
+    'last_write_wins': False,
+    'basic_quorum': False,
+    'notfound_ok': True,
+    **dict.fromkeys(('r', 'w', 'dw'), _QUORUM),
+    **dict.fromkeys(('pr', 'pw'), 0),
 }
 
 
@@ -53,12 +58,47 @@ class Content:
         )
 
 
-def _count(request, name, default):
+def _count(ring, request, name):
     """Return a quorum parameter of a request as a number of replicas."""
-    if not request.HasField(name):
-        return default
-    asked = getattr(request, name)
-    return _NAMED.get(asked, default if asked == (1 << 32) - 5 else asked)
+    kind = request.type or b'default'
+    replicas = ring.properties_of(kind, request.bucket)['n_val']
+    majority = replicas // 2 + 1
+    asked = getattr(request, name) if request.HasField(name) else _DEFAULT
+    count = {
+        _ONE: 1,
+        _QUORUM: majority,
+        _ALL: replicas,
+        _DEFAULT: 0 if name in ('pr', 'pw') else majority,
+    }.get(asked, asked)
+    if count > replicas:
+        raise Refused(f'{{n_val_violation,{replicas}}}')
+    return count
+
+
+def _unpack(text, crash):
+    """Decode a vector clock or continuation that a client has sent back."""
+    try:
+        return msgpack.unpackb(text)
+    except ValueError:
+        raise Refused(_CRASH + crash) from None
+
+
+def _normalize_indexes(content):
+    """Validate the index entries of a put, and store them as Riak does."""
+    entries = sorted({(p.key.lower(), p.value) for p in content.indexes})
+    del content.indexes[:]
+    for name, value in entries:
+        field = f'<<"{name.decode()}">>'
+        if not name.endswith((b'_bin', b'_int')):
+            raise Refused(
+                f'{{precommit_fail,[{{unknown_field_type,{field}}}]}}'
+            )
+        if name.endswith(b'_int') and not value.lstrip(b'-').isdigit():
+            raise Refused(
+                '{precommit_fail,[{field_parsing_failed,'
+                f'{{{field},<<"{value.decode()}">>}}}}]}}'
+            )
+        content.indexes.add(key=name, value=value)
 
 
 def _field(number, text):
@@ -96,6 +136,8 @@ class Connection(socketserver.BaseRequestHandler):
                 self.request.sendall(
                     struct.pack('!IB', 1 + len(text), code) + text
                 )
+            if not code and _CRASH.encode() in text:
+                return
 
     def _exactly(self, length):
         parts = b''
@@ -171,84 +213,124 @@ class Connection(socketserver.BaseRequestHandler):
 
     @staticmethod
     def _at(request):
+        if not request.key:
+            raise Refused('Key cannot be zero-length')
         return (request.type or b'default', request.bucket, request.key)
 
-    def _get(self, ring, request):
-        ring.properties_of(*self._at(request)[:2])
-        result = ring.get(
+    def _read(self, ring, request):
+        return ring.get(
             self.server.node,
             self._at(request),
-            _count(request, 'r', 2),
-            _count(request, 'pr', 0),
+            max(1, _count(ring, request, 'r')),
+            _count(ring, request, 'pr'),
         )
-        if not result.seen or result.is_gone():
+
+    def _get(self, ring, request):
+        result = self._read(ring, request)
+        if result.is_gone(ring.now()):
             return None
-        return self._filled(result, request.deletedvclock)
+        if result.is_deleted():
+            vclock = _field(2, msgpack.packb(result.seen))
+            return vclock if request.deletedvclock else None
+        if request.if_modified == msgpack.packb(result.seen):
+            return kv.RpbGetResp(unchanged=True)
+        return self._filled(result)
 
     @staticmethod
-    def _filled(result, deleted=True):
+    def _filled(result):
         """Encode the response to a get or put from its siblings."""
-        parts = [
-            _field(1, content.text)
-            for content in result.values.values()
-            if deleted or not content.deleted
-        ]
+        parts = [_field(1, content.text) for content in result.values.values()]
         return b''.join((*parts, _field(2, msgpack.packb(result.seen))))
 
     def _put(self, ring, request):
+        _normalize_indexes(request.content)
+        if request.if_none_match or request.if_not_modified:
+            self._check_condition(ring, request)
         result = self._store(ring, request, request.content)
         return self._filled(result) if request.return_body else None
+
+    def _check_condition(self, ring, request):
+        current = ring.get(self.server.node, self._at(request), 2, 0)
+        if current.is_deleted():
+            if request.if_not_modified:
+                raise Refused('notfound')
+        elif request.if_none_match:
+            raise Refused('match_found')
+        elif msgpack.unpackb(request.vclock) != current.seen:
+            raise Refused('modified')
 
     def _store(self, ring, request, content):
         return ring.put(
             self.server.node,
             self._at(request),
-            msgpack.unpackb(request.vclock) if request.vclock else {},
+            _unpack(request.vclock, 'data_error') if request.vclock else {},
             Content.of(content),
-            _count(request, 'w', 2),
-            _count(request, 'pw', 0),
+            max(1, _count(ring, request, 'w'), _count(ring, request, 'dw')),
+            _count(ring, request, 'pw'),
         )
 
     def _delete(self, ring, request):
+        if not request.key:
+            return
+        if not request.vclock:
+            current = self._read(ring, request)
+            if current.is_deleted():
+                return
+            request.vclock = msgpack.packb(current.seen)
         self._store(
             ring,
             request,
-            kv.RpbContent(value=b'', deleted=True, last_mod=int(time.time())),
+            kv.RpbContent(value=b'', deleted=True, last_mod=int(ring.now())),
         )
 
     def _index(self, ring, request):
-        low, high = request.range_min, request.range_max
-        if request.index == b'$bucket':
-            low, high = b'', b'\xff'
+        name = request.index.lower()
+        if not name.endswith((b'_bin', b'_int', *KEY_INDEXES)):
+            raise Refused(_CRASH + 'function_clause')
+        is_range = request.qtype == request.range
+        if name == b'$bucket':
+            low, high = b'', b'\xff' * 256
+        elif is_range:
+            low, high = request.range_min, request.range_max
+        else:
+            low = high = request.key
         last = request.continuation and tuple(
-            msgpack.unpackb(base64.b64decode(request.continuation))
+            _unpack(base64.b64decode(request.continuation), 'badarg')
         )
         result = ring.coverage(
             self.server.node,
             request.type or b'default',
             request.bucket,
-            request.index,
+            name,
             last[0] if last else low,
             high,
         )
         if last:
             result = (pair for pair in result if pair > last)
-        page = list(itertools.islice(result, request.max_results or None))
+        size = request.max_results if request.HasField('max_results') else None
+        page = list(itertools.islice(result, size))
         answer = kv.RpbIndexResp()
-        if request.max_results and next(result, None):
+        if page and len(page) == size:  # even if no further entry exists
             answer.continuation = base64.b64encode(msgpack.packb(page[-1]))
+        if size is None:
+            page.reverse()  # only pages are sorted
         for value, key in page:
-            if request.return_terms:
+            if request.return_terms and is_range and name not in KEY_INDEXES:
                 answer.results.add(key=value, value=key)
             else:
                 answer.keys.append(key)
         return answer
 
     def _properties(self, ring, request):
-        result = ring.properties_of(request.type or b'default', request.bucket)
+        kind = request.type or b'default'
+        try:
+            properties = ring.properties_of(kind, request.bucket)
+        except Refused:
+            raise Refused(f"No bucket-type named '{kind.decode()}'") from None
         answer = pb.RpbGetBucketResp()
-        answer.props.allow_mult = result['allow_mult']
-        answer.props.n_val = COPIES
+        for name, value in (_PROPERTIES | properties).items():
+            if name != 'dvv':  # the protocol has no such field
+                setattr(answer.props, name, value)
         return answer
 
 
@@ -277,6 +359,10 @@ class RiakCluster:
         # nodes that execute requests and close without responding
         self.silent = set()
         self._nodes = [_Node(self, number) for number in range(nodes)]
+
+    def address(self, node):
+        """Return the (host, port) of a node."""
+        return self._nodes[node].server_address
 
     def url(self, *nodes, bucket='glance_geo', options=''):
         """Return the backend URL for the given nodes, or for all nodes."""

@@ -27,6 +27,7 @@ from glance_geo.core import errors
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.db import api
 from tests.riak.cluster import RiakCluster
+from tests.riak.model import DETECTION_SECONDS
 from tests.support.callers import ADMIN
 from tests.support.servers import until
 
@@ -47,6 +48,7 @@ NEMESES = {
     'pause': 1,
     'resume': 2,
     'cut': 2,
+    'detect': 2,
     'heal': 2,
     'hand_off': 2,
     'lose': 1,
@@ -316,10 +318,16 @@ class Histories:
         self._cluster.ring.hung = set()
 
     def _cut(self):
-        self._cluster.ring.apart = set(
-            self._rng.sample(range(NODES), self._rng.randint(1, 2))
+        ring = self._cluster.ring
+        ring.partition(
+            *self._rng.sample(range(NODES), self._rng.randint(1, 2))
         )
-        return self._cluster.ring.apart
+        if self._rng.random() < 0.75:
+            self._detect()
+        return ring.apart
+
+    def _detect(self):
+        self._cluster.ring.advance(DETECTION_SECONDS)
 
     def _heal(self):
         self._cluster.ring.apart = set()

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A model of a Riak cluster: replicas on a ring, quorums, handoff and indexes.
 
-It follows the Riak KV documentation and the behaviour of a real five-node
-cluster (3.2.1): quorums are sloppy, ``pr`` and ``pw`` are checked before
+It follows the Riak KV documentation and the recorded answers of a real cluster
+(``transcripts.py``): quorums are sloppy, ``pr`` and ``pw`` are checked before
 anything is sent, and secondary indexes are read from one replica. Where the
 order of responses matters, the model picks the worst: fallback nodes respond
 first, and the primaries rotate.
@@ -19,7 +19,11 @@ from dataclasses import dataclass, field
 from sortedcontainers import SortedList
 
 COPIES = 3
+MAX_SIBLINGS = 100
 TOMBSTONE_SECONDS = 3.0
+DETECTION_SECONDS = 70.0
+"""Time until the nodes notice a network partition."""
+KEY_INDEXES = (b'$bucket', b'$key')
 TYPES = {
     b'default': {'allow_mult': False, 'dvv': False},
     b'glance_geo': {'allow_mult': True, 'dvv': True},
@@ -71,10 +75,13 @@ class Siblings:
             },
         )
 
-    def is_gone(self):
+    def is_deleted(self):
+        return all(content.deleted for content in self.values.values())
+
+    def is_gone(self, now):
+        """Return True if Riak has removed the key's tombstones by now."""
         return all(
-            content.deleted
-            and content.last_mod < time.time() - TOMBSTONE_SECONDS
+            content.deleted and content.last_mod < now - TOMBSTONE_SECONDS
             for content in self.values.values()
         )
 
@@ -105,21 +112,17 @@ class Replica:
         self._postings.update(now - before)
 
     def _postings_of(self, at, siblings):
-        live = [
-            content
-            for content in (siblings.values.values() if siblings else ())
-            if not content.deleted
-        ]
+        contents = siblings.values.values() if siblings else ()
         kind, bucket, key = at
-        entries = {entry for content in live for entry in content.indexes}
-        if live:
-            entries.add((b'$bucket', key))
+        entries = {entry for content in contents for entry in content.indexes}
+        if contents:  # tombstones are listed too
+            entries.add((b'$key', key))
         return {
             (kind, bucket, self._first(at), name, value, key)
             for name, value in entries
         }
 
-    def entries(self, index, low, high):
+    def entries(self, index, low, high, now):
         """Yield (value, key) from one value to another.
 
         :param index: (type, bucket, first partition, field)
@@ -127,16 +130,18 @@ class Replica:
         for *_, value, key in self._postings.irange(
             (*index, low), (*index, high + b'\0'), (True, False)
         ):
-            yield value, key
+            if not self.held[(*index[:2], key)].is_gone(now):
+                yield value, key
 
 
 class Ring:
     """Numbered nodes that hold partitions as primaries or fallbacks.
 
     ``killed`` nodes are known to be down. ``hung`` nodes appear to be up but
-    never respond. ``apart`` nodes are partitioned from the rest. While
-    ``loses`` is true, a put reaches only the replicas that it waits for: Riak
-    sends it to all replicas but does not confirm delivery.
+    never respond. ``apart`` nodes are partitioned from the rest; see also
+    ``partition``. While ``loses`` is true, a put reaches only the replicas
+    that it waits for: Riak sends it to all replicas but does not confirm
+    delivery. ``bitcask`` nodes have no secondary indexes.
     """
 
     def __init__(self, nodes):
@@ -145,7 +150,10 @@ class Ring:
         self.killed = set()
         self.hung = set()
         self.apart = set()
+        self.bitcask = set()
         self.loses = False
+        self._detected_at = 0.0
+        self._skipped = 0.0
         self.properties = {}  # (type, bucket) -> overrides
         self._held = [
             collections.defaultdict(functools.partial(Replica, self._first))
@@ -153,31 +161,59 @@ class Ring:
         ]
         self._turn = itertools.count()
 
+    def now(self):
+        return time.time() + self._skipped
+
+    def advance(self, seconds):
+        """Move the cluster's clock forward without waiting."""
+        self._skipped += seconds
+
+    def partition(self, *nodes):
+        """Begin a network partition as a real one begins.
+
+        Each side considers the other side hung for ``DETECTION_SECONDS``.
+        Assigning ``apart`` instead gives a partition that is already detected.
+        """
+        self.apart = set(nodes)
+        self._detected_at = self.now() + DETECTION_SECONDS
+
+    def _is_connected(self, one, other):
+        return (one in self.apart) == (other in self.apart)
+
     def _sees(self, one, other):
+        """Return True if ``one`` considers ``other`` to be up."""
         return other not in self.killed and (
-            (one in self.apart) == (other in self.apart)
+            self._is_connected(one, other) or self.now() < self._detected_at
         )
+
+    def _responds(self, one, other):
+        return other not in self.hung and self._is_connected(one, other)
 
     def properties_of(self, kind, bucket):
         if kind not in TYPES:
-            raise Refused('No bucket-type named')
-        return {**TYPES[kind], **self.properties.get((kind, bucket), {})}
+            raise Refused('no_type')
+        return {
+            'n_val': COPIES,
+            **TYPES[kind],
+            **self.properties.get((kind, bucket), {}),
+        }
 
     def _first(self, at):
         return _place(at) % self.partitions
 
-    def _owners(self, at):
-        return self._from(self._first(at))
+    def owners(self, at):
+        """Return (partition, node) for each primary replica of a key."""
+        return self._from(self._first(at), *at[:2])
 
-    def _from(self, first):
+    def _from(self, first, kind, bucket):
         return [
             ((first + n) % self.partitions, (first + n) % self.nodes)
-            for n in range(COPIES)
+            for n in range(self.properties_of(kind, bucket)['n_val'])
         ]
 
     def _replicas(self, node, at):
         """Return (partition, node, is primary) for each replica of a key."""
-        owners = self._owners(at)
+        owners = self.owners(at)
         spare = [
             other
             for _, last in owners[-1:]
@@ -201,12 +237,12 @@ class Ring:
             raise Refused(
                 f'{{p{name}_val_unsatisfied,{owners_needed},{owners}}}'
             )
-        turn = next(self._turn) % COPIES
+        turn = next(self._turn) % len(replicas)
         answering = sorted(
             (
                 candidate
                 for candidate in replicas[turn:] + replicas[:turn]
-                if candidate[1] not in self.hung
+                if self._responds(node, candidate[1])
             ),
             key=lambda candidate: candidate[2],
         )  # fallbacks first
@@ -229,7 +265,7 @@ class Ring:
         siblings = Siblings()
         for partition, holder, _ in answered:
             siblings = siblings.merged(self._at(holder, partition, at))
-        if siblings.seen and not siblings.is_gone():
+        if not siblings.is_gone(self.now()):
             self._spread(answering, at, siblings)  # read repair
         return siblings
 
@@ -244,7 +280,7 @@ class Ring:
                 answered[0],
             )
             siblings = self._at(holder, partition, at)
-            if siblings.values and siblings.is_gone():
+            if siblings.values and siblings.is_gone(self.now()):
                 siblings = Siblings(seen=dict(siblings.seen))
             # A replica without the key uses a new actor ID, because it may
             # have lost its counter ("per key actor epochs").
@@ -258,6 +294,8 @@ class Ring:
             )
             siblings = siblings.merged(Siblings())
             siblings.put(name, context, content, properties)
+            if len(siblings.values) > MAX_SIBLINGS:
+                raise Refused(f'{{too_many_siblings,{len(siblings.values)}}}')
             self._spread(answering, at, siblings)
         if not enough:
             # Partial writes are not rolled back.
@@ -280,7 +318,11 @@ class Ring:
         for node in range(self.nodes):
             for partition in list(self._held[node]):
                 owner = partition % self.nodes
-                if owner != node and self._sees(node, owner):
+                if (
+                    owner != node
+                    and owner not in self.killed
+                    and self._is_connected(node, owner)
+                ):
                     given = self._held[node].pop(partition).held
                     for at, found in given.items():
                         self._spread([(partition, owner, True)], at, found)
@@ -289,22 +331,29 @@ class Ring:
         """Return sorted (value, key) pairs from one replica per partition,
         like an index query.
         """
+        if kind not in TYPES:
+            raise Refused('timeout')
+        name = b'$key' if name in KEY_INDEXES else name
         turn = next(self._turn)
         parts = []
         for first in range(self.partitions):
             seen = [
                 candidate
-                for candidate in self._from(first)
+                for candidate in self._from(first, kind, bucket)
                 if self._sees(node, candidate[1])
             ]
             if not seen:
                 raise Refused('insufficient_vnodes_available')
             partition, holder = seen[turn % len(seen)]
-            if holder in self.hung:
+            if not self._responds(node, holder):
                 raise Refused('timeout')
+            if holder in self.bitcask:
+                raise Refused(
+                    '{error,{indexes_not_supported,riak_kv_bitcask_backend}}'
+                )
             parts.append(
                 self._held[holder][partition].entries(
-                    (kind, bucket, first, name), low, high
+                    (kind, bucket, first, name), low, high, self.now()
                 )
             )
         return heapq.merge(*parts)

@@ -3,6 +3,7 @@
 
 import concurrent.futures
 import itertools
+import re
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -142,7 +143,7 @@ class RiakNodePool:
                 raise
             # the Riak client raises arbitrary exceptions
             except Exception as error:
-                if b'No bucket-type named' in str(error).encode():
+                if re.search('No bucket-type named|no_type', str(error)):
                     raise wrong_type(self._kind, 'does not exist') from error
                 node.record_failure(error)
                 failures.append(f'{node.name}: {error or type(error)}')
