@@ -6,6 +6,7 @@ This is the only package that selects concrete implementations.
 - ``glance``: replaces Glance's data API
 - ``sql``: wraps Glance's SQL data API with retries
 - ``metadata``: opens record stores
+- ``scratch_database``: opens a scratch namespace in the real database
 - ``store_details``: adds the geo and IPFS stores to Glance's store discovery
 - ``property_quota``: exempts computed properties from Glance's quota
 - ``stores``: opens the chunk store and checks placement for reads and uploads

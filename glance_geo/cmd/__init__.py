@@ -16,6 +16,6 @@ formats the result.
 - Site commands: ``sites``, ``join``, ``drain``, ``revert`` and ``nodes``
 - Certificate and key commands: ``ca``, ``keys`` and ``location_keys``
 - Storage commands: ``store``, ``adoption``, ``backup`` and ``ipfs``
-- Metadata commands: ``metadata``, ``metadefs``, ``quarantine`` and
-  ``database``
+- Metadata commands: ``metadata``, ``metadefs``, ``quarantine``, ``backend``
+  and ``database``
 """

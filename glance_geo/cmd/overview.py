@@ -56,6 +56,7 @@ TOPICS = {
     'Metadata replication and repair': (
         'sync',
         'audit',
+        'backend verify',
         'quarantine list',
         'quarantine show',
         'quarantine restore',

@@ -6,10 +6,15 @@ The backends are ``memory``, ``sqlite``, ``redis``, ``riak`` and
 
 Each provides ``open_backend(url, **requirements)``. Other packages can add a
 backend by registering such a function, named after its URL scheme, in the
-entry point group ``glance_geo.metadata_backends``.
+entry point group ``glance_geo.metadata_backends``. To support ``glance-geo
+backend verify``, the module of that function also provides
+``scratch_url(url, name)``.
 """
 
 import functools
+import inspect
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from importlib import metadata
 from typing import Any
 from urllib.parse import urlsplit
@@ -36,6 +41,30 @@ def open_backend(url: str, **requirements: Any) -> MetadataBackend:
     :raises ConfigurationInvalid: the scheme is unknown, its client library is
         missing, or the backend rejects the URL or the database
     """
+    return _opener(url)(url, **requirements)
+
+
+def scratch_url(url: str, name: str) -> AbstractContextManager[str]:
+    """Return a context manager for a temporary namespace in a database.
+
+    The context manager yields a URL for ``open_backend``, which selects an
+    empty namespace in the same database as ``url``. On exit, it removes the
+    namespace. Close all backends in the namespace first.
+
+    :param name: a unique name of lower-case letters, digits and underscores
+    :raises ConfigurationInvalid: the URL is invalid, or the backend has no
+        namespaces
+    """
+    create = getattr(inspect.getmodule(_opener(url)), 'scratch_url', None)
+    if create is None:
+        raise errors.ConfigurationInvalid(
+            f'metadata_backend: {urlsplit(url).scheme}:// does not support '
+            'scratch namespaces'
+        )
+    return create(url, name)
+
+
+def _opener(url: str) -> Callable[..., MetadataBackend]:
     scheme = urlsplit(url).scheme
     names = _entry_points()
     if scheme not in names:
@@ -45,10 +74,9 @@ def open_backend(url: str, **requirements: Any) -> MetadataBackend:
             + ", or sql for Glance's own SQL database"
         )
     try:
-        opener = names[scheme].load()
+        return names[scheme].load()
     except ImportError as error:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {scheme}:// needs a client library: {error}. '
             f'Install glance_geo[{scheme.partition("+")[0]}]'
         ) from error
-    return opener(url, **requirements)

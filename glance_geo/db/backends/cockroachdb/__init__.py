@@ -3,6 +3,7 @@
 
 - ``backend``: the backend class
 - ``transactions``: runs transactions and retries them after conflicts
+- ``scratch``: a temporary schema for ``glance-geo backend verify``
 - ``tables``: the three tables
 - ``ranges``: index range queries
 - ``writes``: the statements of each write transaction

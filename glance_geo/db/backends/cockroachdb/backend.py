@@ -27,7 +27,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
-from glance_geo.db.backends.cockroachdb import tables, writes
+from glance_geo.db.backends.cockroachdb import scratch, tables, writes
 from glance_geo.db.backends.cockroachdb.ranges import (
     INDEXES,
     by_range,
@@ -40,6 +40,8 @@ from glance_geo.db.cockroachdb import error_translation
 _KEYS_PER_QUERY = 500
 _ROWS_PER_QUERY = 5000
 _POLL_SECONDS = 0.5
+
+scratch_url = scratch.scratch_url
 
 
 class CockroachDBBackend(MetadataBackend):

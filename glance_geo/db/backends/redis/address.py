@@ -8,9 +8,10 @@
     redis+cluster://[user[:password]@]host[:6379],host…[?options]
 
 with ``rediss`` in the place of ``redis`` for TLS. Options: ``prefix`` (default
-``glance_geo``), ``shared``, ``allow_nondurable``, ``wait_replicas``,
-``timeout`` (seconds), ``ca_file``, ``cert_file``, ``key_file``,
-``sentinel_username``, ``sentinel_password_file``, ``password_file``.
+``glance_geo``), ``scratch``, ``shared``, ``allow_nondurable``,
+``wait_replicas``, ``timeout`` (seconds), ``ca_file``, ``cert_file``,
+``key_file``, ``sentinel_username``, ``sentinel_password_file``,
+``password_file``.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from glance_geo.db.backends.redis import durability
 
 _OPTIONS = (
     'prefix',
+    'scratch',
     'shared',
     'allow_nondurable',
     'wait_replicas',
@@ -79,6 +81,7 @@ class RedisAddress:
     master: str = ''
     database: int = 0
     prefix: str = 'glance_geo'
+    scratch: str = ''
     shared: bool = False
     allow_nondurable: frozenset[str] = frozenset()
     wait_replicas: int = 0
@@ -91,6 +94,16 @@ class RedisAddress:
     def __str__(self) -> str:
         hosts = ','.join(f'{host}:{port}' for host, port in self.hosts)
         return hosts + (f' (master {self.master})' if self.master else '')
+
+    @property
+    def key_base(self) -> str:
+        """The start of all keys: the prefix as a hash tag, in braces.
+
+        A scratch namespace lies below the prefix, so that the same ACL rule
+        and the same Cluster slot apply to it.
+        """
+        suffix = f':scratch:{self.scratch}' if self.scratch else ''
+        return f'{{{self.prefix}}}{suffix}'
 
     @property
     def options(self) -> dict[str, Any]:
@@ -412,6 +425,7 @@ def parse(url: str) -> RedisAddress:
         master=master,
         database=_number('database', path[0], int) if path else 0,
         prefix=prefix,
+        scratch=options.get('scratch', ''),
         shared=_flag('shared', options.get('shared', 'no')),
         allow_nondurable=_allowed(options.get('allow_nondurable', 'no')),
         wait_replicas=_number(

@@ -7,6 +7,7 @@ slot. Each put is one Lua script, so an entry and its indexes change
 atomically.
 """
 
+import contextlib
 import functools
 import logging
 import time
@@ -299,6 +300,15 @@ class RedisBackend(MetadataBackend, StateReader):
     def reset(self) -> None:
         self._runner.run(scripts.RESET)
 
+    def drop(self) -> None:
+        """Delete all keys, including the counters that ``reset`` keeps.
+
+        The scan is paged, so that it does not block the server's other users.
+        """
+        for key, _ in self.entries():
+            self.delete(key)
+        self._runner.run(scripts.DELETE_COUNTERS)
+
     def close(self) -> None:
         self._runner.close()
 
@@ -320,3 +330,14 @@ def open_backend(url: str, **requirements: Any) -> RedisBackend:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {error}'
         ) from error
+
+
+@contextlib.contextmanager
+def scratch_url(url: str, name: str) -> Iterator[str]:
+    """Yield a URL for keys of their own, and delete those keys afterwards."""
+    scratch = f'{url}{"&" if "?" in url else "?"}scratch={name}'
+    with contextlib.closing(open_backend(scratch)) as backend:
+        try:
+            yield scratch
+        finally:
+            backend.drop()

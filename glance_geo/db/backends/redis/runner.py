@@ -50,7 +50,7 @@ class ScriptRunner:
 
     def __init__(self, address: RedisAddress):
         self._address = address
-        self.base = f'{{{address.prefix}}}'
+        self.base = address.key_base
         self._clients = forks.PerProcess(address.connect)
         self._watches = forks.PerProcess(
             lambda: durability.DurabilityMonitor(

@@ -366,3 +366,7 @@ scan(':e:*', function(entry) redis.call('UNLINK', entry) end)
 return 0
 """
 )
+
+DELETE_COUNTERS = Script(
+    "return redis.call('DEL', KEYS[1] .. ':n', KEYS[1] .. ':indexes')"
+)

@@ -13,6 +13,7 @@ import functools
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
+from urllib.parse import urlsplit
 
 from glance_geo import forks
 from glance_geo.core import errors
@@ -45,6 +46,7 @@ from glance_geo.db.backends.riak.terms import (
 )
 
 _PAGE = 1000
+_SCRATCH_PASSES = 3
 
 
 class RiakBackend(MetadataBackend):
@@ -370,3 +372,20 @@ def open_backend(url: str, **requirements: Any) -> RiakBackend:
         not keep siblings with dotted version vectors
     """
     return RiakBackend(parse(url), bool(requirements.get('read_only')))
+
+
+@contextlib.contextmanager
+def scratch_url(url: str, name: str) -> Iterator[str]:
+    """Yield a URL for a new bucket of the same type, and empty it afterwards.
+
+    Riak stores nothing for an empty bucket that has its type's properties.
+    """
+    path = f'/{parse(url).bucket}_{name}'
+    scratch = urlsplit(url)._replace(path=path).geturl()
+    with contextlib.closing(open_backend(scratch)) as backend:
+        try:
+            yield scratch
+        finally:
+            # A key scan reads one replica, which can lack a recent write.
+            for _ in range(_SCRATCH_PASSES):
+                backend.reset()

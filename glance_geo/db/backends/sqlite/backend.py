@@ -5,10 +5,12 @@ The ``file`` module opens and validates the database.
 """
 
 import contextlib
+import os
+import shutil
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import (
@@ -25,6 +27,7 @@ from glance_geo.core.interfaces.backend import (
 from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite import rows as sqlite_rows
 from glance_geo.db.backends.sqlite.file import SQLiteFile, is_corruption
+from glance_geo.disk import ownership
 
 _REST = f'value, stamp, revision, substr(terms, 1, {sqlite_rows.SUM_BYTES})'
 _ONE = f'SELECT {_REST} FROM entries WHERE key = ?'
@@ -322,3 +325,24 @@ def open_backend(url: str, **requirements: Any) -> SQLiteBackend:
         requirements.get('node'),
         bool(requirements.get('read_only')),
     )
+
+
+@contextlib.contextmanager
+def scratch_url(url: str, name: str) -> Iterator[str]:
+    """Yield a URL in a temporary directory beside the real database file.
+
+    :raises ConfigurationInvalid: the directory cannot be created
+    """
+    parent = os.path.dirname(os.path.abspath(path_of(url)))
+    directory = os.path.join(parent, name)
+    try:
+        os.mkdir(directory, 0o700)
+    except OSError as error:
+        raise errors.ConfigurationInvalid(
+            f'cannot create a directory in {parent}: {error.strerror}'
+            + ownership.permission_hint(parent)
+        ) from error
+    try:
+        yield f'sqlite:///{quote(directory)}/metadata.db'
+    finally:
+        shutil.rmtree(directory)
