@@ -14,6 +14,7 @@ Glance.
 - ``core``: algorithms, data types and interfaces, without I/O
 - ``disk``: file system and SQLite utilities
 - ``logs``: log sanitizing and suppression of repeated failures
+- ``drivers``: the error message for a missing client library
 - ``forks``: per-process state that is safe across forks
 - ``green``: compatibility with eventlet
 """

@@ -35,7 +35,7 @@ from glance_geo.conf import (
     startup,
     store_options,
 )
-from glance_geo.core import errors
+from glance_geo.core import errors, urls
 from glance_geo.core.interfaces.keys import RecordKeys
 
 if TYPE_CHECKING:
@@ -122,8 +122,8 @@ class ProcessDataAPI:
             'Site %s runs with the configuration of %s; its metadata is in %s',
             group.site_name,
             self._files,
-            parsing.without_secrets(
-                conf.database.connection
+            urls.without_secrets(
+                (conf.database.connection or '')
                 if group.metadata_backend == options.SQL
                 else group.metadata_backend
             ),
@@ -227,6 +227,7 @@ def check(conf: cfg.ConfigOpts) -> None:
     :raises ConfigurationInvalid: an option is invalid
     """
     registration.register(conf)
+    parsing.check_urls(conf)
     options.check_site(conf)
     placement_options.check(conf)
     if (

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from oslo_config import cfg
 
+from glance_geo import drivers
 from glance_geo.conf import store_options
 from glance_geo.core import errors
 from glance_geo.operations.ipfs import StoreNode
@@ -24,13 +25,8 @@ def node(conf: cfg.ConfigOpts, store: str) -> IPFSNode:
     :raises ConfigurationInvalid: an option is invalid, or the client library
         is not installed
     """
-    try:
+    with drivers.required('ipfs', f'[{store}] uses IPFS, which'):
         from glance_geo.store.ipfs.node import IPFSNode
-    except ImportError as error:
-        raise errors.ConfigurationInvalid(
-            f'[{store}] uses IPFS, which needs a client library: {error}. '
-            f'Install glance_geo[ipfs]'
-        ) from error
     return IPFSNode(*store_options.ipfs_node(conf, store))
 
 

@@ -26,22 +26,19 @@ def configure(conf: cfg.ConfigOpts) -> None:
 
     Disables oslo.db's retries and adds the statement timeout.
 
-    :raises ConfigurationInvalid: the client library is not installed
+    :raises ConfigurationInvalid: the URL is malformed, or the client library
+        is not installed
     """
     from oslo_db import options as db_options
 
     db_options.set_defaults(conf)
     if not on_cockroachdb(conf):
         return
-    try:
-        import sqlalchemy_cockroachdb  # noqa: F401
+    from glance_geo.db import sql_url
 
-        from glance_geo.db.cockroachdb import plugin
-    except ImportError as error:
-        raise errors.ConfigurationInvalid(
-            f'[database] connection: cockroachdb:// needs a client library: '
-            f'{error}. Install glance_geo[cockroachdb]'
-        ) from error
+    sql_url.parse(conf.database.connection, '[database] connection')
+    from glance_geo.db.cockroachdb import plugin
+
     # Disable oslo.db's retries, because glance_geo retries with its own
     # deadline.
     conf.set_override('max_retries', 0, group='database')

@@ -55,7 +55,7 @@ site_opts = [
         '``redis://[user:password@]host``, '
         '``redis+sentinel://host,host/master``, '
         '``redis+cluster://host,host`` (use ``rediss`` for TLS), '
-        '``riak://host,host/bucket?type=...``, '
+        '``riak://[user@]host,host/bucket?type=...``, '
         '``cockroachdb+psycopg2://...`` or ``memory://`` (for tests). See '
         'the operator guide for the URL options. The value ``sql`` keeps '
         "metadata in Glance's own SQL database, which is supported on "

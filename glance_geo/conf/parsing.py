@@ -12,6 +12,7 @@ from oslo_config import cfg
 from oslo_db import options as db_options
 
 from glance_geo.conf import agent_options, options, registration
+from glance_geo.core import errors
 
 _DRIVER = 'glance_geo'
 
@@ -30,6 +31,25 @@ def names_our_driver(conf: cfg.ConfigOpts) -> bool:
         return bool(conf[options.GROUP].driver == _DRIVER)
     except (cfg.Error, ValueError):
         return False
+
+
+def check_urls(conf: cfg.ConfigOpts) -> None:
+    """Check that oslo.config can expand each ``$`` in the database URLs.
+
+    :raises ConfigurationInvalid: a URL refers to an unknown option
+    """
+    setting = f'[{options.GROUP}] metadata_backend'
+    try:
+        if conf[options.GROUP].metadata_backend == options.SQL:
+            setting = '[database] connection'
+            db_options.set_defaults(conf)
+            _ = conf.database.connection
+    except (cfg.Error, ValueError):
+        # The original message quotes the part of a password after the "$".
+        raise errors.ConfigurationInvalid(
+            f'{setting} has a "$" that does not refer to another option. In '
+            'a password, write "$" as %24'
+        ) from None
 
 
 def values(conf: cfg.ConfigOpts) -> Mapping[str, Any]:
@@ -75,9 +95,3 @@ def _from_environment(conf: cfg.ConfigOpts, name: str) -> bool:
     return location is not None and (
         location.location is cfg.Locations.environment
     )
-
-
-def without_secrets(url: str | None) -> str:
-    """Return a URL without user, password and options."""
-    scheme, mark, rest = (url or 'no database').partition('://')
-    return f'{scheme}{mark}{rest.partition("?")[0].rpartition("@")[2]}'

@@ -26,6 +26,7 @@ option.
 - ``status``: the status of an agent
 - ``health``: health checks of an agent's status
 - ``units``: formatting of sizes and times
+- ``urls``: database URLs without their secrets
 - ``progress_context``: progress reports from deeply nested calls
 - ``sql_events``: the SQL database problems that are counted in metrics
 - ``roles``: core and edge sites, and the credential that proves a role

@@ -9,6 +9,7 @@
 - ``backends``: one metadata backend per database product
 - ``glance_sql``, ``cockroachdb``: support for sites that keep Glance's own SQL
   tables
+- ``sql_url``: parses the URL of an SQL database
 - ``migration``: copying metadata from one database to another
 - ``policies``: the oslo.policy rules that this package adds to Glance
 """

@@ -103,7 +103,7 @@ def test_p7_tls_with_certificates_of_both_sides(tmp_path):
         )
         data_api = api.load(f'rediss://127.0.0.1:{port}?{options}')
         data_api.image_create(ADMIN, image(1))
-        with pytest.raises(errors.BackendUnavailable):
+        with pytest.raises(errors.ConfigurationInvalid, match='ca_file'):
             open_backend(f'rediss://127.0.0.1:{port}')  # an unknown authority
         data_api.close()
     finally:
@@ -281,7 +281,9 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
         assert store.backend.wait(0, 5) == 1
         with pytest.raises(errors.BackendRefused):
             RecordStore(open_backend(f'{address}?prefix=nova'), 'paris')
-        with pytest.raises(errors.GeoError) as caught:
+        with pytest.raises(
+            errors.ConfigurationInvalid, match='the login failed'
+        ) as caught:
             open_backend(address.replace('secret', 'wrong'))
         assert 'wrong' not in str(caught.value)
     finally:

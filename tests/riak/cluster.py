@@ -19,6 +19,7 @@ import msgpack
 
 from glance_geo.db.backends.riak import client_import
 from tests.riak.model import KEY_INDEXES, Refused, Ring
+from tests.riak.security import Session
 
 client_import.load()
 
@@ -115,6 +116,7 @@ class Connection(socketserver.BaseRequestHandler):
         self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         node, cluster = self.server.node, self.server.cluster
         self.server.connections.append(self.request)
+        session = Session(cluster.security, node, self.request)
         while node not in cluster.ring.killed:
             head = self._exactly(4)
             body = head and self._exactly(struct.unpack('!I', head)[0])
@@ -123,6 +125,9 @@ class Connection(socketserver.BaseRequestHandler):
             cluster.calls.append(body[0])
             while node in cluster.ring.hung:
                 time.sleep(0.01)
+            if session.intercepts(body[0], body[1:]):
+                self.request = session.socket
+                continue
             with cluster.lock:
                 code, answer = self._answer(cluster.ring, body[0], body[1:])
             text = answer or b''
@@ -138,6 +143,9 @@ class Connection(socketserver.BaseRequestHandler):
                 )
             if not code and _CRASH.encode() in text:
                 return
+
+    def finish(self):
+        self.request.close()  # socketserver knows only the socket below TLS
 
     def _exactly(self, length):
         parts = b''
@@ -356,6 +364,7 @@ class RiakCluster:
         self.timeout = timeout  # seconds before a timeout is reported
         self.lock = threading.RLock()
         self.calls = []
+        self.security = None  # a Security applies to new connections
         # nodes that execute requests and close without responding
         self.silent = set()
         self._nodes = [_Node(self, number) for number in range(nodes)]

@@ -2,7 +2,7 @@
 """Metadata backends, one per database product, selected by URL scheme.
 
 The backends are ``memory``, ``sqlite``, ``redis``, ``riak`` and
-``cockroachdb``.
+``cockroachdb``. ``server_url`` parses the URLs of Redis and Riak.
 
 Each provides ``open_backend(url, **requirements)``. Other packages can add a
 backend by registering such a function, named after its URL scheme, in the
@@ -13,12 +13,13 @@ backend verify``, the module of that function also provides
 
 import functools
 import inspect
+import re
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from importlib import metadata
 from typing import Any
-from urllib.parse import urlsplit
 
+from glance_geo import drivers
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend
 
@@ -58,14 +59,20 @@ def scratch_url(url: str, name: str) -> AbstractContextManager[str]:
     create = getattr(inspect.getmodule(_opener(url)), 'scratch_url', None)
     if create is None:
         raise errors.ConfigurationInvalid(
-            f'metadata_backend: {urlsplit(url).scheme}:// does not support '
+            f'metadata_backend: {_scheme(url)}:// does not support '
             'scratch namespaces'
         )
     return create(url, name)
 
 
+def _scheme(url: str) -> str:
+    # urlsplit() quotes a malformed host, which can contain a password.
+    match = re.match(r'([\w+.-]+):', url)
+    return match[1].lower() if match else ''
+
+
 def _opener(url: str) -> Callable[..., MetadataBackend]:
-    scheme = urlsplit(url).scheme
+    scheme = _scheme(url)
     names = _entry_points()
     if scheme not in names:
         raise errors.ConfigurationInvalid(
@@ -73,10 +80,6 @@ def _opener(url: str) -> Callable[..., MetadataBackend]:
             + ', '.join(f'{name}://' for name in sorted(names))
             + ", or sql for Glance's own SQL database"
         )
-    try:
+    extra = scheme.partition('+')[0].replace('rediss', 'redis')
+    with drivers.required(extra, f'metadata_backend: {scheme}://'):
         return names[scheme].load()
-    except ImportError as error:
-        raise errors.ConfigurationInvalid(
-            f'metadata_backend: {scheme}:// needs a client library: {error}. '
-            f'Install glance_geo[{scheme.partition("+")[0]}]'
-        ) from error

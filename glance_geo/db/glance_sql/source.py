@@ -15,6 +15,7 @@ from glance.db.sqlalchemy import models, models_metadef
 from oslo_db.exception import DBError
 
 from glance_geo.core import errors
+from glance_geo.db import sql_url
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.disk import sqlite
 
@@ -50,7 +51,7 @@ class SQLSource:
 
     def __init__(self, url: str, **options: Any):
         self.unreadable: dict[str, str] = {}
-        parsed_url = sa.make_url(url.removeprefix('sql+'))
+        parsed_url = sql_url.parse(url.removeprefix('sql+'), 'SQL database')
         if parsed_url.get_backend_name() == 'cockroachdb':
             from glance_geo.db.cockroachdb import plugin
 

@@ -9,7 +9,7 @@ them.
 import logging
 from typing import Any
 
-from glance_geo.core import errors
+from glance_geo.core import errors, urls
 from glance_geo.core.interfaces.backend import MetadataBackend, Trait
 from glance_geo.core.records.record import Context, Dot
 from glance_geo.db.backends import open_backend
@@ -73,7 +73,7 @@ def open_reader(url: str, site: str) -> BackendReader:
     ):
         reader.backend.close()
         raise errors.ConfigurationInvalid(
-            f'{url.rpartition("@")[2]} contains no glance_geo metadata: '
+            f'{urls.without_secrets(url)} contains no glance_geo metadata: '
             'check the URL'
         )
     return reader

@@ -27,6 +27,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
+from glance_geo.db import sql_url
 from glance_geo.db.backends.cockroachdb import scratch, tables, writes
 from glance_geo.db.backends.cockroachdb.ranges import (
     INDEXES,
@@ -276,7 +277,8 @@ def open_backend(url: str, **requirements: Any) -> CockroachDBBackend:
     """
     try:
         return CockroachDBBackend(
-            sa.make_url(url), bool(requirements.get('read_only'))
+            sql_url.parse(url, 'metadata_backend'),
+            bool(requirements.get('read_only')),
         )
     except sa.exc.ArgumentError as error:
         raise errors.ConfigurationInvalid(

@@ -12,6 +12,7 @@ import sqlalchemy as sa
 from oslo_db.exception import DBError
 
 from glance_geo.core import errors
+from glance_geo.db import sql_url
 from glance_geo.db.cockroachdb import call_context, error_translation, plugin
 
 _INSUFFICIENT_PRIVILEGE = '42501'
@@ -83,7 +84,7 @@ def scratch_url(url: str, name: str) -> Iterator[str]:
     :raises BackendUnavailable: a database error occurred
     """
     try:
-        real = sa.make_url(url)
+        real = sql_url.parse(url, 'CockroachDB')
         scratch = _create(real, name)
         try:
             with _engine(scratch) as engine:

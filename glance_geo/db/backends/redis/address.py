@@ -17,9 +17,8 @@ with ``rediss`` in the place of ``redis`` for TLS. Options: ``prefix`` (default
 from __future__ import annotations
 
 import dataclasses
-from pathlib import Path
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import unquote
 
 import redis
 import redis.cluster
@@ -28,8 +27,9 @@ import redis.sentinel
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from glance_geo.core import errors
+from glance_geo.db.backends import server_url
 from glance_geo.db.backends.redis import durability
+from glance_geo.db.backends.server_url import TLS_FILES, invalid
 
 _OPTIONS = (
     'prefix',
@@ -38,9 +38,7 @@ _OPTIONS = (
     'allow_nondurable',
     'wait_replicas',
     'timeout',
-    'ca_file',
-    'cert_file',
-    'key_file',
+    *TLS_FILES,
     'sentinel_username',
     'sentinel_password_file',
     'password_file',
@@ -128,6 +126,7 @@ class RedisAddress:
                 {names[name]: path for name, path in self.files},
                 ssl=True,
                 ssl_cert_reqs='required',
+                ssl_check_hostname=True,  # off by default in redis-py 5
             )
         return options
 
@@ -297,35 +296,9 @@ _FORMS: dict[str, type[RedisServers]] = {
 }
 
 
-def _invalid(text: str) -> errors.ConfigurationInvalid:
-    return errors.ConfigurationInvalid(f'metadata_backend: {text}')
-
-
-def _hosts(text: str, port: int) -> tuple[tuple[str, int], ...]:
-    hosts = []
-    for part in text.split(','):
-        try:
-            parsed = urlsplit(f'//{part}')
-            if not parsed.hostname:
-                raise ValueError
-            hosts.append((parsed.hostname, parsed.port or port))
-        except ValueError:
-            raise _invalid(f'{part!r} is not host[:port]') from None
-    return tuple(hosts)
-
-
-def _secret(path: str) -> str:
-    try:
-        return Path(path).read_text().strip()
-    except OSError as error:
-        raise _invalid(
-            f'cannot read the password file {path}: {error.strerror}'
-        ) from error
-
-
 def _flag(name: str, text: str) -> bool:
     if text.lower() not in _BOOLEANS:
-        raise _invalid(
+        raise invalid(
             f'the URL option {name}={text} is invalid: use true or false'
         )
     return _BOOLEANS[text.lower()]
@@ -342,7 +315,7 @@ def _allowed(text: str) -> frozenset[str]:
     names = frozenset(filter(None, text.split(',')))
     unknown = sorted(names - set(durability.ALLOWABLE))
     if unknown:
-        raise _invalid(
+        raise invalid(
             f'allow_nondurable={unknown[0]}: unknown check; use one or more '
             'of '
             + ', '.join(durability.ALLOWABLE)
@@ -357,7 +330,7 @@ def _number(name: str, text: str, kind: type) -> Any:
         if value < 0:
             raise ValueError
     except ValueError:
-        raise _invalid(
+        raise invalid(
             f'the URL option {name}={text} is invalid: use a number that is '
             'not negative'
         ) from None
@@ -370,58 +343,54 @@ def parse(url: str) -> RedisAddress:
     :raises ConfigurationInvalid: the URL is invalid, or a password file cannot
         be read
     """
-    parts = urlsplit(url)
+    port = 26379 if url.partition(':')[0].endswith('+sentinel') else 6379
+    parts = server_url.parse(url, port, _OPTIONS)
     form = parts.scheme.replace('rediss', 'redis')
-    userinfo, _, hosts = parts.netloc.rpartition('@')
-    username, _, password = userinfo.partition(':')
-    options = dict(parse_qsl(parts.query, keep_blank_values=True))
-    unknown = sorted(options.keys() - set(_OPTIONS))
-    if unknown:
-        raise _invalid(
-            f'unknown option {unknown[0]!r}; use ' + ', '.join(_OPTIONS)
+    options = parts.options
+    tls = parts.scheme.startswith('rediss')
+    files = [name for name in TLS_FILES if name in options]
+    if files and not tls:
+        raise invalid(
+            f'the URL option {files[0]} needs TLS: begin the URL with rediss '
+            'instead of redis'
         )
     path = [part for part in parts.path.split('/') if part]
     master = ''
     if form == 'redis+sentinel':
         if not path:
-            raise _invalid(
+            raise invalid(
                 'the URL has no master name: a Sentinel URL must end in '
                 '/MASTER, the name under which the Sentinels monitor the '
                 'servers'
             )
         master = unquote(path.pop(0))
     if form == 'redis+cluster' and path:
-        raise _invalid(
+        raise invalid(
             'a Redis Cluster has no numbered databases: remove the path '
             'from the URL'
         )
-    addresses = _hosts(hosts, 26379 if master else 6379)
-    if form == 'redis' and len(addresses) > 1:
-        raise _invalid(
+    if form == 'redis' and len(parts.hosts) > 1:
+        raise invalid(
             'a redis:// URL cannot list several servers: use '
             'redis+sentinel:// or redis+cluster://'
         )
-    if 'password_file' in options:
-        password = _secret(options['password_file'])
     sentinel = []
     if 'sentinel_username' in options:
         sentinel.append(('username', options['sentinel_username']))
     if 'sentinel_password_file' in options:
-        sentinel.append(
-            ('password', _secret(options['sentinel_password_file']))
-        )
+        sentinel.append(('password', parts.secret('sentinel_password_file')))
     prefix = options.get('prefix', 'glance_geo')
     if not prefix or set('{}') & set(prefix):
-        raise _invalid(
+        raise invalid(
             f'the URL option prefix={prefix} is invalid: the prefix must not '
             'be empty and must contain no braces'
         )
     return RedisAddress(
         form=form,
-        hosts=addresses,
-        tls=parts.scheme.startswith('rediss'),
-        username=unquote(username) or None,
-        password=unquote(password) or None,
+        hosts=parts.hosts,
+        tls=tls,
+        username=parts.username,
+        password=parts.password,
         master=master,
         database=_number('database', path[0], int) if path else 0,
         prefix=prefix,
@@ -434,10 +403,6 @@ def parse(url: str) -> RedisAddress:
             int,
         ),
         timeout=_number('timeout', options.get('timeout', '5'), float),
-        files=tuple(
-            (name, options[name])
-            for name in ('ca_file', 'cert_file', 'key_file')
-            if name in options
-        ),
+        files=tuple((name, options[name]) for name in files),
         sentinel=tuple(sentinel),
     )

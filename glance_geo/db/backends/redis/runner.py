@@ -4,6 +4,7 @@ failover.
 """
 
 import logging
+import ssl
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -40,6 +41,24 @@ _NOT_EXECUTED = (
 # Temporary write errors: no memory, disk or replica is available.
 _TEMPORARY = ('OOM', 'MISCONF', 'NOREPLICAS', 'MASTERDOWN', 'BUSY')
 _TRIES = 3
+
+
+def _login_advice(error: Exception) -> str | None:
+    """Return the fix for a connection error that the configuration causes, or
+    None if the error is an outage.
+    """
+    if isinstance(error, redis.exceptions.AuthenticationError):
+        return (
+            'the login failed. Check the user name in the URL, and the '
+            'password in the URL or in password_file'
+        )
+    if isinstance(error.__context__, ssl.SSLCertVerificationError):
+        return (
+            "the server's certificate is not trusted. Set the URL option "
+            'ca_file to the certificate of its CA, and use a host name that '
+            "the server's certificate lists"
+        )
+    return None
 
 
 class ScriptRunner:
@@ -120,7 +139,8 @@ class ScriptRunner:
             run
         :raises BackendUnavailable: the server is unreachable or temporarily
             failing
-        :raises BackendRefused: the server rejected the command
+        :raises BackendRefused: the server rejected the login or the command,
+            or its certificate is not trusted
         """
         for attempt in range(1, _TRIES + 1):
             try:
@@ -130,6 +150,10 @@ class ScriptRunner:
             except _DOWN + _NOT_EXECUTED as error:
                 self.client.invalidate(error)
                 self._watches.get().invalidate()
+                if advice := _login_advice(error):
+                    raise errors.BackendRefused(
+                        f'Redis at {self._address}: {advice} ({error})'
+                    ) from error
                 not_executed = isinstance(error, _NOT_EXECUTED)
                 if attempt == _TRIES or not (idempotent or not_executed):
                     raise errors.BackendUnavailable(

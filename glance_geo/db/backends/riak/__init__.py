@@ -4,7 +4,10 @@
 - ``backend``: the backend class
 - ``nodes``: load balancing and failover between Riak nodes
 - ``address``: URL parsing
+- ``security``: TLS settings, credentials, and the fixes for security errors
+- ``connection``: connections with STARTTLS and a login
 - ``responses``: a fast parser for get and put responses
 - ``terms``: the encoding of secondary indexes
 - ``client_import``: imports the Riak client on current Python versions
+- ``protobuf_import``: runs the Riak client on current protobuf versions
 """

@@ -2,9 +2,10 @@
 """Parses the URL of a Riak cluster."""
 
 from typing import Any, NamedTuple
-from urllib.parse import parse_qsl, urlsplit
 
 from glance_geo.core import errors
+from glance_geo.db.backends import server_url
+from glance_geo.db.backends.riak import security
 
 #: Reads and writes require a majority of a key's primary nodes. Fallback nodes
 #: do not have the earlier data, so they would report keys as missing.
@@ -23,6 +24,7 @@ class RiakAddress(NamedTuple):
     :ivar hosts: (host, port) of each node
     :ivar timeout: request timeout in seconds
     :ivar quorum: Riak's ``r``, ``pr``, ``w``, ``dw`` and ``pw`` parameters
+    :ivar login: the TLS settings and credentials; None for plain connections
     """
 
     hosts: list[tuple[str, int]]
@@ -30,6 +32,7 @@ class RiakAddress(NamedTuple):
     bucket_type: str
     timeout: float
     quorum: dict[str, Any]
+    login: security.Login | None = None
 
 
 def _invalid(text: str) -> errors.ConfigurationInvalid:
@@ -38,27 +41,14 @@ def _invalid(text: str) -> errors.ConfigurationInvalid:
 
 def parse(url: str) -> RiakAddress:
     """Parse
-    ``riak://host[:8087],host.../[bucket][?type=...&timeout=...&pw=...]``.
+    ``riak://[user[:password]@]host[:8087],host.../[bucket][?options]``.
 
     :raises ConfigurationInvalid: the URL is invalid
     """
-    parts = urlsplit(url)
-    options = dict(parse_qsl(parts.query))
-    unknown = sorted(options.keys() - {'type', 'timeout', *_QUORUM})
-    if unknown:
-        raise _invalid(
-            f'unknown option {unknown[0]!r}; use type, timeout, '
-            + ', '.join(_QUORUM)
-        )
-    hosts = []
-    for part in parts.netloc.split(','):
-        try:
-            parsed = urlsplit(f'//{part}')
-            if not parsed.hostname or parsed.username:
-                raise ValueError
-            hosts.append((parsed.hostname, parsed.port or 8087))
-        except ValueError:
-            raise _invalid(f'{part!r} is not host[:port]') from None
+    parts = server_url.parse(
+        url, 8087, ('type', 'timeout', *_QUORUM, *security.OPTIONS)
+    )
+    options = parts.options
     try:
         timeout = float(options.get('timeout', '3'))
         quorum = _QUORUM | {
@@ -72,9 +62,10 @@ def parse(url: str) -> RiakAddress:
             'of seconds'
         ) from None
     return RiakAddress(
-        hosts,
+        list(parts.hosts),
         parts.path.strip('/') or 'glance_geo',
         options.get('type', 'glance_geo'),
         timeout,
         quorum,
+        security.login_of(parts),
     )

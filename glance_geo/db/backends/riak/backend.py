@@ -13,7 +13,6 @@ import functools
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
-from urllib.parse import urlsplit
 
 from glance_geo import forks
 from glance_geo.core import errors
@@ -28,6 +27,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
+from glance_geo.db.backends import server_url
 from glance_geo.db.backends.riak.address import RiakAddress, parse
 from glance_geo.db.backends.riak.nodes import (
     CONCURRENCY,
@@ -65,6 +65,7 @@ class RiakBackend(MetadataBackend):
                 address.timeout,
                 address.bucket_type,
                 address.bucket,
+                address.login,
             )
         )
         self._type = address.bucket_type
@@ -366,12 +367,18 @@ class RiakBackend(MetadataBackend):
 
 def open_backend(url: str, **requirements: Any) -> RiakBackend:
     """Open
-    ``riak://host[:8087],host.../[bucket][?type=...&timeout=...&pw=...]``.
+    ``riak://[user[:password]@]host[:8087],host.../[bucket][?options]``.
 
-    :raises ConfigurationInvalid: the URL is invalid, or the bucket type does
-        not keep siblings with dotted version vectors
+    :raises ConfigurationInvalid: the URL is invalid, TLS or the login fails, a
+        permission is missing, or the bucket type does not keep siblings with
+        dotted version vectors
     """
-    return RiakBackend(parse(url), bool(requirements.get('read_only')))
+    try:
+        return RiakBackend(parse(url), bool(requirements.get('read_only')))
+    except errors.BackendRefused as error:
+        raise errors.ConfigurationInvalid(
+            f'metadata_backend: {error}'
+        ) from error
 
 
 @contextlib.contextmanager
@@ -381,7 +388,7 @@ def scratch_url(url: str, name: str) -> Iterator[str]:
     Riak stores nothing for an empty bucket that has its type's properties.
     """
     path = f'/{parse(url).bucket}_{name}'
-    scratch = urlsplit(url)._replace(path=path).geturl()
+    scratch = server_url.with_path(url, path)
     with contextlib.closing(open_backend(scratch)) as backend:
         try:
             yield scratch

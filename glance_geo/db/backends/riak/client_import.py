@@ -10,6 +10,7 @@ and removes them afterwards.
 import collections
 import collections.abc
 import contextlib
+import functools
 import importlib
 import re
 import sys
@@ -17,7 +18,7 @@ import types
 from collections.abc import Iterator
 from typing import Any
 
-from glance_geo.db.backends.riak import responses
+from glance_geo.db.backends.riak import protobuf_import, responses
 
 _MOVED = (
     'Iterable',
@@ -91,13 +92,15 @@ def _compatibility_shims() -> Iterator[None]:
         sys.modules.update(present)
 
 
+@functools.cache
 def load() -> Any:
     """Import and return the ``riak`` module, patched for current Python and
     Riak.
 
     :raises ImportError: the client is not installed
+    :raises ConfigurationInvalid: the protobuf library is damaged
     """
-    with _compatibility_shims():
+    with _compatibility_shims(), protobuf_import.any_version():
         module = importlib.import_module('riak')
         transport = importlib.import_module('riak.transports.tcp.transport')
     # The client's own method accepts only versions of three numbers.

@@ -3,20 +3,18 @@
 
 import concurrent.futures
 import itertools
+import logging
 import re
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.db.backends.riak import client_import
+from glance_geo.db.backends.riak import client_import, connection, security
 
-try:
-    riak = client_import.load()
-except ImportError as error:
-    raise ImportError(
-        f'the riak client is missing ({error}); install glance_geo[riak]'
-    ) from error
+riak = client_import.load()
+INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 CONCURRENCY = 16
 """Maximum number of parallel requests in a batch operation."""
@@ -52,7 +50,13 @@ class RiakNode:
     """
 
     def __init__(
-        self, host: str, port: int, timeout: float, kind: str, bucket: str
+        self,
+        host: str,
+        port: int,
+        timeout: float,
+        kind: str,
+        bucket: str,
+        login: security.Login | None,
     ):
         self.name = f'{host}:{port}'
         self.client = riak.RiakClient(
@@ -60,6 +64,8 @@ class RiakNode:
             nodes=[{'host': host, 'pb_port': port}],
             transport_options={'timeout': timeout},
         )
+        if login:
+            connection.secure(self.client, login, timeout)
         self.bucket = self.client.bucket_type(kind).bucket(bucket)
         self.bad_until = 0.0
         self._failures = 0
@@ -73,6 +79,9 @@ class RiakNode:
         """
         if isinstance(error, riak.RiakError):
             return
+        if isinstance(error, security.TLSRejected):
+            # Other nodes serve the request, so the fault would go unnoticed.
+            INCIDENTS.failed(f'TLS with Riak node {self.name}', error)
         self._failures += 1
         self.bad_until = time.monotonic() + min(
             _FIRST_BACKOFF * 2 ** (self._failures - 1), _MAX_BACKOFF
@@ -80,6 +89,8 @@ class RiakNode:
 
     def record_success(self) -> None:
         """Record a successful request, which resets the backoff."""
+        if self._failures:
+            INCIDENTS.succeeded(f'TLS with Riak node {self.name}')
         self._failures = 0
 
 
@@ -97,11 +108,12 @@ class RiakNodePool:
         timeout: float,
         kind: str,
         bucket: str,
+        login: security.Login | None = None,
     ):
         # Use a longer timeout than the server, so that its error message
         # arrives.
         self.nodes = [
-            RiakNode(host, port, timeout * 4 / 3, kind, bucket)
+            RiakNode(host, port, timeout * 4 / 3, kind, bucket, login)
             for host, port in hosts
         ]
         self._kind = kind
@@ -130,26 +142,42 @@ class RiakNodePool:
 
         :param at_most: maximum number of nodes to try; 0 for all
         :raises BackendUnavailable: every attempt failed
+        :raises BackendRefused: TLS, the login or a permission is misconfigured
         :raises ConfigurationInvalid: the bucket type does not exist
         """
-        failures = []
+        failures: dict[RiakNode, Exception] = {}
         for node in self._order():
             try:
                 with node.client.retry_count(1):
                     result = call(node)
                 node.record_success()
                 return result
+            except security.TLSRejected as error:
+                failures[node] = error  # each node has its own certificate
             except errors.GeoError:
                 raise
             # the Riak client raises arbitrary exceptions
             except Exception as error:
                 if re.search('No bucket-type named|no_type', str(error)):
                     raise wrong_type(self._kind, 'does not exist') from error
-                node.record_failure(error)
-                failures.append(f'{node.name}: {error or type(error)}')
-                if len(failures) == at_most:
-                    break
-        raise errors.BackendUnavailable('Riak: ' + '; '.join(failures))
+                if refusal := security.refusal(str(error)):
+                    raise refusal from error
+                failures[node] = error
+            node.record_failure(failures[node])
+            if len(failures) == at_most:
+                break
+        if all(
+            isinstance(failure, security.TLSRejected)
+            for failure in failures.values()
+        ):
+            raise failures[node]
+        raise errors.BackendUnavailable(
+            'Riak: '
+            + '; '.join(
+                f'{node.name}: {failure or type(failure)}'
+                for node, failure in failures.items()
+            )
+        )
 
     def scan(self, call: Callable[[RiakNode], Any]) -> Any:
         """Run a query that involves all Riak nodes, such as an index scan.

@@ -6,6 +6,7 @@ The ``file`` module opens and validates the database.
 
 import contextlib
 import os
+import re
 import shutil
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -298,18 +299,15 @@ def path_of(url: str) -> str:
 
     :raises ConfigurationInvalid: the URL has a host or no path
     """
-    parts = urlsplit(url)
-    path = unquote(parts.path)
-    if parts.netloc or not path.startswith('//'):
-        if parts.netloc or len(path) < 2:
-            raise errors.ConfigurationInvalid(
-                f'metadata_backend: {url} is not a valid SQLite URL: use '
-                'sqlite:////absolute/path'
-            )
-        path = path[1:]  # sqlite:///relative, as SQLAlchemy has it
-    else:
-        path = path[1:]
-    return path
+    # urlsplit() quotes a malformed host, which can contain a password.
+    has_host = re.match(r'[^:]*://[^/]', url)
+    path = '' if has_host else unquote(urlsplit(url).path)
+    if len(path) < 2:
+        raise errors.ConfigurationInvalid(
+            'metadata_backend: the value is not a valid SQLite URL: use '
+            'sqlite:////absolute/path'
+        )
+    return path[1:]  # sqlite:///path is relative, as in SQLAlchemy
 
 
 def open_backend(url: str, **requirements: Any) -> SQLiteBackend:
