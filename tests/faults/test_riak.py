@@ -15,9 +15,11 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Range, Term
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.riak import backend as riak_backend
 from glance_geo.db.records import change_feed
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
+from tests.riak.cluster import Content, kv
 from tests.riak.model import DETECTION_SECONDS, MAX_SIBLINGS
 from tests.support.callers import ADMIN
 
@@ -202,6 +204,42 @@ def test_key_with_the_maximum_of_siblings_is_repaired_by_a_write(riak):
             store.backend.put('image/one', value, None, ())
     store.update('image', 'one', lambda present: {'name': 'y'})
     assert len(store.backend.get('image/one').values) == 1
+
+
+def test_outdated_index_entries_do_not_end_a_listing_early(riak):
+    fill(riak)
+    backend = open_riak(riak, 0)
+    riak.ring.loses = True  # each deletion misses one replica
+    for number in range(0, COUNT, 2):
+        backend.delete(f'image/{number}')
+    assert len(backend.scan('images')) > COUNT / 2
+    listed = RecordStore(backend, 'paris').positions('images', batch=7)
+    assert len(list(listed)) == COUNT / 2
+
+
+def test_full_scans_read_one_page_at_a_time(riak, monkeypatch):
+    fill(riak)
+    monkeypatch.setattr(riak_backend, '_PAGE', 10)
+    riak.results_in_time = 10
+    backend = open_riak(riak, 0)
+    riak.calls.clear()
+    next(backend.entries())
+    assert len(riak.calls) < COUNT / 2
+    assert sorted(key for key, _ in backend.entries()) == sorted(
+        f'image/{number}' for number in range(COUNT)
+    )
+    assert len(list(backend.postings())) == COUNT
+    backend.reset()
+    assert not list(backend.entries())
+
+
+def test_binary_key_of_another_program_does_not_fail_a_full_scan(riak):
+    fill(riak)
+    content = Content.of(kv.RpbContent(value=b'x'))
+    riak.ring.put(
+        0, (b'glance_geo', b'glance_geo', b'\xff\xfe'), {}, content, 3, 0
+    )
+    assert len(list(open_riak(riak).entries())) == COUNT
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.riak.backend import RiakBackend
+from glance_geo.db.backends.riak import startup
 from glance_geo.db.migration import copy as migration_copy
 from glance_geo.db.migration import sources
 from glance_geo.db.records.record_store import RecordStore
@@ -91,7 +91,7 @@ def test_records_in_the_default_riak_bucket_type_can_be_copied(monkeypatch):
         riak.ring.properties[b'default', b'glance_geo'] = {'allow_mult': True}
         old = riak.url(options='type=default')
         with monkeypatch.context() as earlier:
-            earlier.setattr(RiakBackend, '_check_type', lambda self: None)
+            earlier.setattr(startup, 'check', lambda *_: None)
             fill(old)
         with pytest.raises(errors.ConfigurationInvalid, match='version'):
             open_backend(old)

@@ -9,6 +9,7 @@ import base64
 import contextlib
 import dataclasses
 import itertools
+import math
 import socket
 import socketserver
 import struct
@@ -317,6 +318,8 @@ class Connection(socketserver.BaseRequestHandler):
             result = (pair for pair in result if pair > last)
         size = request.max_results if request.HasField('max_results') else None
         page = list(itertools.islice(result, size))
+        if len(page) > self.server.cluster.results_in_time:
+            raise Refused('timeout')
         answer = kv.RpbIndexResp()
         if page and len(page) == size:  # even if no further entry exists
             answer.continuation = base64.b64encode(msgpack.packb(page[-1]))
@@ -365,6 +368,8 @@ class RiakCluster:
         self.lock = threading.RLock()
         self.calls = []
         self.security = None  # a Security applies to new connections
+        # an index query with more results than this times out
+        self.results_in_time = math.inf
         # nodes that execute requests and close without responding
         self.silent = set()
         self._nodes = [_Node(self, number) for number in range(nodes)]

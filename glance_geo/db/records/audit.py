@@ -110,13 +110,13 @@ class RecordAuditor:
         are computed from the record in that form.
 
         :returns: None if they cannot be determined: the entry is unreadable,
-            has concurrent values, is from a newer release, or is another
-            site's unreplicated data
+            has concurrent values, is from a newer release, belongs to another
+            program, or is another site's unreplicated data
         """
         if key.startswith('local/'):
             logged = self._records.undo_log.terms(key)
             return logged or self._records.quarantine.terms(key, entry)
-        if len(entry.values) > 1:
+        if len(entry.values) > 1 or self._records.is_foreign(key, entry):
             return None
         decoded = next(
             self._records.decode_all(

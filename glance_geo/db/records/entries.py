@@ -11,7 +11,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
-from glance_geo.core.records import codec, collisions, digests
+from glance_geo.core.records import codec, collisions, digests, validation
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.db.records import incarnations, index_terms
 from glance_geo.db.records.local_state import LocalStateStore, load_round
@@ -56,6 +56,7 @@ class RecordEntries:
         self.local_state = LocalStateStore(backend, site)
         self.unreadable: dict[str, str] = {}
         self.large: set[str] = set()
+        self._foreign_count = 0
         self.quarantine = QuarantineStore(
             backend, site, self.local_state, self.seen_at
         )
@@ -306,17 +307,50 @@ class RecordEntries:
                 if not record.is_marker:
                     yield record
 
+    def is_foreign(self, key: str, entry: Entry) -> bool:
+        """Return True if another program stored an entry in the database.
+
+        The key of such an entry names no kind of record, and its value is not
+        a record of a newer release either. No other program writes to a
+        backend that is private to the node, so there the entry is corrupt.
+        """
+        if (
+            key.partition('/')[0] in validation.KINDS
+            or Trait.SHARED not in self.backend.traits
+        ):
+            return False
+        try:
+            self.state(key, entry)
+        except UNREADABLE:
+            return True
+        return False
+
+    def _record_entries(self) -> Iterator[tuple[str, Entry]]:
+        """Yield all backend entries except local and foreign ones."""
+        count, example = 0, ''
+        for key, entry in self.backend.entries():
+            if key.startswith('local/'):
+                continue
+            if self.is_foreign(key, entry):
+                count, example = count + 1, key
+            else:
+                yield key, entry
+        if count > self._foreign_count:
+            LOG.warning(
+                'Ignoring %d keys in the metadata backend that are not '
+                'glance_geo records, such as %.100r',
+                count,
+                example,
+            )
+        self._foreign_count = count
+
     def all_states(self) -> Iterator[Record | Unreadable]:
         """Yield every record, including tombstones, without using the index.
 
         A record that cannot be decoded is yielded as ``Unreadable``.
         """
         unvisited = set(self.unreadable)
-        for record in self.decode_all(
-            (key, entry)
-            for key, entry in self.backend.entries()
-            if not key.startswith('local/')
-        ):
+        for record in self.decode_all(self._record_entries()):
             unvisited.discard(record.key)
             yield record
         for key in unvisited:

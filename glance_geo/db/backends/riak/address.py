@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core import errors
 from glance_geo.db.backends import server_url
-from glance_geo.db.backends.riak import security
+from glance_geo.db.backends.riak import security, settings
 
 #: Reads and writes require a majority of a key's primary nodes. Fallback nodes
 #: do not have the earlier data, so they would report keys as missing.
@@ -51,15 +51,17 @@ def parse(url: str) -> RiakAddress:
     options = parts.options
     try:
         timeout = float(options.get('timeout', '3'))
+        if not 0.001 <= timeout <= 3600:
+            raise ValueError
         quorum = _QUORUM | {
-            name: int(text) if text.isdigit() else text
+            name: settings.parse_quorum(name, text)
             for name, text in options.items()
             if name in _QUORUM
         }
     except ValueError:
         raise _invalid(
             'the Riak URL has an invalid option: timeout must be a number '
-            'of seconds'
+            'of seconds from 0.001 to 3600'
         ) from None
     return RiakAddress(
         list(parts.hosts),

@@ -9,8 +9,8 @@ as records from other sites.
 """
 
 import contextlib
+import dataclasses
 import functools
-import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -28,13 +28,13 @@ from glance_geo.core.interfaces.backend import (
     Trait,
 )
 from glance_geo.db.backends import server_url
+from glance_geo.db.backends.riak import startup
 from glance_geo.db.backends.riak.address import RiakAddress, parse
 from glance_geo.db.backends.riak.nodes import (
     CONCURRENCY,
     RiakNode,
     RiakNodePool,
     riak,
-    wrong_type,
 )
 from glance_geo.db.backends.riak.terms import (
     DOWN,
@@ -47,6 +47,7 @@ from glance_geo.db.backends.riak.terms import (
 
 _PAGE = 1000
 _SCRATCH_PASSES = 3
+_VALUES_AT_ONCE = 100
 
 
 class RiakBackend(MetadataBackend):
@@ -68,50 +69,13 @@ class RiakBackend(MetadataBackend):
                 address.login,
             )
         )
-        self._type = address.bucket_type
         self._quorum = address.quorum
         if not read_only:
-            self._check_type()
+            startup.check(self._cluster, address)
 
     @property
     def _cluster(self) -> RiakNodePool:
         return self._clusters.get()
-
-    def _check_type(self) -> None:
-        """Check that the bucket type keeps siblings and uses dotted version
-        vectors.
-
-        Riak's protocol does not report the latter, so it is tested with a
-        probe key. Without dotted version vectors, overwritten values survive
-        and siblings accumulate until writes to the key fail.
-        """
-
-        def keeps_siblings(node: RiakNode) -> bool:
-            return bool(node.bucket.get_property('allow_mult'))
-
-        if not self._cluster.call(keeps_siblings):
-            raise wrong_type(
-                self._type, 'keeps no siblings (allow_mult is false)'
-            )
-        # If the cluster is degraded, leave this check to the next start.
-        with contextlib.suppress(errors.BackendUnavailable):
-            if b'1' in self._siblings_of_a_probe():
-                raise wrong_type(
-                    self._type, 'has no dotted version vectors (dvv_enabled)'
-                )
-
-    def _siblings_of_a_probe(self) -> tuple[bytes, ...]:
-        """Write 1, a concurrent 2, and a 3 that replaces 1; return the
-        siblings.
-        """
-        key = f'probe/{uuid.uuid4().hex}'
-        self.put(key, b'1', None, ())
-        first = self.get(key)
-        self.put(key, b'2', None, ())
-        self.put(key, b'3', first and first.token, ())
-        current = self.get(key)
-        self.delete(key)
-        return current.values if current else ()
 
     # -- the interface ----------------------------------------------------
     def _entry(self, stored: Any) -> Entry | None:
@@ -249,6 +213,39 @@ class RiakBackend(MetadataBackend):
         entries = self.get_many(keys)
         return [scan.result() for scan in scans], entries
 
+    def fetch_many(
+        self, ranges: Sequence[Range]
+    ) -> list[list[tuple[bytes, str, Entry]]]:
+        scans, _ = self.scan_and_get(ranges)
+        entries = self.get_many(
+            list(dict.fromkeys(key for scan in scans for _, key in scan))
+        )
+        return [
+            self._full_page(range, scan, entries)
+            for range, scan in zip(ranges, scans, strict=True)
+        ]
+
+    def _full_page(
+        self, range: Range, scan: list[Position], entries: dict[str, Entry]
+    ) -> list[tuple[bytes, str, Entry]]:
+        """Join a scan with its entries, and scan further if some are absent.
+
+        An outdated replica can list a key that does not exist, and callers
+        take a short page for the end of the range.
+        """
+        size = limit = range.limit
+        while True:
+            page = [
+                (t, key, entries[key]) for t, key in scan if key in entries
+            ]
+            if not limit or len(scan) != size or len(page) >= limit:
+                return page[:limit]
+            size = 2 * len(scan)
+            scan = self._positions(dataclasses.replace(range, limit=size))
+            entries = entries | self.get_many(
+                [key for _, key in scan if key not in entries]
+            )
+
     def _positions(self, range: Range) -> list[Position]:
         first, last = bounds(
             range.index, range.start, range.stop, range.reverse
@@ -279,7 +276,7 @@ class RiakBackend(MetadataBackend):
         self,
         field: str,
         first: str,
-        last: str,
+        last: str | None,
         size: int,
         continuation: Any,
         node: RiakNode,
@@ -304,30 +301,37 @@ class RiakBackend(MetadataBackend):
 
     # -- index consistency checks --
     def entries(self) -> Iterator[tuple[str, Entry]]:
-        keys = self._cluster.scan(self._keys)
-        for start in range(0, len(keys), _PAGE):
-            yield from self.get_many(keys[start : start + _PAGE]).items()
+        for keys in self._key_pages():
+            for start in range(0, len(keys), _VALUES_AT_ONCE):
+                batch = keys[start : start + _VALUES_AT_ONCE]
+                yield from self.get_many(batch).items()
 
-    def _keys(self, node: RiakNode) -> list[str]:
-        return sorted(
-            node.client.get_index(
-                node.bucket, '$bucket', '_', timeout=self._timeout_ms
-            ).results
-        )
+    def _key_pages(self) -> Iterator[list[str]]:
+        """Yield the bucket's keys, including recently deleted ones."""
+        return self._pages('$bucket', '_', None)
+
+    def _pages(
+        self, field: str, first: str, last: str | None
+    ) -> Iterator[list]:
+        """Yield the results of an index query, with one request and one
+        timeout for each page.
+        """
+        continuation = None
+        while True:
+            page, continuation = self._cluster.scan(
+                functools.partial(
+                    self._page, field, first, last, _PAGE, continuation
+                )
+            )
+            yield page
+            if continuation is None:
+                return
 
     def postings(self) -> Iterator[tuple[str, bytes, str]]:
         for field in (UP, DOWN):
-            continuation = None
-            while True:
-                page, continuation = self._cluster.scan(
-                    functools.partial(
-                        self._page, field, '', HIGHEST, _PAGE, continuation
-                    )
-                )
+            for page in self._pages(field, '', HIGHEST):
                 for value, key in page:
                     yield field, value.encode(), key
-                if continuation is None:
-                    break
 
     @staticmethod
     def postings_of(terms: Iterable[Term], stamp: int) -> frozenset[Posting]:
@@ -355,9 +359,8 @@ class RiakBackend(MetadataBackend):
         return True
 
     def reset(self) -> None:
-        list(
-            self._cluster.pool.map(self.delete, self._cluster.scan(self._keys))
-        )
+        for keys in self._key_pages():
+            list(self._cluster.pool.map(self.delete, keys))
 
     def close(self) -> None:
         cluster = self._clusters.peek()
@@ -370,8 +373,7 @@ def open_backend(url: str, **requirements: Any) -> RiakBackend:
     ``riak://[user[:password]@]host[:8087],host.../[bucket][?options]``.
 
     :raises ConfigurationInvalid: the URL is invalid, TLS or the login fails, a
-        permission is missing, or the bucket type does not keep siblings with
-        dotted version vectors
+        permission is missing, or a setting of the cluster cannot work
     """
     try:
         return RiakBackend(parse(url), bool(requirements.get('read_only')))

@@ -57,6 +57,11 @@ class _LooseVersion:
         return self.parts >= other.parts
 
 
+def _to_text(value: Any) -> Any:
+    is_bytes = isinstance(value, bytes)
+    return value.decode(errors='replace') if is_bytes else value
+
+
 def _absent_modules() -> dict[str, types.ModuleType]:
     version = types.ModuleType('distutils.version')
     version.LooseVersion = _LooseVersion  # type: ignore
@@ -107,6 +112,10 @@ def load() -> Any:
     transport.TcpTransport._server_version = lambda self: (
         self.get_server_info()['server_version']
     )
+    codec = module.codecs.pbuf
+    codec.NORMAL_PROPS.append('consistent')
+    # Another program's binary key must not fail a scan of all keys.
+    codec.bytes_to_str = _to_text
     messages = module.pb.messages
     for code in (messages.MSG_CODE_GET_RESP, messages.MSG_CODE_PUT_RESP):
         messages.MESSAGE_CLASSES[code] = responses.RiakResponse

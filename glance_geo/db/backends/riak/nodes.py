@@ -4,14 +4,18 @@
 import concurrent.futures
 import itertools
 import logging
-import re
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.db.backends.riak import client_import, connection, security
+from glance_geo.db.backends.riak import (
+    client_import,
+    connection,
+    security,
+    settings,
+)
 
 riak = client_import.load()
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
@@ -21,25 +25,6 @@ CONCURRENCY = 16
 _FIRST_BACKOFF = 5.0
 _MAX_BACKOFF = 60.0
 _LISTS_SECONDS = 5.0
-_MAKE_TYPE = (
-    """riak admin bucket-type create glance_geo """
-    """'{"props":{"allow_mult":true,"dvv_enabled":true,"n_val":3}}' && """
-    """riak admin bucket-type activate glance_geo"""
-)
-
-
-def wrong_type(kind: str, reason: str) -> errors.ConfigurationInvalid:
-    """Return the configuration error for an unsuitable Riak bucket type.
-
-    The message includes the commands that create a suitable type.
-
-    :param kind: name of the bucket type
-    :param reason: completes the sentence "the bucket type ..."
-    """
-    return errors.ConfigurationInvalid(
-        f"metadata_backend: Riak's bucket type {kind!r} {reason}. Create a "
-        f'suitable type and set it with type=NAME in the URL: {_MAKE_TYPE}'
-    )
 
 
 class RiakNode:
@@ -143,7 +128,8 @@ class RiakNodePool:
         :param at_most: maximum number of nodes to try; 0 for all
         :raises BackendUnavailable: every attempt failed
         :raises BackendRefused: TLS, the login or a permission is misconfigured
-        :raises ConfigurationInvalid: the bucket type does not exist
+        :raises ConfigurationInvalid: every attempt failed, and a response
+            proves that a setting is wrong
         """
         failures: dict[RiakNode, Exception] = {}
         for node in self._order():
@@ -158,8 +144,6 @@ class RiakNodePool:
                 raise
             # the Riak client raises arbitrary exceptions
             except Exception as error:
-                if re.search('No bucket-type named|no_type', str(error)):
-                    raise wrong_type(self._kind, 'does not exist') from error
                 if refusal := security.refusal(str(error)):
                     raise refusal from error
                 failures[node] = error
@@ -171,13 +155,12 @@ class RiakNodePool:
             for failure in failures.values()
         ):
             raise failures[node]
-        raise errors.BackendUnavailable(
-            'Riak: '
-            + '; '.join(
-                f'{node.name}: {failure or type(failure)}'
-                for node, failure in failures.items()
-            )
+        message = 'Riak: ' + '; '.join(
+            f'{node.name}: {failure or type(failure)}'
+            for node, failure in failures.items()
         )
+        invalid = settings.diagnose(self._kind, message)
+        raise invalid or errors.BackendUnavailable(message)
 
     def scan(self, call: Callable[[RiakNode], Any]) -> Any:
         """Run a query that involves all Riak nodes, such as an index scan.
