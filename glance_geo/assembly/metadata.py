@@ -166,6 +166,7 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
                 'databases, a geo store serves only the image data on its '
                 'own node'
             )
+        from glance_geo.assembly.local import local_agent
         from glance_geo.db.backends import open_backend
         from glance_geo.db.glance_sql.records import SQLRecords
         from glance_geo.db.glance_sql.source import SQLSource
@@ -177,6 +178,7 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
             conf[options.GROUP].site_name,
             SQLSource(url),
             glance.record_keys(conf),
+            local_agent(conf).changed,
         )
     return _sql_records
 

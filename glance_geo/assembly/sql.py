@@ -69,6 +69,7 @@ def open_data_api(conf: cfg.ConfigOpts) -> Any:
     """
     from glance.db.sqlalchemy import api as stock
 
+    from glance_geo.assembly.local import local_agent
     from glance_geo.db.calls.new_locations import LocationCheckingAPI
     from glance_geo.db.glance_sql.bounds import BoundedAPI
 
@@ -81,7 +82,12 @@ def open_data_api(conf: cfg.ConfigOpts) -> Any:
     group = conf[options.GROUP]
     return BoundedAPI(
         LocationCheckingAPI(
-            RetryingAPI(stock, group.sql_retry_time, group.sql_follower_reads),
+            RetryingAPI(
+                stock,
+                group.sql_retry_time,
+                group.sql_follower_reads,
+                local_agent(conf).changed,
+            ),
             verify,
         )
     )

@@ -103,7 +103,6 @@ class Agent:
         self.site = site = settings.site
         self.node = settings.node
         intervals = settings.intervals
-        self._records = records
         self._store = store
         self._intervals = intervals
         self._started_at = runtime.clock.monotonic()
@@ -121,6 +120,7 @@ class Agent:
             keys,
             location_keys,
         )
+        self._records = records = self.sync_service.record_cache.records
         self.clients = self.sync_service.clients
         self.contacts = self.sync_service.contacts
         self.peer_table = self.contacts.peers
@@ -135,7 +135,6 @@ class Agent:
             self.contacts,
             self.sync_service,
             self.transfers,
-            records,
             store,
             ipfs,
             local_stores,
@@ -226,7 +225,7 @@ class Agent:
         sync, storage = self.sync_service, self.storage
         return LocalActions(
             self.site,
-            self._records,
+            sync.record_cache.uncached,
             self.syncs,
             sync.index,
             sync.location_keys,

@@ -4,7 +4,6 @@
 from collections.abc import Mapping, Sequence
 
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
@@ -62,7 +61,6 @@ class ReplicaService:
         contacts: PeerDirectory,
         sync: MetadataSyncService,
         transfers: TransferService,
-        records: SiteRecords,
         store: LocalChunks,
         ipfs_stores: IPFSStores,
         local_stores: SiteLocalStores,
@@ -71,7 +69,11 @@ class ReplicaService:
         self._fetcher = transfers.fetcher
         site, node = contacts.site, contacts.node
         fetcher, traffic = transfers.fetcher, transfers.traffic
-        self.leases = LeaseManager(runtime, site, records, store)
+        # The watcher fills the cache. Leases and drains bypass it, because
+        # they must see a change at once.
+        records = sync.record_cache.records
+        uncached = sync.record_cache.uncached
+        self.leases = LeaseManager(runtime, site, uncached, store)
         self.ipfs = ipfs = IPFSBackend(
             runtime,
             site,
@@ -127,7 +129,7 @@ class ReplicaService:
         )
         self.watcher = ImageWatcher(
             runtime,
-            records,
+            uncached,
             [
                 InterruptedDeletions(runtime.clock, records),
                 NodeFileCleaner(
@@ -142,6 +144,7 @@ class ReplicaService:
             ],
             ReportCompactor(runtime.clock, records, node),
             index,
+            sync.record_cache,
         )
         self.local_progress = LocalProgress(
             runtime.clock, site, records, self.chunks, ipfs, traffic.tracker
@@ -157,7 +160,7 @@ class ReplicaService:
         )
         self.drain = DrainController(
             runtime,
-            records,
+            uncached,
             store,
             contacts.peers,
             contacts.nodes,

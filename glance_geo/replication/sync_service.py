@@ -18,6 +18,7 @@ from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.cluster.site_record import LocalNode
 from glance_geo.replication.cluster.trust import Invitations
 from glance_geo.replication.pki.certificates import Certificate
@@ -56,6 +57,7 @@ class MetadataSyncService:
     :param keys: signs this site's attestations; None disables them
     :param location_keys: returns the location signing keys that this site
         accepts
+    :ivar record_cache: the copies of records that the components read
     :ivar contacts: the other sites and nodes
     :ivar changed: emitted after any local or replicated change of records
     :ivar notified: emitted when another node of this site sends a change
@@ -79,7 +81,11 @@ class MetadataSyncService:
         location_keys: site_record.Keys,
     ):
         site, intervals = settings.site, settings.intervals
-        admitted = trust.Admission(runtime.clock, records, site, addresses)
+        self.record_cache = RecordCache(runtime.clock, records, site)
+        records = self.record_cache.records
+        admitted = trust.Admission(
+            runtime.clock, self.record_cache.uncached, site, addresses, records
+        )
         self.clients = trust.ClientFactory(
             runtime.clock, records, admitted, new_transport, address
         )
@@ -103,7 +109,7 @@ class MetadataSyncService:
         contacts = PeerDirectory(
             runtime,
             local,
-            records,
+            self.record_cache,
             admitted,
             peers,
             self.clients.connect if discovers else None,
@@ -169,14 +175,26 @@ class MetadataSyncService:
     def _connect_signals(self, received: Signal) -> None:
         contacts = self.contacts
         self.changed.subscribe(self.scanner.task.wake)
-        self.notified.subscribe(self._written.emit)
+        if self._records.replicates:
+            # No change feed tells the site's other nodes of a write, and only
+            # the writing node notifies the peers.
+            self._written.subscribe(contacts.nodes.notify_soon)
+            self.notified.subscribe(self.changed.emit)
+            # Notifications may have been lost, and the watcher records the
+            # event.
+            contacts.peers.lost.subscribe(self.changed.emit)
+            contacts.peers.recovered.subscribe(self.changed.emit)
+            site_changed = self.record_cache.changed
+        else:
+            self.notified.subscribe(self._written.emit)
+            site_changed = received
         self._written.subscribe(self.changed.emit)
         self._written.subscribe(self.syncs.written)
         received.subscribe(self.changed.emit)
-        received.subscribe(self.marker_task.wake)
         received.subscribe(contacts.nodes.notify_soon)
+        site_changed.subscribe(self.marker_task.wake)
         if self.discovery is not None:
-            received.subscribe(self.discovery.task.wake)
+            site_changed.subscribe(self.discovery.task.wake)
         self.digests.damage_found.subscribe(self.syncs.audit_soon)
         contacts.heartbeat.changed.subscribe(self.syncs.selection_task.wake)
         contacts.heartbeat.changed.subscribe(self.announce_task.wake)
@@ -245,7 +263,8 @@ class MetadataSyncService:
 
         A notification from another site triggers a pull. One from this site
         means that another local node has stored new records, so this node
-        notifies the peers that pull from it.
+        notifies the peers that pull from it. On a backend that all sites
+        share, both only wake the image watcher.
 
         :param news: version vector of the announced writes, if specified
         """
@@ -284,10 +303,9 @@ class MetadataSyncService:
         """
         membership.require_core(self._records, f'retire site {caller.site}')
         site, named = caller.site, self.contacts.admission.named
-        trust.take_over(self._records, self.contacts.site, site, named)
-        retirement.release(
-            self._records, site, self.contacts.site, request.vector
-        )
+        records = self.record_cache.uncached
+        trust.take_over(records, self.contacts.site, site, named)
+        retirement.release(records, site, self.contacts.site, request.vector)
         self.written()
         return Empty()
 

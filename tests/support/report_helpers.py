@@ -3,6 +3,7 @@
 
 from glance_geo.core.records import vectors
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.watcher import ImageWatcher
@@ -33,5 +34,10 @@ def watch(runtime, records, *controllers):
     """Return a watcher for some controllers, which writes no index pages."""
     compactor = ReportCompactor(runtime.clock, records, '')
     return ImageWatcher(
-        runtime, records, controllers, compactor, Catalogue(records)
+        runtime,
+        records,
+        controllers,
+        compactor,
+        Catalogue(records),
+        RecordCache(runtime.clock, records, records.site),
     )

@@ -6,12 +6,10 @@ from unittest import mock
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.glance_sql import records
 from glance_geo.db.glance_sql.records import SQLRecords
 
 
-def test_decisions_are_shown_once_each(monkeypatch):
-    monkeypatch.setattr(records, '_PLACEMENT_POLL_SECONDS', 0.0)
+def test_decisions_are_shown_once_each():
     store = SQLRecords(MemoryBackend(), 'paris', mock.Mock(rows=lambda _: []))
 
     def decide(*sites):
@@ -21,12 +19,12 @@ def test_decisions_are_shown_once_each(monkeypatch):
         )
 
     decide('paris')
-    assert [record.key for record in store.replication.newer({})] == [
+    assert [record.key for record in store.replication.changes({})] == [
         'placement/i'
     ]
-    assert not list(store.replication.newer(store.replication.vector()))
+    assert not list(store.replication.changes(store.replication.vector()))
     decide('paris', 'rennes')
     assert [
         record.key
-        for record in store.replication.newer(store.replication.vector())
+        for record in store.replication.changes(store.replication.vector())
     ] == ['placement/i']

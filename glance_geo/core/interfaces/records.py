@@ -189,6 +189,16 @@ class RecordReplication(Protocol):
         decoded.
         """
 
+    def changes(self, since: Context) -> Iterator[Record | Unreadable]:
+        """Yield the records that any site changed since the previous call.
+
+        Only one consumer is supported, because the log may remember its
+        position. A record can be yielded more than once.
+
+        :param since: the result of ``vector`` before the previous complete
+            call; empty to yield all records
+        """
+
     def newer_page(
         self, than: Mapping[str, int], limit: int, marked: bytes | None = ...
     ) -> RecordPage:
@@ -626,8 +636,8 @@ class SiteRecords(RecordWriter, Protocol):
     def has_change_feed(self) -> bool:
         """Whether this node can block until another node writes metadata.
 
-        True if several nodes share the metadata database, and the database
-        announces new writes.
+        True if the nodes of only this site share the metadata database, and
+        the database announces new writes.
         """
 
     def wait(self, number: int, timeout: float) -> int:

@@ -161,8 +161,17 @@ class _Call:
         self._stale = stale and name in LISTS
         # Single-statement reads minus multi-statement reads so far.
         self._singles = _TRIES if name in READERS else -1
+        self._changes_image = name.startswith('image_') and name not in READERS
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:
+        result = self._with_retries(arguments, options)
+        if self._changes_image:
+            self._api.changed()
+        return result
+
+    def _with_retries(
+        self, arguments: tuple[Any, ...], options: dict[str, Any]
+    ) -> Any:
         deadline = time.monotonic() + self._seconds
         if self._reads_back:
             arguments, options = self._with_id(arguments, options)
@@ -256,11 +265,17 @@ class RetryingAPI:
     :param api: ``glance.db.sqlalchemy.api``
     :param seconds: how long to keep retrying a call
     :param stale_lists: allow listings to be a few seconds old (follower reads)
+    :param changed: called after each change of an image; must not block
     """
 
     def __init__(
-        self, api: ModuleType, seconds: float = 15.0, stale_lists: bool = False
+        self,
+        api: ModuleType,
+        seconds: float = 15.0,
+        stale_lists: bool = False,
+        changed: Callable[[], None] = lambda: None,
     ):
+        self.changed = changed
         self._api = api
         for name, function in inspect.getmembers(api, inspect.isfunction):
             # One of Glance's decorators does not preserve ``__module__``.

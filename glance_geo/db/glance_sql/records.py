@@ -10,7 +10,7 @@ the same database. The database itself replicates both to all sites.
 import datetime
 import json
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import sqlalchemy as sa
@@ -35,8 +35,6 @@ _CHANGED = 'sql'
 # whichever site made the change.
 _OVERLAP_MS = 120_000
 _BATCH = 200
-# Placement decisions are rare and not urgent, so they are polled less often.
-_PLACEMENT_POLL_SECONDS = 30.0
 SITE = 'site'
 """Key in a location's metadata that names the site that received the upload.
 """
@@ -136,22 +134,16 @@ class SQLRecords(RecordStore):
         site: str,
         source: SQLSource,
         keys: RecordKeys | None = None,
+        changed: Callable[[], None] = lambda: None,
     ):
         self._source = source
-        super().__init__(backend, site, keys=keys)
+        super().__init__(backend, site, changed, keys=keys)
 
     def _create_log(self, fence_dir: str | None) -> ReplicationLog:
         return SQLChangeLog(self, self._source)
 
     def _create_collector(self) -> RecordCollector:
         return _AgentRecordCollector(self)
-
-    @property
-    def has_change_feed(self) -> bool:
-        """Always False: Glance changes images without notifying this store, so
-        callers must poll.
-        """
-        return False
 
     # -- images -----------------------------------------------------------
     def images_where(self, where: Any) -> Iterator[Record]:
@@ -267,8 +259,6 @@ class SQLChangeLog(ReplicationLog):
         self._yielded_images: dict[str, bytes] = {}
         self._fingerprints: set[int] = set()
         self._next_pass = 0.0
-        self._yielded_placements: dict[str, bytes] = {}
-        self._next_placement_poll = 0.0
 
     def vector(self) -> Context:
         return {_CHANGED: wall_ms()}
@@ -276,7 +266,6 @@ class SQLChangeLog(ReplicationLog):
     def newer(self, than: Mapping[str, int]) -> Iterator[Record]:
         """Yield the image records that have changed since an earlier poll.
 
-        Changed placement records are also yielded, at most every 30 seconds.
         Only one consumer is supported: the store remembers the images that it
         yielded, and skips them until they change again.
 
@@ -287,7 +276,6 @@ class SQLChangeLog(ReplicationLog):
             times = self._read_fingerprints()
             yield from self._store.list('image')
             self._fingerprints = set(times)
-            yield from self._changed_placements()
             return
         shown: dict[str, bytes] = {}
         for record in self._changed(than[_CHANGED]):
@@ -300,19 +288,11 @@ class SQLChangeLog(ReplicationLog):
             # The consumer has processed the record at this point.
             shown[record.id] = state
         self._yielded_images = shown
-        if time.monotonic() >= self._next_placement_poll:
-            yield from self._changed_placements()
 
-    def _changed_placements(self) -> Iterator[Record]:
-        """Yield the placement records that changed since they were last
-        yielded.
-        """
-        self._next_placement_poll = time.monotonic() + _PLACEMENT_POLL_SECONDS
-        for record in self._store.list('placement'):
-            state = codec.encode(record)
-            if self._yielded_placements.get(record.id) != state:
-                yield record
-                self._yielded_placements[record.id] = state
+    def changes(self, since: Context) -> Iterator[Record | Unreadable]:
+        """Yield the changed images, and then the agents' changed records."""
+        yield from self.newer(since)
+        yield from self._numbered_changes(since)
 
     def _changed(self, since_ms: int) -> Iterator[Record]:
         since = datetime.datetime.fromtimestamp(

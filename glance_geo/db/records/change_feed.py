@@ -11,11 +11,14 @@ from glance_geo.db.records.local_state import wall_ms
 
 _OVERLAP_MS = 60_000
 PASS_SECONDS = 300.0
-"""Seconds between full scans of the change index."""
+"""Minimum seconds between full scans of the change index."""
+# Full scans of a large index are rarer, which bounds the mean rate of queries.
+_PASS_SECONDS_PER_QUERY = 120.0
 SPREAD_SECONDS = 10.0
 """Seconds between attempts to propagate changes to all backend replicas."""
 _SPREAD_MS = 3_600_000
 _BATCH = 200
+_PAGE = 1000
 
 
 class ChangeIndexPoller:
@@ -56,28 +59,34 @@ class ChangeIndexPoller:
         )
         recent = b'%016x' % (wall_ms() - _SPREAD_MS)
         present: set[int] = set()
+        queries = 0
         while True:
-            page = backend.scan(
-                index_terms.CHANGED, start, None, False, _BATCH
-            )
+            queries += 1
+            page = backend.scan(index_terms.CHANGED, start, None, False, _PAGE)
             positions = {hash(position): position for position in page}
             present |= positions.keys()
             fresh = positions.keys() - self._reported
             if fresh:
-                yield sorted({positions[position][1] for position in fresh})
+                keys = sorted({positions[position][1] for position in fresh})
+                for first in range(0, len(keys), _BATCH):
+                    yield keys[first : first + _BATCH]
                 self._unpropagated |= {
                     positions[position][1]: None
                     for position in fresh
                     if positions[position][0] >= recent
+                    # Replica reports are numerous, and only advisory.
+                    and not positions[position][1].startswith('holding/')
                 }
                 # The consumer has processed the batch by now.
                 self._reported |= fresh
-            if len(page) < _BATCH:
+            if len(page) < _PAGE:
                 break
             start = page[-1][0]
         if full_scan:
             self._reported = present
-            self._next_pass = now + PASS_SECONDS
+            self._next_pass = now + max(
+                PASS_SECONDS, queries * _PASS_SECONDS_PER_QUERY
+            )
         self._propagate(backend)
 
     def _propagate(self, backend: MetadataBackend) -> None:

@@ -285,9 +285,15 @@ def minimal_terms(record: Record, numbered: bool) -> Iterator[Term]:
             default=0,
         )
         # Include the key, because many records can change in one millisecond.
+        # The last part reveals a write whose clock was behind an earlier one.
         yield Term(
             CHANGED,
-            b'%016x/%s' % (clock.milliseconds(last), record.key.encode()),
+            b'%016x/%s/%x'
+            % (
+                clock.milliseconds(last),
+                record.key.encode(),
+                sum(record.context.values()),
+            ),
         )
 
 

@@ -13,7 +13,12 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import Entry, MetadataBackend, Term
+from glance_geo.core.interfaces.backend import (
+    Entry,
+    MetadataBackend,
+    Term,
+    Trait,
+)
 from glance_geo.core.records import codec, validation
 from glance_geo.core.records.quarantine import (
     FROM_PEERS,
@@ -32,6 +37,8 @@ INCIDENTS = logs.Incidents(LOG)
 _MAX_TEXT_LENGTH = 1024
 _MAX_VALUE_BYTES = 64 * 1024 * 1024
 _MAX_PEER_VALUE_BYTES = 256 * 1024
+_USED = 'quarantine'
+"""Name of the local document that exists once a record was quarantined."""
 _MAXIMUM = 1000
 """Maximum entries per peer and category, so that a peer cannot fill the disk.
 """
@@ -75,6 +82,7 @@ class QuarantineStore:
         self._backend = backend
         self._site = site
         self._local_state = local_state
+        self._is_shared = Trait.REPLICATES in backend.traits
 
     def add(
         self,
@@ -124,6 +132,8 @@ class QuarantineStore:
         max_bytes = (
             _MAX_PEER_VALUE_BYTES if kind in FROM_PEERS else _MAX_VALUE_BYTES
         )
+        if self._is_shared:
+            self._local_state.change(_USED, lambda present: {'used': True})
         self._local_state.change(
             f'aside/{id}',
             lambda present: (
@@ -197,6 +207,10 @@ class QuarantineStore:
 
         A rejected record is omitted if a valid copy has since been received.
         """
+        # Each status report calls this method, and an index query of a shared
+        # backend involves the database nodes of all sites.
+        if self._is_shared and not self._local_state.get(_USED):
+            return
         for entry in self.all(limit):
             if entry.kind != REFUSED or not self._was_received(entry):
                 yield entry

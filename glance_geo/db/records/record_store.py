@@ -193,10 +193,14 @@ class RecordStore(RecordEntries):
     def has_change_feed(self) -> bool:
         """Whether this node can block until another node writes metadata.
 
-        True if several nodes share the backend and the backend announces new
-        writes.
+        True if the nodes of only this site share the backend, and the backend
+        announces new writes. Waiting for a backend that all sites share would
+        poll across the WAN.
         """
-        return {Trait.SHARED, Trait.CHANGE_FEED} <= self.backend.traits
+        return (
+            not self.replicates
+            and {Trait.SHARED, Trait.CHANGE_FEED} <= self.backend.traits
+        )
 
     def wait(self, number: int, timeout: float) -> int:
         """Block until a write after sequence number ``number``, or for
@@ -426,13 +430,14 @@ class RecordStore(RecordEntries):
 
         That is the case for the unreplicated writes of a pruned incarnation.
         Peers would not pull such a record, and only anti-entropy would find
-        it.
+        it. The agents of a shared backend also notice only new writes.
         """
-        if (
-            not self.numbered
-            or self.replicates
-            or imported.kind in AGENT_KINDS
-            or not includes(self.replication.vector(), imported.seen)
+        if not self.numbered or not (
+            self.replicates
+            or (
+                imported.kind not in AGENT_KINDS
+                and includes(self.replication.vector(), imported.seen)
+            )
         ):
             return
         # Anti-entropy still replicates the record if the site cannot write.

@@ -53,6 +53,10 @@ class ReplicationLog:
         self._local_state = records.local_state
         self._site = records.site
         self._change_feed = ChangeIndexPoller()
+        # The state of ``changes``: the backend's last write number, and the
+        # last reported write of each incarnation.
+        self._reported_number: int | None = None
+        self._reported: Context = {}
         self.writer = self._make_writer(fence_dir)
 
     def _make_writer(self, fence_dir: str | None) -> writers.Writer:
@@ -78,7 +82,8 @@ class ReplicationLog:
         """Why this site must catch up with a peer before it writes; '' if it
         is up to date.
         """
-        if self._records.numbered:
+        # The sites of a shared backend have no peer to catch up with.
+        if self._records.numbered and not self._records.replicates:
             self.writer.refresh()
         return self.writer.identity.stale_reason
 
@@ -211,6 +216,39 @@ class ReplicationLog:
                 index_terms.SEEN + name, than.get(name, 0) + 1, sent
             ):
                 yield record
+
+    def changes(self, since: Context) -> Iterator[Record | Unreadable]:
+        """Yield the records that any site changed since the previous call.
+
+        Only one consumer is supported. A record can be yielded more than once.
+
+        :param since: the result of ``vector`` before the previous complete
+            call; empty to yield all records
+        """
+        if self._records.numbered and self._records.replicates:
+            return self._numbered_changes(since)
+        return self.newer(since)
+
+    def _numbered_changes(
+        self, since: Context
+    ) -> Iterator[Record | Unreadable]:
+        """Follow a shared backend, whose version vector does not cover the
+        writes of other sites.
+        """
+        if not since:
+            self._reported_number, self._reported = None, {}
+        last = self._backend.last_number()
+        if last == self._reported_number:
+            return
+        for name in self._incarnations_newer_than(self._reported):
+            reached = self._reported.get(name, 0)
+            for number, record in self._of_index(
+                index_terms.SEEN + name, reached + 1, set()
+            ):
+                yield record
+                reached = number
+            self._reported[name] = reached
+        self._reported_number = last
 
     def _of_index(
         self, index: str, position: int, sent: set[str]

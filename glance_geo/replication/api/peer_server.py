@@ -31,6 +31,10 @@ from glance_geo.replication.runtime.clock import Clock
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
+# Site records are cached only on a shared backend, where these requests carry
+# no records.
+_ROUTINE_PATHS = (messages.NOTIFY.path, messages.RECORDS.path)
+
 
 class PeerServer:
     """The WSGI application that authorizes, decodes and dispatches RPCs from
@@ -97,7 +101,7 @@ class PeerServer:
             raise webob.exc.HTTPRequestEntityTooLarge()
         try:
             document = framing.unpack(request.body)
-            self._authorize(caller, route.access, document)
+            self._authorize(caller, path, document)
             return self._calls[path](
                 caller,
                 messages.convert(document, route.request, 'the request'),
@@ -111,13 +115,14 @@ class PeerServer:
             raise
 
     def _authorize(
-        self, caller: Certificate, access: Access, document: object
+        self, caller: Certificate, path: str, document: object
     ) -> None:
         """Check that a caller may use a route.
 
         :raises PeerRefused: the caller is not a trusted member
         :raises SiteRetired: the caller's site is retired
         """
+        access = messages.PEER_ROUTES[path].access
         if access is Access.INVITED:
             return
         certificates.check_member(caller)
@@ -127,6 +132,7 @@ class PeerServer:
                 access is Access.BOOTSTRAP
                 and isinstance(document, dict)
                 and document.get('bootstrap') in (True, framing.FETCH),
+                is_routine=path in _ROUTINE_PATHS,
             )
 
 

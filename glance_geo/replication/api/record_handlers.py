@@ -182,10 +182,10 @@ class RecordHandlers:
         """Return one page of the local records that are newer than a peer's
         vector.
         """
-        local_vector = self._records.replication.vector()
         # The metadata backend replicates the records itself.
         if self._records.replicates:
-            return RecordPage(local_vector)
+            return RecordPage({})
+        local_vector = self._records.replication.vector()
         if vector != local_vector:
             self._records.rollbacks.detect_rollback(vector, peer)
         # A new site also needs the deletion markers of records deleted long

@@ -6,6 +6,7 @@ running.
 - ``trust``: which sites may connect, and invitations of new sites
 - ``retirement``: removes a site
 - ``site_record``: the facts that a site publishes about itself
+- ``record_cache``: avoids repeated reads of a shared backend
 - ``peers``: the client, liveness and distance of each other site
 - ``discovery``: adds and removes peers
 - ``liveness``: direct and indirect probes

@@ -6,7 +6,6 @@ and the other nodes of its site.
 from collections.abc import Mapping, Sequence
 
 from glance_geo.core.interfaces.nodes import Node, SiteNodes
-from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.status import NodeStatus
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster.leader import (
@@ -18,6 +17,7 @@ from glance_geo.replication.cluster.leader import (
     own_nodes,
 )
 from glance_geo.replication.cluster.peers import PeerTable
+from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
@@ -51,7 +51,7 @@ class PeerDirectory:
         self,
         runtime: Runtime,
         local: LocalNode,
-        records: SiteRecords,
+        cache: RecordCache,
         admission: Admission,
         peers: PeerTable,
         connect: Connect | None,
@@ -60,7 +60,7 @@ class PeerDirectory:
         self.site = site = local.site
         self.node = local.node
         self.peers = peers
-        named = list(peers)
+        records, named = cache.records, list(peers)
         self.admission = admission
         self.admission.expect(
             (peer.site, peer.client.host) for peer in peers.values()
@@ -91,7 +91,12 @@ class PeerDirectory:
         )
         self.leader_records = leader_only(records, self.heartbeat.is_leader)
         self.publisher = SiteRecordPublisher(
-            local, self.leader_records, named, self.heartbeat.list_nodes, check
+            local,
+            self.leader_records,
+            named,
+            self.heartbeat.list_nodes,
+            check,
+            cache.uncached,
         )
 
     def _own_nodes(self) -> Mapping[NodeName, Node]:

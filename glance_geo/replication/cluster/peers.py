@@ -265,6 +265,7 @@ class PeerTable(Mapping[str, Peer]):
     :ivar dead_after: seconds of downtime after which a site is dead; 0 means
         never
     :ivar changed: emitted when a peer was added or removed
+    :ivar lost: emitted when a peer becomes unreachable
     :ivar recovered: emitted when a peer becomes reachable
     """
 
@@ -281,6 +282,7 @@ class PeerTable(Mapping[str, Peer]):
         self.site = site
         self.dead_after = dead_after
         self.changed = Signal()
+        self.lost = Signal()
         self.recovered = Signal()
         self._clock = clock
         self._records = records

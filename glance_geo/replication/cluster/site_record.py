@@ -74,6 +74,8 @@ class SiteRecordPublisher:
         if another agent runs under the same site name
     :param nodes: returns the nodes of this site, which the record lists if
         there are several
+    :param uncached: the record store for the marker file, if ``records`` has a
+        cache
     :ivar peers: the sites in the ``peers`` option
     :ivar release: the installed version of glance_geo, or None if unknown
     """
@@ -85,12 +87,14 @@ class SiteRecordPublisher:
         peers: Collection[str],
         nodes: Callable[[], Mapping[NodeName, Node]],
         check: Callable[[Address | None], None],
+        uncached: SiteRecords | None = None,
     ):
         self.local = local
         self.peers = peers
         self.release = release()
         self._site = local.site
         self._records = records
+        self._uncached = uncached or records
         self._nodes = nodes
         self._check = check
         self._published_address: Address | None = None
@@ -170,7 +174,7 @@ class SiteRecordPublisher:
         """
         if self.local.retired_marker is not None:
             membership.mark(
-                self._records, self._site, self.local.retired_marker
+                self._uncached, self._site, self.local.retired_marker
             )
 
 

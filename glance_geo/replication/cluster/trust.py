@@ -281,6 +281,7 @@ class Admission:
     The attributes are cached from the last read of the site records.
 
     :param named: the sites in this site's ``peers`` option
+    :param cached: a view of ``records`` whose site records may lag behind
     :ivar hosts: maps a host address to the only site at that address
     :ivar addresses: the advertised address of each trusted site
     :ivar nodes: the nodes of each site, with their advertised addresses
@@ -293,13 +294,15 @@ class Admission:
         records: SiteRecords,
         site: str,
         named: Iterable[str],
+        cached: SiteRecords | None = None,
     ):
         self.hosts: dict[str, str] = {}
         self.addresses: Mapping[str, Address] = {}
         self.nodes: Mapping[str, Nodes] = {}
         self.retired: Collection[str] = ()
         self._revoked: dict[str, int] = {}
-        self._records = records
+        self._store = records
+        self._records = cached or records
         self._site = site
         self._clock = clock
         self._lock = threading.Lock()
@@ -307,18 +310,26 @@ class Admission:
         self._read_at = float('-inf')
         self.named = {site, *named}
 
-    def check(self, caller: Certificate, is_bootstrap: bool = False) -> None:
+    def check(
+        self,
+        caller: Certificate,
+        is_bootstrap: bool = False,
+        is_routine: bool = False,
+    ) -> None:
         """Check that the site in the caller's certificate may send requests to
         this site.
 
         :param is_bootstrap: True for a bootstrap request, which a retired site
             may send once it has been readmitted
+        :param is_routine: True for a request that idle agents send, which is
+            checked against the cached site record
         :raises SiteRetired: the calling site is retired
         :raises PeerRefused: the certificate has expired or is revoked, or the
             site is not trusted
         """
         site = caller.site
-        record = self._records.get('site', site)
+        records = self._records if is_routine else self._store
+        record = records.get('site', site)
         self._revoked[site] = membership.revoked(record)
         since = membership.retired(record)
         if since and not (is_bootstrap and since.get('admitted')):

@@ -583,15 +583,16 @@ class CapacityChecker:
         self, image_info: ImageInfo, manifest: bytes
     ) -> int | None:
         """Return the stored bytes of a reported complete replica, or None."""
-        sites = sorted(
-            self._records.list('site'),
-            key=lambda record: record.id != image_info.home,
-        )
+        sites = list(self._records.list('site'))
+        # The home site usually has one, which saves reading the other reports.
+        home = [record for record in sites if record.id == image_info.home]
+        others = [record for record in sites if record.id != image_info.home]
         return next(
             (
                 int(timed.report.stored_bytes)
+                for group in (home, others)
                 for timed in read_reports(
-                    self._records, image_info, membership.nodes_at(sites)
+                    self._records, image_info, membership.nodes_at(group)
                 )
                 if timed.report.manifest == manifest.hex()
                 and timed.report.is_complete

@@ -16,7 +16,7 @@ from glance_geo.core.images.image_info import (
     read_images_under_id,
 )
 from glance_geo.core.interfaces.chunks import LocalChunks
-from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.inventory import ReplicaInventory
 from glance_geo.replication.runtime.clock import Clock
@@ -26,6 +26,8 @@ LOG = logging.getLogger(__name__)
 # Limits on the unchanged images, and their chunks, checked in each round.
 _PATROL_IMAGES = 200
 _PATROL_CHUNKS = 100_000
+# Each image costs five requests, which cross the WAN to a shared backend.
+_SHARED_PATROL_IMAGES = 4
 _UNCHECKED = 1000
 
 
@@ -52,7 +54,7 @@ class Releaser:
         self,
         clock: Clock,
         site: str,
-        records: RecordReader,
+        records: SiteRecords,
         store: LocalChunks,
         inventory: ReplicaInventory,
         trash_days: float,
@@ -178,12 +180,17 @@ class Releaser:
         """
         names: list[str] = []
         left = _PATROL_CHUNKS
-        for name in self._store.images_after(self._patrolled, _PATROL_IMAGES):
+        count = (
+            _SHARED_PATROL_IMAGES
+            if self._records.replicates
+            else _PATROL_IMAGES
+        )
+        for name in self._store.images_after(self._patrolled, count):
             if left <= 0:
                 return names
             self._patrolled = name
             names.append(name)
             left -= self._inventory.verify(name)
-        if len(names) < _PATROL_IMAGES:
+        if len(names) < count:
             self._patrolled = ''
         return names

@@ -119,6 +119,7 @@ class SourceFinder:
     def _rank(
         self, image_info: ImageInfo, manifest: bytes
     ) -> dict[NodeName, int]:
+        """Read the node ranks, and keep them for ``_recent_rank``."""
         rank = {
             node.name: _HOME if node.peer.site == image_info.home else _UNKNOWN
             for node in self._others()
@@ -130,6 +131,11 @@ class SourceFinder:
                 # A complete shard ranks as complete: its node reports missing
                 # chunks at once.
                 rank[node] = _COMPLETE if report.is_healthy else _PARTIAL
+        self._last = (
+            (image_info.image, manifest),
+            self._clock.monotonic() + _SECONDS,
+            rank,
+        )
         return rank
 
     def _recent_rank(
@@ -143,12 +149,7 @@ class SourceFinder:
             cached_key != (image_info.image, manifest)
             or self._clock.monotonic() >= until
         ):
-            rank = self._rank(image_info, manifest)
-            self._last = (
-                (image_info.image, manifest),
-                self._clock.monotonic() + _SECONDS,
-                rank,
-            )
+            return self._rank(image_info, manifest)
         return rank
 
     def order(

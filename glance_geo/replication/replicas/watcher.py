@@ -3,6 +3,9 @@
 
 Controllers derive all their state from records and stores. After a restart the
 watcher replays every record, which rebuilds that state.
+
+Notifications wake the watcher, and it polls in case one was lost. A poll of a
+backend that all sites share crosses the WAN, so those polls are rare.
 """
 
 import logging
@@ -16,6 +19,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record
 from glance_geo.core.replicas.model import Replica
+from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
@@ -26,6 +30,10 @@ LOG = logging.getLogger(__name__)
 _POLL_SECONDS = 2.0
 # Debounce period: consecutive writes are handled in one pass.
 _DEBOUNCE_SECONDS = 0.05
+# The same for a backend that all sites share. The first passes after a
+# notification come sooner, because an index can lag behind a write.
+_SHARED_POLL_SECONDS = (4.0, 20.0, 60.0)
+_SHARED_DEBOUNCE_SECONDS = 1.0
 
 
 class ImageController(ABC):
@@ -84,6 +92,7 @@ class ImageWatcher:
     :param controllers: the components to notify
     :param compactor: combines this node's replica reports into fewer records
     :param index: receives every changed record, of any kind
+    :param cache: the copies of records, which the watcher updates
     """
 
     def __init__(
@@ -93,16 +102,23 @@ class ImageWatcher:
         controllers: Sequence[ImageController],
         compactor: ReportCompactor,
         index: RecordIndex,
+        cache: RecordCache,
     ):
         self._records = records
         self._controllers = controllers
         self._compactor = compactor
         self._index = index
+        self._cache = cache
+        self._pauses = iter(_SHARED_POLL_SECONDS)
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._has_begun = False
         self._cursor: Context = {}
         self._task = runtime.task(
-            'watcher', self._work, debounce=_DEBOUNCE_SECONDS
+            'watcher',
+            self._work,
+            debounce=_SHARED_DEBOUNCE_SECONDS
+            if records.replicates
+            else _DEBOUNCE_SECONDS,
         )
 
     @property
@@ -135,6 +151,7 @@ class ImageWatcher:
 
     def changed(self) -> None:
         """Wake the watcher, so that it processes changed records soon."""
+        self._pauses = iter(_SHARED_POLL_SECONDS)
         self._task.wake()
 
     def _work(self) -> float:
@@ -142,12 +159,18 @@ class ImageWatcher:
             self._has_begun = True
             for controller in self._controllers:
                 controller.begin()
-        self._task.attempt('Processing changed image records', self.run_once)
+        if not self._task.attempt(
+            'Processing changed image records', self.run_once
+        ):
+            self._cache.invalidate()
+            self._pauses = iter((_POLL_SECONDS, *_SHARED_POLL_SECONDS))
         self._task.attempt(
             'Compacting replica reports',
             lambda: self._compactor.compact(self._cursor),
         )
-        return _POLL_SECONDS
+        if not self._records.replicates:
+            return _POLL_SECONDS
+        return next(self._pauses, _SHARED_POLL_SECONDS[-1])
 
     def run_once(self) -> int:
         """Notify the registered components of newly changed records.
@@ -160,7 +183,8 @@ class ImageWatcher:
         # Writes of a sealed incarnation can still arrive by anti-entropy.
         vector = vectors.without_seals(self._records.replication.vector())
         seen = 0
-        for record in self._records.replication.newer(self._cursor):
+        for record in self._records.replication.changes(self._cursor):
+            self._cache.note(record)
             if not isinstance(record, Record):
                 continue
             # Only logged: the step is not retried, so an alert would not end.
@@ -181,6 +205,7 @@ class ImageWatcher:
                     if isinstance(image, Record):
                         self._notify(image)
         self._cursor = vector
+        self._cache.caught_up()
         for controller in self._controllers:
             controller.caught_up()
         return seen

@@ -205,9 +205,18 @@ class PeerSyncs(Mapping[str, PeerSync]):
     def _audience(self) -> Iterator[PeerSync]:
         """Yield the peers that receive change notifications: gossip peers, and
         sites that pulled recently.
+
+        The sites of a shared backend receive no records that they could
+        announce in turn, so the writer notifies all reachable sites.
         """
+        is_shared = self._context.records.replicates
         for sync in self.values():
-            if sync.peer.is_gossip_peer or sync.peer.has_sent_request:
+            peer = sync.peer
+            if (
+                peer.is_gossip_peer
+                or peer.has_sent_request
+                or (is_shared and peer.reachable is not False)
+            ):
                 yield sync
 
     # -- change notifications ---------------------------------------------
@@ -222,8 +231,9 @@ class PeerSyncs(Mapping[str, PeerSync]):
         :param news: version vector of the announced writes, or None if
             unspecified
         """
-        sync = self.get(site)
-        if sync is not None:
+        if self._context.records.replicates:
+            self._context.received.emit()  # the backend has the records
+        elif (sync := self.get(site)) is not None:
             sync.on_notification(news)
 
     def pull_soon(self) -> None:

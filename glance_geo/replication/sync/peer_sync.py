@@ -364,7 +364,7 @@ class PeerSync:
         self._interval = intervals.sync
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._pull_due = self._notify_due = True
-        self._was_notified = False
+        self._was_notified = self._is_lost = False
         # True if the last attempt found the peer still scanning its records.
         self._awaits_scan = False
         # The writes that the peer last announced, or None if unspecified.
@@ -421,7 +421,7 @@ class PeerSync:
 
         :raises SiteRetired: the peer or this site is retired
         """
-        self.peer.retired = self._is_retired()
+        self.peer.retired = self._is_retired(self.peer.site)
         if self.peer.retired:
             self.shown = None
             self.maintenance.forget()
@@ -433,7 +433,10 @@ class PeerSync:
             self._synchronize()
         except errors.SiteRetired:
             # The peer reports that this site is retired.
-            if membership.learn(
+            if self._records.replicates:
+                if not self._is_retired(self._context.peers.site):
+                    self._context.received.emit()  # wakes the watcher
+            elif membership.learn(
                 self._records,
                 self.peer.client.get_site_status(),
                 self.peer.site,
@@ -464,11 +467,9 @@ class PeerSync:
         )
         self._context.received.emit()
 
-    def _is_retired(self) -> bool:
+    def _is_retired(self, site: str) -> bool:
         try:
-            return bool(
-                membership.retired(self._records.get('site', self.peer.site))
-            )
+            return bool(membership.retired(self._records.get('site', site)))
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return False  # the peer may have a readable copy
 
@@ -480,7 +481,9 @@ class PeerSync:
             self._notify_due = False
             try:
                 self.peer.client.notify(
-                    self._lacks(self._records.replication.vector())
+                    None
+                    if self._records.replicates
+                    else self._lacks(self._records.replication.vector())
                 )
             except errors.GeoError:
                 self._notify_due = True
@@ -535,11 +538,15 @@ class PeerSync:
             self._incidents.failed(work, error)
         except Exception as error:
             peer.record_failure(error, address, began)
+            if peer.reachable is False and not self._is_lost:
+                self._is_lost = True
+                self._context.peers.lost.emit()
             if not (peer.is_doubtful and isinstance(error, errors.GeoError)):
                 self._incidents.failed(work, error)
             return False
         else:
             self._incidents.succeeded(work)
+        self._is_lost = False
         if peer.record_success():
             self._context.peers.recovered.emit()
         return not self._awaits_scan
@@ -554,7 +561,9 @@ class PeerSync:
         that are being pulled from another peer.
         """
         notify_due, news = self._notify_due, self._news
-        if not (notify_due or (self._pull_due and news)):
+        if self._records.replicates or not (
+            notify_due or (self._pull_due and news)
+        ):
             return 0.0
         # Clear the flag before reading the vector, so that a concurrent write
         # sets it again.

@@ -425,6 +425,12 @@ def pull(
     :raises Unreachable: the link failed; received records are kept, and the
         next pull resumes
     """
+    if records.replicates:
+        # The backend has all records. The request only tests the link, and
+        # tells the peer this node's address.
+        for _ in Paging(peer, {}, bootstrap).page():
+            pass
+        return 0
     stale_reason = records.replication.stale_reason
     own, replicated = records.rollbacks.replicated_position()
     # Until a rollback of this site is ruled out, a reused write number could
@@ -461,9 +467,6 @@ def pull(
     peer_vector = paging.vector or {}
     if peer_vector == local_vector and not (received or stale_reason):
         return 0  # the common case, which must be cheap with hundreds of sites
-    if records.replicates:
-        ingester.merge_deferred()
-        return 0
     _check_ahead(peer.site, peer_vector, records.replication.vector())
     # After a rollback, renumber the local writes with reused numbers before
     # merging.

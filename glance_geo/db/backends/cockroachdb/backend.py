@@ -27,6 +27,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
+from glance_geo.core.interfaces.backend_state import BackendState, StateReader
 from glance_geo.db import sql_url
 from glance_geo.db.backends.cockroachdb import scratch, tables, writes
 from glance_geo.db.backends.cockroachdb.ranges import (
@@ -45,7 +46,7 @@ _POLL_SECONDS = 0.5
 scratch_url = scratch.scratch_url
 
 
-class CockroachDBBackend(MetadataBackend):
+class CockroachDBBackend(MetadataBackend, StateReader):
     """Stores metadata entries and their index in CockroachDB tables.
 
     :param url: SQLAlchemy URL with the ``cockroachdb`` dialect
@@ -90,6 +91,21 @@ class CockroachDBBackend(MetadataBackend):
     # -- generations ----------------------------------------------------------
     def generation(self) -> str:
         return self._transactions.query(sa.select(NUMBERS.c.life))[0][0]
+
+    def read_state(self, key: str) -> BackendState:
+        (row,) = self._transactions.query(
+            sa.select(
+                NUMBERS.c.life,
+                NUMBERS.c.put,
+                ENTRIES.c.value,
+                ENTRIES.c.stamp,
+                ENTRIES.c.revision,
+            ).select_from(NUMBERS.outerjoin(ENTRIES, ENTRIES.c.key == key))
+        )
+        entry = Entry((row.value,), row.stamp, row.revision)
+        return BackendState(
+            row.life, None if row.revision is None else entry, row.put
+        )
 
     def renew_generation(self) -> None:
         self._transactions.run(
