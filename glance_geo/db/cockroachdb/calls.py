@@ -20,6 +20,7 @@ from typing import Any
 
 import webob.exc
 from oslo_db import exception
+from sqlalchemy import exc as sa_exc
 
 from glance_geo.core import errors
 from glance_geo.core.sql_events import SQLEvent
@@ -106,6 +107,8 @@ _UNAVAILABLE_ERRORS = (
     database_errors.AmbiguousCommit,
     database_errors.ClusterTimeout,
     database_errors.UnsupportedServer,
+    # All pooled connections are waiting for the database.
+    sa_exc.TimeoutError,
 )
 _INITIAL_BACKOFF, _MAX_BACKOFF = 0.004, 1.0
 _TRIES = 20

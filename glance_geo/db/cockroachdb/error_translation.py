@@ -59,6 +59,16 @@ def _first_line(error: BaseException) -> str:
     return str(getattr(error, 'orig', error)).strip().partition('\n')[0]
 
 
+def is_connection_failure(error: BaseException) -> bool:
+    """Return True if a connection could not be opened, or the server ended
+    it.
+    """
+    state = sqlstate(error)
+    return state.startswith(_LOST) or (
+        not state and _first_line(error).startswith(_NO_CONNECTION)
+    )
+
+
 def explain(error: BaseException) -> str:
     """Return a one-line description of a database error, with advice if
     known.
@@ -123,9 +133,7 @@ def translate(
         raise exception.DBConstraintError(
             diagnosis.table_name, diagnosis.constraint_name, error
         )
-    if state.startswith(_LOST) or (
-        not state and _first_line(error).startswith(_NO_CONNECTION)
-    ):
+    if is_connection_failure(error):
         raise exception.DBConnectionError(error)
 
 

@@ -74,7 +74,12 @@ class CockroachDBBackend(MetadataBackend, StateReader):
                     'glance_geo metadata; check the URL'
                 )
         except (sa.exc.SQLAlchemyError, DBError) as error:
-            raise errors.ConfigurationInvalid(
+            error_class = (
+                errors.BackendUnavailable
+                if error_translation.is_connection_failure(error)
+                else errors.ConfigurationInvalid
+            )
+            raise error_class(
                 f'metadata_backend: {error_translation.explain(error)}'
             ) from error
 
@@ -290,6 +295,7 @@ def open_backend(url: str, **requirements: Any) -> CockroachDBBackend:
     :param requirements: ``read_only`` requires existing tables instead of
         creating them; other keys are ignored
     :raises ConfigurationInvalid: the URL or the database is unusable
+    :raises BackendUnavailable: no database node accepts a connection
     """
     try:
         return CockroachDBBackend(
