@@ -40,6 +40,7 @@ from glance_geo.core.interfaces.keys import RecordKeys
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
+    from glance_geo.db.calls.placement import PlacementSettings
     from glance_geo.db.records.record_store import RecordStore
 
 LOG = logging.getLogger(__name__)
@@ -91,7 +92,11 @@ class ProcessDataAPI:
             if self._data_api is None:
                 check(conf)
                 if conf[options.GROUP].metadata_backend == options.SQL:
-                    self._data_api = sql.open_data_api(conf)
+                    self._data_api = sql.open_data_api(
+                        conf,
+                        lambda: self.records(conf),
+                        _placement_settings(conf),
+                    )
                     self._remember_config(conf)
                 else:
                     self._data_api = _data_api_over(self.records(conf), conf)
@@ -181,6 +186,8 @@ def _open_records(conf: cfg.ConfigOpts) -> RecordStore:
 
     sql.count_events(conf)
     group = conf[options.GROUP]
+    if group.metadata_backend == options.SQL:
+        return sql.open_records(conf, record_keys(conf))
     return open_records(
         group.metadata_backend,
         group.site_name,
@@ -207,17 +214,22 @@ def record_keys(conf: cfg.ConfigOpts) -> RecordKeys:
 def _data_api_over(records: RecordStore, conf: cfg.ConfigOpts) -> DataAPI:
     from glance_geo.assembly.local import local_agent
     from glance_geo.db.api import DataAPI
-    from glance_geo.db.calls.placement import PlacementSettings
 
     return DataAPI(
         records,
         local_agent(conf),
         lambda: store_options.enabled_scheme(conf),
         location_keys.of(conf).verify,
-        PlacementSettings(
-            placement_options.default_placement(conf),
-            placement_options.replica_quotas(conf),
-        ),
+        _placement_settings(conf),
+    )
+
+
+def _placement_settings(conf: cfg.ConfigOpts) -> PlacementSettings:
+    from glance_geo.db.calls.placement import PlacementSettings
+
+    return PlacementSettings(
+        placement_options.default_placement(conf),
+        placement_options.replica_quotas(conf),
     )
 
 
@@ -229,7 +241,7 @@ def check(conf: cfg.ConfigOpts) -> None:
     registration.register(conf)
     parsing.check_urls(conf)
     options.check_site(conf)
-    placement_options.check(conf)
+    placement_options.check(conf, sql.supports_agents(conf))
     if (
         conf[options.GROUP].metadata_backend != options.SQL
         and 'metadata_encryption_key' in conf

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from oslo_config import cfg
 
-from glance_geo.assembly import glance, sql
+from glance_geo.assembly import glance
 from glance_geo.conf import agent_options, options, registration
 from glance_geo.core import errors
 
@@ -20,7 +20,17 @@ if TYPE_CHECKING:
     from glance_geo.db.records.record_store import RecordStore
 
 
-_sql_records: RecordStore | None = None
+def refuse_sql(url: str) -> None:
+    """Check that a ``metadata_backend`` is not Glance's own database.
+
+    :raises ConfigurationInvalid: the value is ``sql``
+    """
+    if url == options.SQL:
+        raise errors.ConfigurationInvalid(
+            "[glance_geo] metadata_backend = sql: metadata is in Glance's "
+            'own database, but this operation requires a glance_geo '
+            'metadata backend such as SQLite or Redis'
+        )
 
 
 def _records(conf: cfg.ConfigOpts, url: str) -> RecordStore:
@@ -88,12 +98,7 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
 
     registration.register(conf)
     options.check_site(conf)
-    if url == options.SQL:
-        raise errors.ConfigurationInvalid(
-            "[glance_geo] metadata_backend = sql: metadata is in Glance's "
-            'own database, but this operation requires a glance_geo '
-            'metadata backend such as SQLite or Redis'
-        )
+    refuse_sql(url)
     reader = read_only.open_reader(url, conf[options.GROUP].site_name)
     try:
         yield reader
@@ -135,12 +140,7 @@ def installed_data_api(conf: cfg.ConfigOpts) -> DataAPI:
         is ``sql`` (Glance's own database)
     """
     registration.register(conf)
-    if conf[options.GROUP].metadata_backend == options.SQL:
-        raise errors.ConfigurationInvalid(
-            "[glance_geo] metadata_backend = sql: metadata is in Glance's "
-            'own database, but this operation requires a glance_geo '
-            'metadata backend such as SQLite or Redis'
-        )
+    refuse_sql(conf[options.GROUP].metadata_backend)
     return glance.PROCESS.open(conf)
 
 
@@ -152,35 +152,10 @@ def records(conf: cfg.ConfigOpts) -> RecordStore:
 
     :raises ConfigurationInvalid: an option is invalid, or Glance's SQL
         database is not CockroachDB
+    :raises BackendUnavailable: the database is unreachable
     """
-    global _sql_records
     registration.register(conf)
-    if conf[options.GROUP].metadata_backend != options.SQL:
-        return glance.PROCESS.records(conf)
-    if _sql_records is None:
-        options.check_site(conf)
-        if not sql.on_cockroachdb(conf):
-            raise errors.ConfigurationInvalid(
-                '[glance_geo] metadata_backend = sql: the agent needs a '
-                '[database] connection = cockroachdb://...; with other '
-                'databases, a geo store serves only the image data on its '
-                'own node'
-            )
-        from glance_geo.assembly.local import local_agent
-        from glance_geo.db.backends import open_backend
-        from glance_geo.db.glance_sql.records import SQLRecords
-        from glance_geo.db.glance_sql.source import SQLSource
-
-        sql.count_events(conf)
-        url = conf.database.connection
-        _sql_records = SQLRecords(
-            open_backend(url),
-            conf[options.GROUP].site_name,
-            SQLSource(url),
-            glance.record_keys(conf),
-            local_agent(conf).changed,
-        )
-    return _sql_records
+    return glance.PROCESS.records(conf)
 
 
 def create_sql_record_tables(conf: cfg.ConfigOpts) -> None:

@@ -6,19 +6,37 @@ retries on CockroachDB.
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
-from collections.abc import Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
 
 from glance_geo.conf import location_keys, options, registration
 from glance_geo.core import errors
 
+if TYPE_CHECKING:
+    from glance_geo.core.interfaces.keys import RecordKeys
+    from glance_geo.db.calls.placement import PlacementSettings
+    from glance_geo.db.records.record_store import RecordStore
+
 
 def on_cockroachdb(conf: cfg.ConfigOpts) -> bool:
     """Return True if ``[database] connection`` is a CockroachDB URL."""
     return (conf.database.connection or '').startswith('cockroachdb')
+
+
+def supports_agents(conf: cfg.ConfigOpts) -> bool:
+    """Return False if the metadata is in a Glance database other than
+    CockroachDB, which agents cannot use.
+    """
+    if conf[options.GROUP].metadata_backend != options.SQL:
+        return True
+    from oslo_db import options as db_options
+
+    conf.register_opts(db_options.database_opts, 'database')
+    return on_cockroachdb(conf)
 
 
 def configure(conf: cfg.ConfigOpts) -> None:
@@ -63,9 +81,16 @@ def count_events(conf: cfg.ConfigOpts) -> None:
     events.listen(local_agent(conf).sql_event)
 
 
-def open_data_api(conf: cfg.ConfigOpts) -> Any:
-    """Return Glance's SQL data API, wrapped to limit list queries, verify
-    location signatures and, on CockroachDB, retry transactions.
+def open_data_api(
+    conf: cfg.ConfigOpts,
+    records: Callable[[], RecordStore],
+    placement_settings: PlacementSettings,
+) -> Any:
+    """Return Glance's SQL data API, wrapped to limit list queries and verify
+    location signatures. On CockroachDB, it also retries transactions and
+    applies the placement rules.
+
+    :param records: opens the site's record store; called at the first write
     """
     from glance.db.sqlalchemy import api as stock
 
@@ -73,23 +98,54 @@ def open_data_api(conf: cfg.ConfigOpts) -> Any:
     from glance_geo.db.calls.new_locations import LocationCheckingAPI
     from glance_geo.db.glance_sql.bounds import BoundedAPI
 
-    verify = location_keys.of(conf).verify
-    if not on_cockroachdb(conf):
-        return BoundedAPI(LocationCheckingAPI(stock, verify))
-    from glance_geo.db.cockroachdb.calls import RetryingAPI
+    api: Any = stock
+    if on_cockroachdb(conf):
+        from glance_geo.db.calls.placement import ImagePlacement
+        from glance_geo.db.cockroachdb.calls import RetryingAPI
+        from glance_geo.db.glance_sql.placement import PlacementAPI
 
-    count_events(conf)
-    group = conf[options.GROUP]
-    return BoundedAPI(
-        LocationCheckingAPI(
+        count_events(conf)
+        group = conf[options.GROUP]
+        api = PlacementAPI(
             RetryingAPI(
                 stock,
                 group.sql_retry_time,
                 group.sql_follower_reads,
                 local_agent(conf).changed,
             ),
-            verify,
+            group.site_name,
+            functools.cache(
+                lambda: ImagePlacement(records(), placement_settings)
+            ),
         )
+    return BoundedAPI(LocationCheckingAPI(api, location_keys.of(conf).verify))
+
+
+def open_records(conf: cfg.ConfigOpts, keys: RecordKeys) -> RecordStore:
+    """Open Glance's tables in CockroachDB as a record store.
+
+    :raises ConfigurationInvalid: Glance's database is not CockroachDB
+    :raises BackendUnavailable: the database is unreachable
+    """
+    if not on_cockroachdb(conf):
+        raise errors.ConfigurationInvalid(
+            '[glance_geo] metadata_backend = sql: the agent needs a '
+            '[database] connection = cockroachdb://...; with other '
+            'databases, a geo store serves only the image data on its '
+            'own node'
+        )
+    from glance_geo.assembly.local import local_agent
+    from glance_geo.db.backends import open_backend
+    from glance_geo.db.glance_sql.records import SQLRecords
+    from glance_geo.db.glance_sql.source import SQLSource
+
+    url = conf.database.connection
+    return SQLRecords(
+        open_backend(url),
+        conf[options.GROUP].site_name,
+        SQLSource(url),
+        keys,
+        local_agent(conf).changed,
     )
 
 

@@ -34,6 +34,7 @@ class TrashList(output.Lister):
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
+        metadata.refuse_sql(conf[options.GROUP].metadata_backend)
         return _COLUMNS, [
             (
                 image.id,

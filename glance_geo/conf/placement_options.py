@@ -87,20 +87,23 @@ def replica_quotas(conf: cfg.ConfigOpts) -> ReplicaQuotas:
     )
 
 
-def check(conf: cfg.ConfigOpts) -> None:
+def check(conf: cfg.ConfigOpts, has_agents: bool) -> None:
     """Validate the default placement and replica quota options.
 
-    :raises ConfigurationInvalid: an option is malformed, or is set together
-        with ``metadata_backend = sql``, which cannot enforce it
+    :param has_agents: False if agents cannot use the metadata database, so
+        that no image is ever replicated
+    :raises ConfigurationInvalid: an option is malformed, or is set although
+        there are no agents
     """
     configured = {
         'default_placement': bool(default_placement(conf)),
         'project_replica_quota': replica_quotas(conf).is_enabled,
     }
     for name, is_set in configured.items():
-        if is_set and conf[GROUP].metadata_backend == SQL:
+        if is_set and not has_agents:
             raise errors.ConfigurationInvalid(
-                f'[{GROUP}] {name} is set, and metadata_backend = {SQL} '
-                'cannot enforce it: unset the option or use another '
+                f'[{GROUP}] {name} is set, but metadata_backend = {SQL} '
+                'replicates images only if [database] connection is a '
+                'cockroachdb:// URL: unset the option or use another '
                 'metadata backend'
             )

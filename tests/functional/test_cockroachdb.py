@@ -5,6 +5,7 @@ The serialization failures are real. See tests/support/cockroach.py for the
 database that is used.
 """
 
+import contextlib
 import itertools
 import os
 import signal
@@ -17,9 +18,14 @@ import pytest
 import sqlalchemy as sa
 import webob.exc
 from glance.common import exception
+from oslo_config import cfg
 from sqlalchemy.engine import make_url
 
+from glance_geo.db.backends.memory import MemoryBackend
+from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS, ImagePlacement
 from glance_geo.db.cockroachdb import plugin
+from glance_geo.db.glance_sql.placement import PlacementAPI
+from glance_geo.db.records.record_store import RecordStore
 from tests.support import cockroach, glance_database
 from tests.support.glance_database import (
     ADMIN,
@@ -281,6 +287,19 @@ def test_no_quorum_for_writes_is_503_and_reads_go_on(connect, database):
     api.image_update(ADMIN, image, {'name': 'x'})
 
 
+def test_an_exhausted_connection_pool_is_503(connect, database):
+    limits = {'max_pool_size': 1, 'max_overflow': 0, 'pool_timeout': 1}
+    connect(database)  # registers the options
+    with contextlib.ExitStack() as stack:
+        for name, value in limits.items():
+            cfg.CONF.set_override(name, value, 'database')
+            stack.callback(cfg.CONF.clear_override, name, 'database')
+        api = connect(database)
+        stack.enter_context(sql_api.get_engine().connect())
+        with pytest.raises(webob.exc.HTTPServiceUnavailable):
+            new_image(api)
+
+
 def test_a_forked_process_leaves_its_parents_connections_alone(database):
     """Some servers fork after loading the application."""
     engine = sa.create_engine(database)
@@ -413,7 +432,13 @@ def count_round_trips(api, proxy):
 )
 def test_round_trips_are_fewer_than_stock(connect, database, proxy):
     """``doc/source/cockroachdb.rst`` has the table that this prints."""
-    ours = count_round_trips(connect(through(database, proxy)), proxy)
+    rules = ImagePlacement(
+        RecordStore(MemoryBackend(), 'paris'), NO_PLACEMENT_SETTINGS
+    )
+    api = PlacementAPI(
+        connect(through(database, proxy)), 'paris', lambda: rules
+    )
+    ours = count_round_trips(api, proxy)
     plain = (
         make_url(through(database, proxy))
         .set(drivername='postgresql+psycopg2')

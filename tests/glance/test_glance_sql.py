@@ -17,7 +17,11 @@ from glance.tests.functional.db import base_metadef, test_sqlalchemy
 from oslo_config import cfg
 from oslo_db import options
 
+from glance_geo.db.backends.memory import MemoryBackend
+from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS, ImagePlacement
 from glance_geo.db.cockroachdb import calls
+from glance_geo.db.glance_sql.placement import PlacementAPI
+from glance_geo.db.records.record_store import RecordStore
 from tests.support import glance_database
 
 database = glance_database.database  # a fixture
@@ -51,7 +55,12 @@ class OnCockroachDB:
             config(debug=False)
             sql_api.clear_db_env()
             self.addCleanup(lambda: sql_api.get_engine().dispose())
-            return calls.RetryingAPI(sql_api)
+            rules = ImagePlacement(
+                RecordStore(MemoryBackend(), 'paris'), NO_PLACEMENT_SETTINGS
+            )
+            return PlacementAPI(
+                calls.RetryingAPI(sql_api), 'paris', lambda: rules
+            )
 
         for name, replacement in (
             ('get_db', get_db),

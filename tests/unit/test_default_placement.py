@@ -7,6 +7,7 @@ import pytest
 import webob.exc
 from oslo_config import cfg
 
+from glance_geo.assembly import glance
 from glance_geo.conf import placement_options, registration
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
@@ -225,7 +226,7 @@ def test_default_from_a_peer_sets_only_placement_properties(paris):
                 'default_placement': ['geo_policy=local'],
                 'metadata_backend': 'sql',
             },
-            'default_placement is set, and .* = sql cannot enforce it',
+            'default_placement is set, but .* only if .* cockroachdb://',
         ),
         (
             {'project_replica_quotas': {'one': 1}, 'metadata_backend': 'sql'},
@@ -238,11 +239,12 @@ def test_unenforceable_options_are_rejected(options, wrong):
     conf = cfg.ConfigOpts()
     registration.register(conf)
     conf([], default_config_files=[])
-    placement_options.check(conf)
+    conf.set_override('site_name', 'paris', 'glance_geo')
+    glance.check(conf)
     for name, value in options.items():
         conf.set_override(name, value, 'glance_geo')
     with pytest.raises(errors.ConfigurationInvalid, match=wrong):
-        placement_options.check(conf)
+        glance.check(conf)
 
 
 def test_limits_are_read_in_gib():

@@ -25,7 +25,6 @@ from glance_geo.core.records.image_fields import (
 )
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.db import policies
-from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.usage import ProjectUsageCache
 
@@ -85,6 +84,11 @@ class ImagePlacement:
         self._settings = settings
         self._quota_usage = ProjectUsageCache(self._requested_bytes)
         self._triggers = _triggers(settings.defaults)
+
+    @property
+    def depends_on_tags(self) -> bool:
+        """Whether an image's tags can select a default placement."""
+        return any(map(TAGS.has, self._triggers))
 
     def derive_changes(
         self,
@@ -252,9 +256,4 @@ class ImagePlacement:
         other sites.
         """
         counter = DemandCounter(self._site_zones())
-        return sum(
-            counter.bytes(quota.from_term(term))
-            for term, _ in self._records.backend.scan(
-                index_terms.replica_demand_index(owner)
-            )
-        )
+        return sum(map(counter.bytes, self._records.replica_demands(owner)))

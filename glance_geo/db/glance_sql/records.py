@@ -10,24 +10,27 @@ the same database. The database itself replicates both to all sites.
 import datetime
 import json
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import sqlalchemy as sa
 from glance.db.sqlalchemy import models
 
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.core.interfaces.keys import RecordKeys
+from glance_geo.core.placement.quota import ReplicaDemand
 from glance_geo.core.records import codec, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Context, Record, Unreadable, write
+from glance_geo.core.records.resolution import resolved_values
+from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.change_feed import PASS_SECONDS
 from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.local_state import wall_ms
-from glance_geo.db.records.record_store import AGENT_KINDS, RecordStore
+from glance_geo.db.records.record_store import AGENT_KINDS, Change, RecordStore
 from glance_geo.db.records.replication_log import ReplicationLog
 
 _CHANGED = 'sql'
@@ -53,17 +56,51 @@ def _check_agent_kind(kind: str) -> None:
         )
 
 
-def _home(locations: Sequence[Mapping[str, Any]]) -> str | None:
-    """Return the site that received the image's first upload, or None if
+def upload_site(location_metadata: Iterable[Any]) -> str | None:
+    """Return the site that received an image's first upload, or None if
     unknown.
+
+    :param location_metadata: the metadata of each of the image's locations, as
+        a mapping or as JSON text
     """
-    for row in locations:
-        metadata = row['meta_data']
+    for metadata in location_metadata:
         if isinstance(metadata, str):
             metadata = json.loads(metadata or '{}')
         if (metadata or {}).get(SITE):
             return metadata[SITE]
     return None
+
+
+def image_values(
+    row: Mapping[str, Any],
+    properties: Sequence[Mapping[str, Any]],
+    home: str | None,
+) -> dict[str, Any]:
+    """Return the record fields for an image's columns and properties.
+
+    :param row: the image's row in the ``images`` table
+    :param properties: its rows in ``image_properties`` that are not deleted
+    :param home: the image's home site, unless a drain has moved it
+    """
+    columns = {
+        name: row[name]
+        for name in (
+            *image_fields.PLAIN,
+            *image_fields.DATA,
+            'status',
+            'deleted',
+        )
+    }
+    for name in image_fields.TIMES:
+        columns[name] = image_fields.to_us(row[name])
+    fields = {**image_fields.image_changes({}, columns), 'home': home}
+    for prop in properties:
+        if not extra_fields.is_reserved(prop['name']):
+            fields[PROPERTIES.field(prop['name'])] = {
+                'value': prop['value'],
+                'removed': False,
+            }
+    return fields | extra_fields.from_properties(properties)
 
 
 def image_record(
@@ -81,26 +118,11 @@ def image_record(
     :param properties: its rows in ``image_properties``
     :param locations: its rows in ``image_locations``
     """
-    columns = {
-        name: row[name]
-        for name in (
-            *image_fields.PLAIN,
-            *image_fields.DATA,
-            'status',
-            'deleted',
-        )
-    }
-    for name in ('created_at', 'updated_at', 'deleted_at'):
-        columns[name] = image_fields.to_us(row[name])
-    fields = {
-        **image_fields.image_changes({}, columns),
-        'home': _home(locations),
-    }
-    for prop in properties:
-        fields[PROPERTIES.field(prop['name'])] = {
-            'value': prop['value'],
-            'removed': False,
-        }
+    fields = image_values(
+        row,
+        properties,
+        upload_site(location['meta_data'] for location in locations),
+    )
     for position, location in enumerate(locations):
         fields[
             image_fields.location_field(
@@ -114,7 +136,7 @@ def image_record(
             },
             [0, position],
             site,
-            columns['updated_at'],
+            fields['updated_at'],
         )
     return write(Record('image', row['id']), _CHANGED, 0, fields, 1)
 
@@ -122,10 +144,11 @@ def image_record(
 class SQLRecords(RecordStore):
     """Record store for a site that keeps images in Glance's SQL database.
 
-    Images are read-only and come from Glance's tables. The agents' own
-    records, such as those that describe sites and the replicas on each node,
-    are stored in a separate, writable metadata backend. Writing or scanning
-    the indexes of any other kind of record raises ConfigurationInvalid.
+    Images come from Glance's tables, and only their ``extra_fields`` can be
+    changed. The agents' own records, such as those that describe sites and the
+    replicas on each node, are stored in a separate, writable metadata backend.
+    Any other write, and a scan of the indexes of any other kind of record,
+    raises ConfigurationInvalid.
     """
 
     def __init__(
@@ -185,6 +208,14 @@ class SQLRecords(RecordStore):
         record = self.get('image', id)
         return [] if record is None else [record]
 
+    def replica_demands(self, owner: str) -> Iterator[ReplicaDemand]:
+        table = models.Image.__table__
+        for record in self.images_where(
+            sa.and_(table.c.owner == owner, table.c.deleted.is_(False))
+        ):
+            if demand := decisions.replica_demand(resolved_values(record)):
+                yield demand
+
     def list(self, kind: str) -> Iterator[Record]:
         if kind != 'image':
             yield from super().list(kind)
@@ -224,9 +255,21 @@ class SQLRecords(RecordStore):
         _check_agent_kind(index.removeprefix(index_terms.kind_index('')))
         return super().walk(index, *arguments, **options)
 
-    def _write(self, kind: str, *arguments: Any) -> Any:
+    def _write(
+        self, kind: str, id: str, change: Change, *arguments: Any
+    ) -> Any:
+        if kind == 'image' and (record := self.get(kind, id)) is not None:
+            changes = change(record)
+            if not changes:
+                return record
+            if changes.keys() <= extra_fields.PROPERTY_NAMES.keys():
+                self._source.set_properties(
+                    id, extra_fields.to_properties(changes)
+                )
+                self.changed()
+                return self.get(kind, id)
         _check_agent_kind(kind)
-        return super()._write(kind, *arguments)
+        return super()._write(kind, id, change, *arguments)
 
     def merge(self, incoming: Record) -> bool:
         _check_agent_kind(incoming.kind)

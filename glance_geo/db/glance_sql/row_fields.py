@@ -13,6 +13,7 @@ from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import MEMBER_STATUSES, MEMBERS, TAGS
 from glance_geo.core.records.resolution import COMPUTED
 from glance_geo.core.records.site_properties import property_field
+from glance_geo.db.glance_sql import extra_fields
 
 
 def image(
@@ -37,9 +38,13 @@ def image(
     }
     for name in ('created_at', 'updated_at'):
         columns[name] = image_fields.to_us(row[name])
-    fields = {**image_fields.image_changes({}, columns), 'home': site}
+    fields = {
+        **image_fields.image_changes({}, columns),
+        **extra_fields.from_properties(properties),
+        'home': site,
+    }
     for prop in properties:
-        if prop['name'] in COMPUTED:
+        if prop['name'] in COMPUTED or extra_fields.is_reserved(prop['name']):
             continue
         fields[property_field(prop['name'], site)] = {
             'value': prop['value'],

@@ -7,12 +7,14 @@ installed Glance (``glance-manage db_sync``).
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import sqlalchemy as sa
 from glance.db.sqlalchemy import models, models_metadef
 from oslo_db.exception import DBError
+from oslo_utils import timeutils
 
 from glance_geo.core import errors
 from glance_geo.db import sql_url
@@ -42,8 +44,9 @@ def _table(model: Any) -> sa.Table:
 
 
 class SQLSource:
-    """Read-only connection to Glance's SQL database that converts rows to
-    record fields.
+    """Connection to Glance's SQL database that converts rows to record fields.
+
+    Only ``set_properties`` writes.
 
     :ivar unreadable: record key -> error message, for each row that could not
         be converted so far
@@ -115,9 +118,45 @@ class SQLSource:
 
         :raises BackendUnavailable: the connection or the query failed
         """
+        with self._connection() as connection:
+            return list(connection.execute(query).mappings())
+
+    def set_properties(self, image: str, values: Mapping[str, str]) -> None:
+        """Set properties of an image that is not deleted, in one transaction.
+
+        The image's ``updated_at`` is advanced, so that the agents notice the
+        change. Safe to call again.
+
+        :raises BackendUnavailable: the connection failed, or the transaction
+            conflicted with another
+        """
+        images, table = _table(models.Image), _table(models.ImageProperty)
+        now = timeutils.utcnow()
+        with self._connection() as connection, connection.begin():
+            if not connection.execute(
+                images.update()
+                .where(images.c.id == image, self._live(models.Image))
+                .values(updated_at=now)
+            ).rowcount:
+                return
+            for name, value in values.items():
+                row = {'value': value, 'deleted': False, 'updated_at': now}
+                if not connection.execute(
+                    table.update()
+                    .where(table.c.image_id == image, table.c.name == name)
+                    .values(row)
+                ).rowcount:
+                    connection.execute(
+                        table.insert().values(
+                            image_id=image, name=name, created_at=now, **row
+                        )
+                    )
+
+    @contextlib.contextmanager
+    def _connection(self) -> Iterator[sa.Connection]:
         try:
             with self._engine.connect() as connection:
-                return list(connection.execute(query).mappings())
+                yield connection
         except (sa.exc.SQLAlchemyError, DBError) as error:
             # Keep only the first line, because the rest may contain the
             # statement. Never include the URL, which may contain a password.

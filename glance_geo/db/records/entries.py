@@ -11,6 +11,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
+from glance_geo.core.placement import quota
 from glance_geo.core.records import codec, collisions, digests, validation
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.db.records import incarnations, index_terms
@@ -367,6 +368,13 @@ class RecordEntries:
         return digests.summarize(self.all_states())
 
     # -- images -----------------------------------------------------------
+    def replica_demands(self, owner: str) -> Iterator[quota.ReplicaDemand]:
+        """Yield the replicas that each image of a project requests."""
+        for term, _ in self.backend.scan(
+            index_terms.replica_demand_index(owner)
+        ):
+            yield quota.from_term(term)
+
     def images_of(self, id: str) -> Sequence[Record]:
         """Return the image records that may use data stored under an image ID.
 
