@@ -2,6 +2,8 @@
 """Relays between agents that add delay, limit bandwidth, or fail."""
 
 import asyncio
+import contextlib
+import socket
 import threading
 
 _PIECE = 16384
@@ -35,10 +37,38 @@ class Link:
         self.there, self.back = Way(delay), Way(delay)
         self._loop, self._target, self._turn = loop, target, turn
         self._writers = set()
-        server = self._do(
-            asyncio.start_server(self._connected, '127.0.0.1', 0, limit=_PIECE)
+        self._listen(0)
+        self.port = self._server.sockets[0].getsockname()[1]
+
+    def _listen(self, port):
+        self._server = self._do(
+            asyncio.start_server(
+                self._connected, '127.0.0.1', port, limit=_PIECE
+            )
         )
-        self.port = server.sockets[0].getsockname()[1]
+
+    @contextlib.contextmanager
+    def refusing(self):
+        """Abort all connections, and refuse new ones within the block."""
+        self._loop.call_soon_threadsafe(self._server.close)
+        self.break_connections()
+        # Keep the port, which the kernel could otherwise give to a client.
+        with socket.socket() as reserved:
+            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            reserved.bind(('127.0.0.1', self.port))
+            try:
+                yield
+            finally:
+                self._listen(self.port)
+
+    @contextlib.contextmanager
+    def silent(self):
+        """Hold back the data of both directions within the block."""
+        self.there.is_cut = self.back.is_cut = True
+        try:
+            yield
+        finally:
+            self.there.is_cut = self.back.is_cut = False
 
     def _do(self, work):
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
