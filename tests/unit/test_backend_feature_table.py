@@ -1,0 +1,25 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The manual's table of features by backend is the one that is tested."""
+
+import re
+from pathlib import Path
+
+from tests.support import backend_features
+
+SUITE = Path(__file__).parents[1] / 'functional' / 'test_backend_features.py'
+
+
+def test_the_published_table_is_current():
+    assert (
+        backend_features.PUBLISHED.read_text() == backend_features.render()
+    ), 'run: python -m tests.support.backend_features'
+
+
+def test_every_feature_has_one_test():
+    tested = re.findall(r'^def test_(\w+)\(', SUITE.read_text(), re.MULTILINE)
+    assert sorted(tested) == sorted(backend_features.FEATURES)
+
+
+def test_only_known_backends_lack_features():
+    for feature in backend_features.FEATURES.values():
+        assert {*feature.missing_from} <= backend_features.BACKENDS.keys()
