@@ -12,6 +12,7 @@ import time
 import pytest
 import yaml
 
+from tests.releases import suites
 from tests.support import documents, machines
 from tests.support.labs import wait
 
@@ -123,6 +124,9 @@ def test_the_compose_files_sites_share_an_image(tmp_path):
             retry_until_success(running[name], service['healthcheck']['test'])
         for name, command in documented_commands():
             retry_until_success(running[name], command)
+        running['nantes'].must(
+            f'cd /; python3 -c {shlex.quote(suites.LOAD_DRIVERS)}'
+        )
         running['nantes'].run('kill -9 $(pgrep -f "bin/glance-geo-agen[t]")')
         assert running['nantes'].process.wait(300) == 1
 

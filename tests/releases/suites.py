@@ -13,6 +13,17 @@ _OURS = '_on_sqlite'
 _V2 = 'tests/glance/test_glance_v2_api.py'
 # The other backends are tested with one release; Debian lacks their servers.
 _BACKENDS = "-k 'not riak and not cockroachdb and not ipfs and not Glance'"
+LOAD_DRIVERS = """
+import glance_geo.db.backends.cockroachdb.backend
+import glance_geo.db.backends.redis.backend
+import glance_geo.db.backends.riak.backend
+from glance_geo.db import sql_url
+from glance_geo.store.ipfs import rpc
+import sqlalchemy
+sqlalchemy.create_engine(sql_url.parse('cockroachdb://host/db', 'test'))
+rpc.NodeRPC('/ip4/127.0.0.1/tcp/5001/http')
+"""
+"""Python code that fails unless the client of every backend is usable."""
 
 
 def _passes(run, line):

@@ -2,6 +2,7 @@
 """Debian 13's own Glance and libraries, with the packages of the guide."""
 
 import dataclasses
+import shlex
 
 import pytest
 
@@ -15,12 +16,9 @@ apt-get update
 DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
     python3-pytest python3-hypothesis python3-ddt python3-oslotest \
     python3-requests-mock python3-boto3 python3-xattr python3-pymysql \
-    python3-psycopg2 python3-redis redis-server gunicorn e2fsprogs \
+    redis-server gunicorn e2fsprogs \
     apache2 libapache2-mod-wsgi-py3
 systemctl disable --now apache2 redis-server
-# Test modules import these two, which Debian lacks.
-pip list --format freeze > /tmp/pins
-pip install --break-system-packages -c /tmp/pins riak 'ipfshttpclient<0.8'
 """
 # Debian has Glance's tests, but not the files that they read.
 _DATA_OF_TESTS = """
@@ -50,3 +48,12 @@ def machine(tmp_path_factory):
 @pytest.mark.parametrize('suite', suites.ALL)
 def test_debians_glance_serves(machine, suite):
     suite(lambda line: machine.run(line, seconds=3600))
+
+
+def test_the_package_has_every_driver(machine):
+    machine.must(
+        'cd ~/glance_geo; python3 -m pytest -q -p no:cacheprovider '
+        'tests/faults/test_riak_security.py tests/unit/test_url_secrets.py '
+        'tests/conformance -m "not long" -k "riak or url_secrets"'
+    )
+    machine.must(f'cd /; python3 -c {shlex.quote(suites.LOAD_DRIVERS)}')

@@ -1,7 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The Debian package provides everything in ``requirements.txt``."""
+"""The Debian package provides everything in ``requirements.txt`` and in the
+pip extras.
+"""
 
+import configparser
 import re
+
+from packaging.requirements import Requirement
 
 from tests.support.documents import ROOT
 
@@ -22,3 +27,30 @@ def test_each_requirement_is_bundled_or_comes_from_debian():
         for requirement in needed - bundled
     }
     assert not rest - set(re.findall(r'python3-([\w.-]+)', control))
+
+
+def extras():
+    config = configparser.ConfigParser()
+    config.read(ROOT / 'setup.cfg')
+    return {name: text.split() for name, text in config['extras'].items()}
+
+
+def test_each_driver_is_bundled_or_comes_from_debian():
+    bundled = dict(
+        line.split('==')
+        for line in requirements(DEBIAN / 'bundled-drivers.txt')
+    )
+    control = (DEBIAN / 'glance-geo.control').read_text()
+    depends = re.search(r'^Depends:(.*\n)( .*\n)*', control, re.M)[0]
+    for lines in extras().values():
+        for driver in map(Requirement, lines):
+            if driver.name in bundled:
+                assert bundled[driver.name] in driver.specifier
+            else:
+                name = driver.name.removesuffix('-binary')
+                assert f'python3-{name}' in depends
+
+
+def test_make_venv_installs_the_redis_driver():
+    tools = requirements(ROOT / 'tools' / 'requirements.txt')
+    assert set(extras()['redis']) <= tools
