@@ -4,6 +4,7 @@
 import logging
 import re
 import traceback
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote, urlencode
 
 import pytest
@@ -16,6 +17,7 @@ from tests.riak import RiakCluster
 from tests.riak.security import Security, messages, server_context
 from tests.support.certificates import Authority
 from tests.support.documents import ROOT
+from tests.support.servers import until
 
 PASSWORD = 'hidden/ä@1'
 GRANT = re.compile(r'riak admin security grant \S+ on \S+ to \S+')
@@ -173,6 +175,33 @@ def test_a_killed_node_is_an_outage_and_a_restart_costs_nothing(riak, url):
     riak.kill(0)
     with pytest.raises(errors.BackendUnavailable):
         backend.get('image/1')
+    backend.close()
+
+
+def test_a_batch_shares_connections_while_a_login_is_slow(riak, url):
+    backend = open_backend(url(0, timeout=60))
+    backend.get('image/0')
+    riak.calls.clear()
+    with ThreadPoolExecutor(1) as thread, riak.security.login_lock:
+        batch = thread.submit(
+            backend.get_many, [f'image/{n}' for n in range(40)]
+        )
+        # One request belongs to the connection that is logging in.
+        until(lambda: riak.calls.count(messages.MSG_CODE_GET_REQ) >= 39, 30)
+        assert riak.calls.count(messages.MSG_CODE_AUTH_REQ) <= 1
+    assert batch.result() == {}
+    backend.close()
+
+
+def test_waiting_for_a_hung_node_is_not_repeated_per_request(riak, url):
+    backend = open_backend(url(0, timeout=0.5), read_only=True)
+    riak.ring.hung = {0}
+    with ThreadPoolExecutor(16) as threads:
+        requests = [threads.submit(backend.get, 'image/1') for _ in range(16)]
+    riak.ring.hung = set()
+    for request in requests:
+        assert isinstance(request.exception(), errors.BackendUnavailable)
+    assert riak.calls.count(messages.MSG_CODE_START_TLS) < 16
     backend.close()
 
 

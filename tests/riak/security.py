@@ -9,6 +9,7 @@ import contextlib
 import dataclasses
 import ssl
 import struct
+import threading
 import time
 
 from glance_geo.db.backends.riak import client_import
@@ -51,12 +52,16 @@ class Security:
     :ivar users: name -> password, or None for a certificate login
     :ivar grants: (user, bucket type, permission) for each grant
     :ivar delay: seconds before a failed login is reported; Riak waits 5
+    :ivar login_lock: logins do not finish while a test holds this lock
     """
 
     contexts: list[ssl.SSLContext]
     users: dict[str, str | None]
     grants: set[tuple[str, str, str]] = dataclasses.field(default_factory=set)
     delay: float = 0.0
+    login_lock: threading.Lock = dataclasses.field(
+        default_factory=threading.Lock
+    )
 
     def grant(self, command):
         """Apply ``riak admin security grant PERMISSIONS on TYPE to USER``."""
@@ -114,7 +119,9 @@ class Session:
         request = _pb.riak_pb2.RpbAuthReq()
         request.ParseFromString(body)
         user = request.user.decode()
-        if self._accepts(user, request.password.decode()):
+        with self._security.login_lock:
+            accepted = self._accepts(user, request.password.decode())
+        if accepted:
             self._user = user
             self._send(messages.MSG_CODE_AUTH_RESP)
         else:

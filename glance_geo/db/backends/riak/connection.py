@@ -8,14 +8,16 @@ never verified host names. This module replaces the client's connection setup.
 import socket
 import ssl
 import struct
+import time
 from typing import Any
 
 from glance_geo.db.backends.riak import client_import, security
 
 riak = client_import.load()
 
-FAILED_LOGIN_DELAY = 5.0
-"""Seconds that Riak waits before it reports a failed login."""
+# Riak hashes a password for about a second, longer under load, and then waits
+# 5 seconds before it reports a failed login.
+_EXTRA_LOGIN_SECONDS = 15.0
 _HEADER = struct.Struct('!IB')  # the length includes the message code
 _MAX_RESPONSE = 4096
 _CODES = riak.pb.messages
@@ -49,7 +51,7 @@ def connect(
             connection, server_hostname=host
         )
         # A shorter timeout would report a wrong password as an outage.
-        connection.settimeout(timeout + FAILED_LOGIN_DELAY)
+        connection.settimeout(timeout + _EXTRA_LOGIN_SECONDS)
         _exchange(
             connection,
             _CODES.MSG_CODE_AUTH_REQ,
@@ -109,8 +111,13 @@ class _SecureTransport(riak.transports.tcp.TcpTransport):  # type: ignore[name-d
         super().__init__(**options)
         self._login = login
 
+    @property
+    def is_open(self) -> bool:
+        """True if the login is complete."""
+        return self._socket is not None
+
     def _connect(self) -> None:
-        if not self._socket:
+        if not self.is_open:
             host, port = self._address
             self._socket = connect(host, port, self._login, self._timeout)
 
@@ -123,6 +130,40 @@ class _SecureTransport(riak.transports.tcp.TcpTransport):  # type: ignore[name-d
 
 
 class _SecurePool(riak.transports.tcp.TcpPool):  # type: ignore[name-defined]
+    """The connections to one node, with one login in progress at a time.
+
+    Simultaneous password logins keep a node so busy that its requests time
+    out, which closes connections and causes more logins.
+    """
+
+    _last_response = 0.0  # monotonic time
+
+    def acquire(self, *arguments: Any, **options: Any) -> Any:
+        """Claim a free connection, or a new one if no login is in progress.
+
+        :raises TimeoutError: the node stopped responding during the wait
+        """
+        start = time.monotonic()
+        with self.releaser:
+            while self._must_wait():
+                silence = time.monotonic() - max(start, self._last_response)
+                if silence >= self._options['timeout']:
+                    raise TimeoutError('timed out waiting for a connection')
+                self.releaser.wait(self._options['timeout'] - silence)
+            return super().acquire(*arguments, **options)
+
+    def _must_wait(self) -> bool:
+        return all(each.claimed for each in self.resources) and not all(
+            each.object.is_open for each in self.resources
+        )
+
+    def release(self, resource: Any) -> None:
+        with self.releaser:
+            # A connection that failed is no longer in the list.
+            if resource in self.resources:
+                self._last_response = time.monotonic()
+            super().release(resource)
+
     def create_resource(self) -> _SecureTransport:
         return _SecureTransport(
             node=self._client._choose_node(),
