@@ -104,7 +104,7 @@ def _known_images(
 ) -> Iterator[tuple[ImageInfo, Placement]]:
     """Yield the images whose locations may name an id, with their placement.
 
-    The image with that id is first. Finding the others takes an index query,
+    The image with that id is first. Finding the others takes further reads,
     which a caller avoids by stopping early.
 
     Yields nothing if the site has no records (Glance's SQL without an agent).
@@ -143,12 +143,10 @@ def check_placement(conf: cfg.ConfigOpts, image: str, cid: str) -> None:
     site = conf[options.GROUP].site_name
     for image_info, placement in _known_images(conf, image):
         if any(file.cid == cid for file in image_info.files):
-            decision = placement.at(site)
-            if decision.allowed:
+            denial = placement.denial(site)
+            if denial is None:
                 return  # An alias must not hide the image.
-            raise user_messages.read_forbidden_error(
-                image, site, decision.reason
-            )
+            raise user_messages.read_forbidden_error(image, site, denial)
 
 
 def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
@@ -167,7 +165,7 @@ def check_read_zone(conf: cfg.ConfigOpts, image: str, manifest: bytes) -> None:
             if placement.is_in_zones(site):
                 return
             raise user_messages.read_forbidden_error(
-                image, site, placement.at(site).reason
+                image, site, placement.denial(site) or ''
             )
 
 

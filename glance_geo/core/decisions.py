@@ -15,7 +15,11 @@ from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images import aliases
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    find_by_manifest,
+    read_image_info,
+)
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import (
     defaults,
@@ -116,6 +120,8 @@ class Placement:
 
     :param include_prefetch: take prefetch requests into account. They never
         change where the data is allowed, and cost one more record read.
+    :param is_advisory: the decisions are only displayed, so an unavailable
+        placement record counts as absent
     """
 
     def __init__(
@@ -123,8 +129,10 @@ class Placement:
         records: RecordReader,
         image_info: ImageInfo,
         include_prefetch: bool = True,
+        is_advisory: bool = False,
     ):
         self._records = records
+        self._is_advisory = is_advisory
         self._image_info = image_info
         self._include_prefetch = include_prefetch
         self._zones = policy.zone_patterns(image_info.properties)
@@ -136,6 +144,23 @@ class Placement:
         :param sites: all known sites; if given, the reason mentions any
             unknown sites that the policy names
         """
+        decision = self._decide(site, sites, self.selected_replicas)
+        if decision.required and not decision.shard or not decision.allowed:
+            return decision
+        return prefetch.apply_request(decision, self.requests.get(site))
+
+    def denial(self, site: str) -> str | None:
+        """Return why a site may not store the image's data, or None if it may.
+
+        The answer does not depend on the image's placement record, so a
+        download works while that record is unavailable.
+        """
+        decision = self._decide(site, (), None)
+        return None if decision.allowed else decision.reason
+
+    def _decide(
+        self, site: str, sites: Iterable[str], selection: ReplicaSet | None
+    ) -> Decision:
         if self._originals and not any(
             _may_store(self._records, original, site)
             for original in self._originals
@@ -152,7 +177,7 @@ class Placement:
             site,
             sites,
             self._zone(site),
-            self.selected_replicas,
+            selection,
         )
         if (
             self._image_info.quota_denial
@@ -170,9 +195,7 @@ class Placement:
                 reason=f'{decision.reason} '
                 f'({self._image_info.default_origin})',
             )
-        if decision.required and not decision.shard or not decision.allowed:
-            return decision
-        return prefetch.apply_request(decision, self.requests.get(site))
+        return decision
 
     @functools.cached_property
     def _originals(self) -> list[Record]:
@@ -245,6 +268,10 @@ class Placement:
 
     @functools.cached_property
     def _record(self) -> Record | None:
+        if self._is_advisory:
+            key = f'placement/{self._image_info.image}'
+            state = next(self._records.advisory_states([key]), None)
+            return state if isinstance(state, Record) else None
         try:
             return self._records.get('placement', self._image_info.image)
         except (errors.RecordCorrupt, errors.RecordTooNew):
@@ -345,6 +372,30 @@ def decide(
     return Placement(records, image_info, include_prefetch).at(site)
 
 
+def denial(
+    records: RecordReader, image_info: ImageInfo, site: str
+) -> str | None:
+    """Return why a site may not store an image's data, or None if it may."""
+    return Placement(records, image_info).denial(site)
+
+
+def find_image(
+    records: RecordReader, id: str, manifest: bytes
+) -> ImageInfo | None:
+    """Return the image that uses a manifest stored under an image ID, or None.
+
+    Reads only one record if the image that has the ID is active and uses the
+    manifest.
+
+    :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
+    """
+    record = records.get('image', id)
+    found = find_by_manifest([record] if record else [], manifest)
+    if found is not None and found.ready:
+        return found
+    return find_by_manifest(records.images_of(id), manifest)
+
+
 def must_keep(records: RecordReader, image_info: ImageInfo, site: str) -> bool:
     """Return True if a site is an image's home or a required replica site."""
     return (
@@ -363,10 +414,7 @@ def _is_original(records: RecordReader, image: Record) -> bool:
 def _may_store(records: RecordReader, image: Record, site: str) -> bool:
     """Return True if an image's own placement allows a site to store it."""
     image_info = dataclasses.replace(read_image_info(image), moved_from=None)
-    return (
-        site == image_info.home
-        or decide(records, image_info, site, include_prefetch=False).allowed
-    )
+    return site == image_info.home or denial(records, image_info, site) is None
 
 
 def alias_denial(

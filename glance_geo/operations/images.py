@@ -319,9 +319,12 @@ class ImageSummarizer:
         nodes = [
             node for site_nodes in self.sites.values() for node in site_nodes
         ]
+        reports, _ = lookup.read_available_reports(
+            self._records, image_info, nodes
+        )
         return {
             stored.report.site
-            for stored in lookup.read_reports(self._records, image_info, nodes)
+            for stored in reports
             if predicate(stored.report)
         }
 
@@ -334,7 +337,7 @@ class ImageSummarizer:
         } - self._retired
         count, name = len(complete_at), image_info.properties.get('geo_policy')
         placement = decisions.Placement(
-            self._records, image_info, is_prefetched
+            self._records, image_info, is_prefetched, is_advisory=True
         )
         if name == policy.SPREAD and (spread := placement.spread):
             healthy = self._find_replica_sites(

@@ -7,6 +7,7 @@ The tests use the cluster in ``tests/riak``, which models five real nodes.
 
 import contextlib
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import webob.exc
@@ -16,12 +17,14 @@ from glance_geo.core.interfaces.backend import Range, Term
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.riak import backend as riak_backend
+from glance_geo.db.backends.riak import nodes
 from glance_geo.db.records import change_feed
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
 from tests.riak.cluster import Content, kv
 from tests.riak.model import DETECTION_SECONDS, MAX_SIBLINGS
 from tests.support.callers import ADMIN
+from tests.support.polling import poll
 
 COUNT = 60
 ALL = [Range('images')]
@@ -33,8 +36,8 @@ def riak():
         yield made
 
 
-def open_riak(riak, *nodes, options=''):
-    return open_backend(riak.url(*nodes, options=options))
+def open_riak(riak, *numbers, options=''):
+    return open_backend(riak.url(*numbers, options=options))
 
 
 def fill(riak, through=0):
@@ -253,21 +256,89 @@ def test_any_version_string_is_accepted(version):
         assert made.scan_and_get(ALL)[0] == [[(b'1', 'image/1')]]
 
 
-def test_hung_node_fails_listings_fast_but_not_other_calls(riak):
+def test_failed_query_does_not_block_the_next_one(riak):
     fill(riak)
     made = open_riak(riak, 0, 1, 3, 4)
     riak.ring.hung = {2}
     with pytest.raises(errors.BackendUnavailable, match='does not respond'):
         while True:  # index queries use one replica of three
             made.scan_and_get(ALL)
-    asked = len(riak.calls)
-    with pytest.raises(errors.BackendUnavailable, match='does not respond'):
-        made.scan_and_get(ALL)
-    assert len(riak.calls) == asked  # fails without a request
     assert made.get('image/1')
     riak.ring.hung, riak.ring.killed = set(), {2}  # now detected as down
-    made._clusters.get().no_lists_until = 0
     assert len(made.scan_and_get(ALL)[0][0]) > COUNT / 2
+
+
+def test_queries_fail_fast_while_a_repeated_query_hangs(riak, monkeypatch):
+    monkeypatch.setattr(nodes, '_HANGING_SECONDS', 0.0)
+    fill(riak)
+    made = open_riak(riak, 0, options='timeout=60')
+    riak.ring.hung = {2}
+    with pytest.raises(errors.BackendUnavailable, match='does not respond'):
+        made.scan_and_get(ALL)
+    riak.ring.hung, asked = {0}, len(riak.calls)
+    with ThreadPoolExecutor(1) as pool:
+        hanging = pool.submit(made.scan_and_get, ALL)
+        assert poll(lambda: len(riak.calls) > asked, 30, 0.01)
+        asked = len(riak.calls)
+        try:
+            with pytest.raises(errors.BackendUnavailable, match='not respond'):
+                made.scan_and_get(ALL)
+            assert len(riak.calls) == asked  # fails without a request
+        finally:
+            riak.ring.hung = set()
+        assert hanging.result()
+    assert made.scan_and_get(ALL)
+
+
+def test_larger_side_of_a_partition_reads_all_advisory_keys(riak):
+    fill(riak)
+    made, keys = open_riak(riak, 0), [f'image/{n}' for n in range(COUNT)]
+    riak.ring.apart = {3, 4}
+    entries, failures = made.get_available(keys)
+    assert entries and failures and {*entries, *failures} == {*keys}
+    entries, failures = made.get_available(keys, allow_stale=True)
+    assert entries.keys() == {*keys} and not failures
+
+
+def test_optional_read_is_not_repeated_after_a_timeout(riak, monkeypatch):
+    monkeypatch.setattr(nodes, '_HANGING_SECONDS', 0.0)
+    made = open_riak(riak, 0)
+    riak.ring.hung = {1, 2, 3, 4}
+    assert made.get_available(['key'])[1]
+    asked = len(riak.calls)
+    assert made.get_available(['key'])[1]
+    assert len(riak.calls) == asked
+
+
+def test_sites_are_listed_by_key_during_faults(riak):
+    names = [f'site{number}' for number in range(12)]
+    for name in names:
+        writer = RecordStore(open_riak(riak, 0), name)
+        writer.update('site', name, lambda present: {'site': {}})
+        writer.backend.close()
+    reader = RecordStore(open_riak(riak, 0), 'paris')
+    # The last known records substitute for those with two hung replicas.
+    for hung, apart in (({2}, set()), (set(), {3, 4}), ({3, 4}, set())):
+        riak.ring.hung, riak.ring.apart = hung, apart
+        assert {site.id for site in reader.list('site')} == {*names}
+        assert {site.id for site in reader.sites()} == {*names}
+        assert all(reader.get('site', name) for name in names)
+
+
+def test_concurrently_added_sites_are_both_listed(riak):
+    paris, rennes = (
+        RecordStore(open_riak(riak, node, options='pr=0&pw=0'), name)
+        for node, name in ((0, 'paris'), (3, 'rennes'))
+    )
+    paris.update('site', 'nantes', lambda present: {'site': {}})
+    for records in (paris, rennes):
+        assert list(records.sites())
+    riak.ring.apart = {3, 4}
+    for records in (paris, rennes):
+        records.update('site', records.site, lambda present: {'site': {}})
+    riak.ring.apart = set()
+    riak.ring.hand_off()
+    assert [site.id for site in paris.sites()] == ['nantes', 'paris', 'rennes']
 
 
 def test_reset_clears_cached_records():

@@ -348,7 +348,7 @@ class Histories:
         """Expire the backoff of all backends."""
         for site in self._sites:
             cluster = site.records.backend._clusters.get()
-            cluster.no_lists_until = 0
+            cluster._skipped_until.clear()
             for node in cluster.nodes:
                 node.bad_until = 0
 

@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 from geolab import uploads
 
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.replicas.fetch_order import first_node
 from glance_geo.core.replicas.model import Replica, ReplicaState
@@ -67,7 +68,7 @@ def test_p9_a_report_does_not_outlive_a_concurrent_deletion(
     backend, records, changes, monkeypatch, is_deferred
 ):
     inventory = backend.inventory
-    reporter, publish = inventory._reporter, inventory._reporter.publish
+    reporter, publish = inventory._reporter, inventory._reporter._write
     changes.counts.get_counts.return_value = 1, 4, 250
     changes.counts.present_bytes.return_value = 250
     changes.latest_source.return_value = 'paris'
@@ -88,11 +89,30 @@ def test_p9_a_report_does_not_outlive_a_concurrent_deletion(
         inventory.withdraw(IMAGE)
         publish(report)
 
-    monkeypatch.setattr(reporter, 'publish', delete_and_publish)
+    monkeypatch.setattr(reporter, '_write', delete_and_publish)
     inventory.report_touched()
     (record,) = records.list('holding')
     assert Replica.from_record(record).is_empty
     assert not reporter._deferred
+
+
+def test_a_report_that_cannot_be_stored_is_written_later(
+    backend, records, changes
+):
+    changes.counts.get_counts.return_value = 1, 4, 250
+    changes.counts.present_bytes.return_value = 250
+    changes.latest_source.return_value = 'paris'
+    changes.pop_unreported.return_value = {(IMAGE, MANIFEST)}
+    down = errors.BackendUnavailable('down')
+    with (
+        mock.patch.object(records, 'update', side_effect=down),
+        pytest.raises(errors.BackendUnavailable),
+    ):
+        backend.inventory.report_touched()
+    changes.pop_unreported.return_value = set()
+    backend.inventory.report_touched()
+    (record,) = records.list('holding')
+    assert Replica.from_record(record).present_chunks == 1
 
 
 def test_an_import_ends_the_backoff_of_a_fetch(backend):

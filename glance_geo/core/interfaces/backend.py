@@ -14,6 +14,8 @@ import enum
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from glance_geo.core.errors import BackendUnavailable
+
 
 class Trait(enum.Enum):
     """An optional capability or guarantee of a metadata backend."""
@@ -205,6 +207,21 @@ class MetadataBackend(abc.ABC):
         exist.
         """
         return self.get_many([key]).get(key)
+
+    def get_available(
+        self, keys: Sequence[str], allow_stale: bool = False
+    ) -> tuple[dict[str, Entry], dict[str, BackendUnavailable]]:
+        """Read keys, and report unavailable keys instead of raising an error.
+
+        :param allow_stale: accept a possibly outdated entry if the database
+            cannot confirm that the entry is current
+        :returns: the entries of the available keys that exist, and the error
+            for each unavailable key
+        """
+        try:
+            return self.get_many(keys), {}
+        except BackendUnavailable as error:
+            return {}, dict.fromkeys(keys, error)
 
     @abc.abstractmethod
     def put(

@@ -82,6 +82,16 @@ class RecordReader(Protocol):
         place of each record that cannot be decoded.
         """
 
+    def advisory_states(
+        self, keys: Sequence[str]
+    ) -> Iterator[Record | Unreadable]:
+        """Yield records on which no irreversible decision depends.
+
+        Unlike ``states``, this method does not fail if the metadata backend
+        cannot return a record. It yields an outdated state of the record, or
+        an ``Unavailable`` in its place.
+        """
+
     def seen_at(self, key: str) -> Context:
         """Return the version vector of the writes that the local record under
         a key contains.

@@ -294,6 +294,13 @@ class Unreadable:
     dot: Dot | None = None
 
 
+class Unavailable(Unreadable):
+    """Placeholder for a record that the metadata backend cannot return now.
+
+    The record may not exist. A later read can succeed.
+    """
+
+
 def covers(context: Mapping[str, int], dot: Dot) -> bool:
     """Return True if a version vector includes the write that ``dot``
     identifies.

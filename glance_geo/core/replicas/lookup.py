@@ -18,7 +18,7 @@ from glance_geo.core.images.image_info import ImageInfo, report_id
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import shards
 from glance_geo.core.records import clock, replica_index
-from glance_geo.core.records.record import Record
+from glance_geo.core.records.record import Record, Unreadable
 from glance_geo.core.records.replica_index import (
     IPFS_SUFFIX,
     CompleteReplica,
@@ -51,12 +51,49 @@ def read_reports(
 
     :param nodes: names of the nodes
     """
+    owners = _owners(image_info, nodes)
+    states = records.states(_keys(image_info.image, owners))
+    return _reports(image_info, owners, states)
+
+
+def read_available_reports(
+    records: RecordReader, image_info: ImageInfo, nodes: Iterable[str]
+) -> tuple[list[TimedReport], set[str]]:
+    """Read reports like ``read_reports``, but tolerate an unavailable backend.
+
+    The reports can be outdated. Use them to select a source or to show a
+    status, but not to decide that a replica may be removed.
+
+    :returns: the reports, and the nodes with an unreadable record
+    """
+    image, owners = image_info.image, _owners(image_info, nodes)
+    states = list(records.advisory_states(_keys(image, owners)))
+    unreadable = {one.key for one in states if isinstance(one, Unreadable)}
+    return list(_reports(image_info, owners, states)), {
+        owner.removesuffix(IPFS_SUFFIX)
+        for owner in (owners if unreadable else ())
+        if not unreadable.isdisjoint(_keys(image, [owner]))
+    }
+
+
+def _owners(image_info: ImageInfo, nodes: Iterable[str]) -> list[str]:
     suffixes = [
         *([''] if image_info.locations else []),
         *([IPFS_SUFFIX] if image_info.files else []),
     ]
-    owners = [f'{node}{suffix}' for node in nodes for suffix in suffixes]
-    for _, single, page in _read(records, image_info.image, owners):
+    return list(
+        dict.fromkeys(
+            f'{node}{suffix}' for node in nodes for suffix in suffixes
+        )
+    )
+
+
+def _reports(
+    image_info: ImageInfo,
+    owners: Iterable[str],
+    states: Iterable[Record | Unreadable],
+) -> Iterator[TimedReport]:
+    for single, page in _by_owner(image_info.image, owners, states):
         if single is not None:
             timed_report = _individual_report(single)
             if timed_report is not None and timed_report.report.describes(
@@ -119,31 +156,31 @@ def is_complete(
     )
 
 
-def _read(
-    records: RecordReader, image: str, owners: Iterable[str]
-) -> Iterator[tuple[str, Record | None, IndexPage | None]]:
-    """Yield, for each owner, (owner, its individual replica report unless that
-    has been compacted, the replica index page that may cover the image).
-    """
-    keys = {
-        owner: (
-            f'holding/{report_id(image, owner)}',
-            replica_index.keys(owner, image),
-        )
+def _keys(image: str, owners: Iterable[str]) -> list[str]:
+    """Return the keys of all records in which owners may report an image."""
+    return [
+        key
         for owner in owners
-    }
+        for key in (
+            f'holding/{report_id(image, owner)}',
+            *replica_index.keys(owner, image),
+        )
+    ]
+
+
+def _by_owner(
+    image: str, owners: Iterable[str], states: Iterable[Record | Unreadable]
+) -> Iterator[tuple[Record | None, IndexPage | None]]:
+    """Yield, for each owner, (its individual replica report unless that has
+    been compacted, the replica index page that may cover the image).
+    """
     records_by_key = {
         record.key: record
-        for record in records.states(
-            [
-                key
-                for report_key, pages in keys.values()
-                for key in (report_key, *pages)
-            ]
-        )
+        for record in states
         if isinstance(record, Record) and not record.is_marker
     }
-    for owner, (report_key, pages) in keys.items():
+    for owner in owners:
+        report_key, *pages = _keys(image, [owner])
         single = records_by_key.get(report_key)
         page = replica_index.authoritative_page(
             records_by_key[key] for key in pages if key in records_by_key
@@ -154,7 +191,7 @@ def _read(
             and page.includes_report(single)
         ):
             single = None
-        yield owner, single, page
+        yield single, page
 
 
 def _individual_report(single: Record) -> TimedReport | None:
@@ -282,8 +319,8 @@ def read_report_and_page(
         assigned). Each is None if it does not exist; the record is also None
         if it has been compacted into the page.
     """
-    ((_, single, page),) = _read(records, image, [owner])
-    return single, page
+    states = records.states(_keys(image, [owner]))
+    return next(_by_owner(image, [owner], states))
 
 
 class ReplicaMap:

@@ -7,6 +7,7 @@ membership never affects a new one. If a removal is concurrent with another
 change, the removal wins.
 """
 
+import contextvars
 from collections.abc import Iterator
 from typing import Any
 
@@ -20,6 +21,13 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.records import index_terms
+from glance_geo.db.records.entries import key_of
+
+# Glance changes a membership by its ID alone, directly after it has looked up
+# the members of the image. Remembering that image saves an index query.
+_last_image: contextvars.ContextVar[str | None] = contextvars.ContextVar(
+    'last_member_image', default=None
+)
 
 
 def _format(member: Row | None) -> Row:
@@ -108,10 +116,19 @@ class MemberCalls(DataAPICalls):
         record = self._update_image(image_id, change)
         return _format(self._membership(record, member))
 
-    def _find_by_id(self, memb_id: int) -> tuple[Entry, Record, Row]:
-        for entry, record in self._records.find_by_prefix(
+    def _images_with(self, memb_id: int) -> Iterator[tuple[Entry, Record]]:
+        """Yield the images that may have a membership, the likeliest first."""
+        if (image_id := _last_image.get()) is not None:
+            key = key_of('image', image_id)
+            if entry := self._records.backend.get(key):
+                for record in self._records.readable([(key, entry)]):
+                    yield entry, record
+        yield from self._records.find_by_prefix(
             'image.member_id', index_terms.ordered(memb_id)
-        ):
+        )
+
+    def _find_by_id(self, memb_id: int) -> tuple[Entry, Record, Row]:
+        for entry, record in self._images_with(memb_id):
             for member in image_fields.memberships(record):
                 if member['id'] == memb_id:
                     return entry, record, member
@@ -160,6 +177,7 @@ class MemberCalls(DataAPICalls):
     ) -> Iterator[Record]:
         if image_id is not None:
             record = self._records.get('image', image_id)
+            _last_image.set(image_id)
             return iter(() if record is None else (record,))
         if member is not None:
             prefix = index_terms.ordered(member)

@@ -26,7 +26,7 @@ from glance_geo.core.records.image_fields import (
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.db import policies
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.db.records.usage import ProjectUsageCache
+from glance_geo.db.records.usage import create_tracker
 
 # The default placement is selected again when these fields change, because
 # images are often made public after they have been tested.
@@ -82,7 +82,9 @@ class ImagePlacement:
     def __init__(self, records: RecordStore, settings: PlacementSettings):
         self._records = records
         self._settings = settings
-        self._quota_usage = ProjectUsageCache(self._requested_bytes)
+        self._quota_usage = create_tracker(
+            records.backend, 'replicas', self._requested_bytes
+        )
         self._triggers = _triggers(settings.defaults)
 
     @property

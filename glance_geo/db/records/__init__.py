@@ -9,7 +9,8 @@
 - ``index_terms`` computes index entries, and ``index_check`` repairs them.
 - ``writers``, ``sibling_writer`` and ``incarnations`` assign dots to writes.
   ``identity`` and ``fence`` prevent the reuse of a dot.
-- ``limits`` enforces size limits, and ``usage`` caches per-project totals.
+- ``limits`` enforces size limits, and ``usage`` tracks per-project totals.
+- ``lookups`` finds sites and moved images without an index query.
 - ``local_state`` stores unreplicated documents, among them the
   ``node_registry`` (with leader election) and the ``quarantine``.
 - ``change_feed`` polls for changes on backends without sequence numbers.

@@ -126,5 +126,5 @@ class RecordAuditor:
         record = decoded if isinstance(decoded, Record) else None
         if record is None or codec.unknown_parts(record):
             return None
-        self._records.record_former_id(record)
+        self._records.add_to_lookups(record)
         return tuple(self._records.terms(record))

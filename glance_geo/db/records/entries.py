@@ -13,9 +13,15 @@ from glance_geo.core.interfaces.backend import (
 )
 from glance_geo.core.placement import quota
 from glance_geo.core.records import codec, collisions, digests, validation
-from glance_geo.core.records.record import Context, Record, Unreadable
+from glance_geo.core.records.record import (
+    Context,
+    Record,
+    Unavailable,
+    Unreadable,
+)
 from glance_geo.db.records import incarnations, index_terms
 from glance_geo.db.records.local_state import LocalStateStore, load_round
+from glance_geo.db.records.lookups import KeyLookups
 from glance_geo.db.records.quarantine import QuarantineStore
 from glance_geo.db.records.undo_log import UndoLog
 
@@ -61,6 +67,7 @@ class RecordEntries:
         self.quarantine = QuarantineStore(
             backend, site, self.local_state, self.seen_at
         )
+        self._lookups = None if self.numbered else KeyLookups(backend)
         self.undo_log = UndoLog(backend, self.local_state)
         self._on_change: Callable[[str], None] = lambda key: None
 
@@ -139,7 +146,11 @@ class RecordEntries:
         :raises RecordCorrupt, RecordTooNew: the record cannot be decoded
         """
         key = key_of(kind, id)
-        entry = self.backend.get(key)
+        entry = (
+            self._lookups.site(key)
+            if self._lookups and kind == 'site'
+            else self.backend.get(key)
+        )
         record = None if entry is None else self.read(key, entry)
         return None if record is None or record.is_marker else record
 
@@ -187,6 +198,27 @@ class RecordEntries:
         return self.decode_all(
             (key, entries[key]) for key in keys if key in entries
         )
+
+    def available_states(
+        self, keys: Sequence[str], allow_stale: bool = False
+    ) -> Iterator[Record | Unreadable]:
+        """Yield the records at ``keys``, with an ``Unavailable`` in place of
+        each record that the backend cannot return now.
+
+        :param allow_stale: prefer an outdated state to ``Unavailable``
+        """
+        entries, failures = self.backend.get_available(keys, allow_stale)
+        yield from self.decode_all(entries.items())
+        for key, error in failures.items():
+            yield Unavailable(key, str(error))
+
+    def advisory_states(
+        self, keys: Sequence[str]
+    ) -> Iterator[Record | Unreadable]:
+        """Yield the possibly outdated records at ``keys``, or an
+        ``Unavailable`` for each record that the backend cannot return now.
+        """
+        return self.available_states(keys, allow_stale=True)
 
     def decode_all(
         self, entries: Iterable[tuple[str, Entry]]
@@ -292,7 +324,10 @@ class RecordEntries:
 
     def list(self, kind: str) -> Iterator[Record]:
         """Yield all records of a kind, tombstones included."""
-        yield from self.walk(index_terms.kind_index(kind))
+        if self._lookups and kind == 'site':
+            yield from self.readable(self._lookups.sites().items())
+        else:
+            yield from self.walk(index_terms.kind_index(kind))
 
     def list_strict(self, kind: str) -> Iterator[Record]:
         """Yield all records of a kind by a full scan that bypasses the index.
@@ -386,6 +421,20 @@ class RecordEntries:
             caller must not delete any image data that it might reference
         """
         present = self.get('image', id)
+        moved = (
+            self.backend.get_many(self._lookups.moved_images(id))
+            if self._lookups
+            else self._indexed_moves(id, present)
+        )
+        moved_records = (self.read(key, entry) for key, entry in moved.items())
+        return [
+            *([] if present is None else [present]),
+            *(record for record in moved_records if not record.is_marker),
+        ]
+
+    def _indexed_moves(
+        self, id: str, present: Record | None
+    ) -> dict[str, Entry]:
         prefix = index_terms.ordered(id)
         moved = {
             key: entry
@@ -398,11 +447,7 @@ class RecordEntries:
             moved |= self.backend.get_many(
                 self.local_state.get('moved').get(id, [])
             )
-        moved_records = (self.read(key, entry) for key, entry in moved.items())
-        return [
-            *([] if present is None else [present]),
-            *(record for record in moved_records if not record.is_marker),
-        ]
+        return moved
 
     def is_displaced(self, id: str) -> bool:
         """Return True if an image that had this ID was given a new one.
@@ -433,6 +478,8 @@ class RecordEntries:
 
     def site_entries(self) -> dict[str, Entry]:
         """Return the undecoded records of all sites, by key."""
+        if self._lookups:
+            return self._lookups.sites()
         keys = {
             key for _, key in self.backend.scan(index_terms.kind_index('site'))
         }
@@ -449,12 +496,16 @@ class RecordEntries:
         """
         return index_terms.best_effort_terms(record, self.numbered, size)
 
-    def record_former_id(self, record: Record) -> None:
-        """Record an image's former ID in local state, as a backup of the
-        index.
+    def add_to_lookups(self, record: Record) -> None:
+        """Add a site or a moved image to the lists that are read by key.
+
+        Call this method before the record is stored. On a backend with
+        siblings the lists replace an index, and elsewhere they back it up.
         """
         id = record.extra.get(collisions.MOVED_FROM)
-        if id is not None and record.kind == 'image' and (self.numbered):
+        if self._lookups:
+            self._lookups.add(record)
+        elif id is not None and record.kind == 'image':
             self.local_state.change(
                 'moved',
                 lambda present: {

@@ -26,6 +26,8 @@ _CHECK_BYTES = 16
 Document = dict[str, Any]
 DocumentMerger = Callable[[Sequence[Document]], Document]
 """Merges concurrent versions of a document, independently of their order."""
+ALL_SITES = '*'
+"""Site name for the documents that all sites of a shared backend use."""
 ROUND = 'round'
 """Name of the local document with the current and last completed rounds."""
 

@@ -42,7 +42,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.roles import Role
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
-from glance_geo.db.records.entries import RecordEntries, key_of
+from glance_geo.db.records.entries import UNREADABLE, RecordEntries, key_of
 from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.limits import WriteLimiter
 from glance_geo.db.records.local_state import wall_ms
@@ -176,10 +176,14 @@ class RecordStore(RecordEntries):
         return site != self.site or self.role is Role.CORE
 
     def _is_leaving(self, site: str) -> bool:
-        return any(
-            values.get('retired') or values.get('leaving')
-            for values in map(resolved_values, self.get_keys([f'site/{site}']))
-        )
+        try:
+            record = self.get('site', site)
+        except UNREADABLE:
+            return False
+        except errors.BackendUnavailable:
+            return True  # In case of doubt, all sites keep the data.
+        values = resolved_values(record) if record else {}
+        return bool(values.get('retired') or values.get('leaving'))
 
     @property
     def free_bytes(self) -> int | None:
@@ -323,7 +327,7 @@ class RecordStore(RecordEntries):
                     # id is reported first, as Glance's SQL backend does.
                     continue
                 after.receipt = self._next_receipt(present, after)
-                self.record_former_id(after)
+                self.add_to_lookups(after)
                 try:
                     stored = self.replication.writer.put(after, entry, name)
                 except errors.StaleToken:
@@ -579,7 +583,7 @@ class RecordStore(RecordEntries):
             if previous or reconciler is not versions.reconcile_trusted:
                 receipt = self._next_receipt(previous, merged)
                 merged = _with_receipt(merged, receipt)
-            self.record_former_id(merged)
+            self.add_to_lookups(merged)
             encoded = codec.encode(merged)
             if len(encoded) > codec.MAX_RECORD_BYTES:
                 self.large.add(key)

@@ -202,14 +202,16 @@ class ReplicationLog:
 
         Records are yielded once each, grouped by writer and in write order. A
         record that cannot be decoded is reported as ``Unreadable``, once for
-        each of its newer writes.
+        each of its newer writes. On a backend that does not number writes, a
+        record that the backend cannot return is reported once, as
+        ``Unavailable``, and the caller must read it later.
         """
         sent: set[str] = set()
         if not self._records.numbered:
             for keys in self._change_feed.pages(
                 self._backend, than.get(CHANGED)
             ):
-                yield from self._records.stored_states(keys)
+                yield from self._records.available_states(keys)
             return
         for name in self._incarnations_newer_than(than):
             for _, record in self._of_index(

@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images import chunker
-from glance_geo.core.images.image_info import ImageInfo, find_by_manifest
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.qcow2 import Layout
 from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
 from glance_geo.core.interfaces.records import RecordReader
@@ -384,9 +384,7 @@ class ChunkHandlers:
         seen = message.seen or 0
         limit = message.most
         available: ChunkBitmaps = {}
-        placement = decisions.Placement(
-            self._records, request.image_info, include_prefetch=False
-        )
+        placement = decisions.Placement(self._records, request.image_info)
         for part, bit, name in requested:
             if name is not None:
                 bitmaps.add(available, part, bit)
@@ -396,7 +394,7 @@ class ChunkHandlers:
             without.update(
                 node
                 for node in seeding_log.nodes
-                if not placement.at(site_of(node)).allowed
+                if placement.denial(site_of(node)) is not None
             )
             allocated, elsewhere = (
                 seeding_log.allocate(
@@ -493,14 +491,13 @@ class ChunkHandlers:
         """Return True if the requesting site is still allowed to store the
         image.
         """
-        image_info = find_by_manifest(
-            self._records.images_of(request.image), request.manifest
+        image_info = decisions.find_image(
+            self._records, request.image, request.manifest
         )
         return (
             image_info is not None
-            and decisions.decide(
-                self._records, image_info, request.site, include_prefetch=False
-            ).allowed
+            and decisions.denial(self._records, image_info, request.site)
+            is None
         )
 
     def _bases(
@@ -513,7 +510,13 @@ class ChunkHandlers:
         """
         bases = {}
         for position, (image, manifest) in enumerate(offered):
-            with contextlib.suppress(errors.PeerRefused):
+            # A base is optional, so its unreadable record is no error.
+            with contextlib.suppress(
+                errors.PeerRefused,
+                errors.BackendUnavailable,
+                errors.RecordCorrupt,
+                errors.RecordTooNew,
+            ):
                 bases[position] = self._authorize(site, image, manifest).file
         return bases
 
@@ -529,18 +532,15 @@ class ChunkHandlers:
         :raises PeerRefused: the manifest is unknown, or the placement policy
             forbids it
         """
-        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        image_info = decisions.find_image(self._records, image, manifest)
         if image_info is None:
             raise errors.PeerRefused(
                 f'site {self._site} has no record of the requested image data'
             )
-        decision = decisions.decide(
-            self._records, image_info, site, include_prefetch=False
-        )
-        if not decision.allowed:
+        denial = decisions.denial(self._records, image_info, site)
+        if denial is not None:
             raise errors.PeerRefused(
-                f'the image may not be copied to site {site}: '
-                f'{decision.reason}'
+                f'the image may not be copied to site {site}: {denial}'
             )
         if not 1 <= level <= framing.LEVEL_MAXIMUM:
             level = framing.LEVEL

@@ -181,6 +181,12 @@ class _CachedRecords:
         keys = self._possible(keys)
         return self._records.states(keys) if keys else iter(())
 
+    def advisory_states(
+        self, keys: Sequence[str]
+    ) -> Iterator[Record | Unreadable]:
+        keys = self._possible(keys)
+        return self._records.advisory_states(keys) if keys else iter(())
+
     def _possible(self, keys: Sequence[str]) -> Sequence[str]:
         """Omit the keys that are known not to exist."""
         if self._cache.sites is None or self._cache.has_pages:

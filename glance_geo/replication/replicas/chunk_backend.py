@@ -15,7 +15,6 @@ from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
     chunk_project,
-    find_by_manifest,
     read_image_info,
 )
 from glance_geo.core.images.manifest import ChunkFilter, all_chunks
@@ -532,9 +531,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         tracker = self._traffic.tracker
         while finished := tracker.pop_finished_read(_QUIET_SECONDS):
             name, manifest, is_full_read = finished
-            image_info = find_by_manifest(
-                self._records.images_of(name), manifest
-            )
+            image_info = decisions.find_image(self._records, name, manifest)
             if image_info is None:
                 continue
             image = image_info.image

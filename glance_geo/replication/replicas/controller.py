@@ -163,8 +163,14 @@ class ReplicaController:
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None  # already logged; a repair changes the record
         replica_plan = plan.plan_replica(observed)
+        failure = None
         for action in replica_plan.actions:
-            self._apply(image, action)
+            try:
+                self._apply(image, action)
+            except errors.BackendUnavailable as error:
+                failure = error  # An unavailable report must not stop a fetch.
+        if failure is not None:
+            raise failure
         return replica_plan.requeue
 
     def _read_image(self, image: str) -> ImageInfo | None:
@@ -191,7 +197,10 @@ class ReplicaController:
             return ObservedImage(image_info, local, has_fetch=has_fetch)
         placement = decisions.Placement(self._records, image_info)
         decision = placement.at(self._site)
-        prefetch = placement.requests.get(self._site)
+        try:
+            prefetch = placement.requests.get(self._site)
+        except errors.BackendUnavailable:
+            prefetch = None  # The decision did not depend on a request.
         return ObservedImage(
             image_info,
             local,

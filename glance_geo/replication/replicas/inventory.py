@@ -583,15 +583,21 @@ class ReplicaInventory:
         changed since the last call.
         """
         for image, manifest in self._changes.pop_unreported():
-            image_info = find_by_manifest(self.images_of(image), manifest)
-            if image_info is not None:
-                self.report(image_info, manifest)
-                self._withdraw_if_deleted(image_info.image)
-                if not self._counts.is_exact(image_info.names, manifest):
-                    self.mark_changed(image, manifest)
+            try:
+                self._report_change(image, manifest)
+            except errors.BackendUnavailable:
+                self.mark_changed(image, manifest)  # must not block the others
+        self._recheck_damage()
         for image in self._reporter.flush():
             self._withdraw_if_deleted(image)
-        self._recheck_damage()
+
+    def _report_change(self, image: str, manifest: bytes) -> None:
+        image_info = find_by_manifest(self.images_of(image), manifest)
+        if image_info is not None:
+            self.report(image_info, manifest)
+            self._withdraw_if_deleted(image_info.image)
+            if not self._counts.is_exact(image_info.names, manifest):
+                self.mark_changed(image, manifest)
 
     def _withdraw_if_deleted(self, image: str) -> None:
         """Withdraw a new report if its image was deleted meanwhile, because

@@ -124,6 +124,10 @@ class ClusterProgress:
             for site in self._fetching(image)
             if site in self._peers and site not in unreachable
         }
+        try:
+            missing = self._health.describe_missing(image)
+        except errors.BackendUnavailable:
+            missing = 'unknown, because a replica report cannot be read'
         return ReplicaProgress(
             reports=_encode_reports(
                 *self._local_progress.current_reports(image),
@@ -137,7 +141,7 @@ class ClusterProgress:
                 ),
             ),
             away=sorted(unreachable),
-            missing=self._health.describe_missing(image),
+            missing=missing,
         )
 
     def handle_request(

@@ -83,10 +83,17 @@ def list_replicas(
     :param live: reports just polled from agents, which override the stored
         ones
     """
-    reports, placement = (
-        _reports_by_node(records, image_info, nodes),
-        Placement(records, image_info),
+    placement = Placement(records, image_info, is_advisory=True)
+    stored, unknown = lookup.read_available_reports(
+        records, image_info, itertools.chain.from_iterable(nodes.values())
     )
+    reports: dict[tuple[str, str | None], tuple[Replica, int | None]] = {
+        (timed.report.node, timed.report.store_in(image_info)): (
+            timed.report,
+            timed.at,
+        )
+        for timed in stored
+    }
     for report in sorted(
         live, key=lambda live_report: live_report.present_chunks
     ):
@@ -122,6 +129,8 @@ def list_replicas(
                 store,
                 *reports.get((node, store), ()),
             )
+            if replica.report is None and node in unknown:
+                replica = _with_unknown_state(replica)
             yield dataclasses.replace(
                 replica, node=node, is_one_of_several=len(nodes[site]) > 1
             )
@@ -176,21 +185,11 @@ def _build_status(
     )
 
 
-def _reports_by_node(
-    records: RecordReader,
-    image_info: ImageInfo,
-    nodes: Mapping[str, Collection[NodeName]],
-) -> dict[tuple[str, str | None], tuple[Replica, int | None]]:
-    """Return (node, store) -> (replica report, time of the report)."""
-    return {
-        (timed.report.node, timed.report.store_in(image_info)): (
-            timed.report,
-            timed.at,
-        )
-        for timed in lookup.read_reports(
-            records, image_info, itertools.chain.from_iterable(nodes.values())
-        )
-    }
+def _with_unknown_state(replica: ReplicaStatus) -> ReplicaStatus:
+    error = 'the state is unknown, because the replica report cannot be read'
+    return dataclasses.replace(
+        replica, progress=dataclasses.replace(replica.progress, error=error)
+    )
 
 
 def complete_at(records: RecordReader) -> dict[str, frozenset[str]]:
@@ -219,7 +218,7 @@ def missing_at(
     """
     if not image_info.ready or not (image_info.locations or image_info.files):
         return []
-    required = Placement(records, image_info, include_prefetch).required_at(
-        sites
+    placement = Placement(
+        records, image_info, include_prefetch, is_advisory=True
     )
-    return sorted(required - set(complete))
+    return sorted(placement.required_at(sites) - set(complete))

@@ -4,9 +4,11 @@
 Every report is replicated to all sites, so minor changes are deferred.
 """
 
+import contextlib
 import dataclasses
 from typing import Any, NamedTuple
 
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records import replica_index
@@ -107,11 +109,16 @@ class ReplicaReporter:
 
         The report is written to the replicated record store only if it changed
         significantly. Progress updates and state changes are rate-limited. A
-        deferred report is written by a later ``flush``.
+        deferred report is written by a later ``flush``, and so is a report
+        that the metadata backend cannot store now.
 
         :param report: the image ID, chunk counts and download state of the
             replica
         """
+        with contextlib.suppress(errors.BackendUnavailable):
+            self._write(report)
+
+    def _write(self, report: Replica) -> None:
         image = report.image
         before, since = (
             self._deferred.pop(image, None),
@@ -142,7 +149,13 @@ class ReplicaReporter:
                 return None
             return {'holding': new.to_document()}
 
-        self._records.update('holding', self._id(image), change)
+        try:
+            self._records.update('holding', self._id(image), change)
+        except errors.BackendUnavailable:
+            self._deferred[image] = _DeferredReport(
+                ReportUrgency.STATE_CHANGE, report, since
+            )
+            raise
 
     def _acquire_token(
         self, image: str, urgency: ReportUrgency, since: float
@@ -204,11 +217,18 @@ class ReplicaReporter:
 
         :returns: the IDs of the images whose update was published or deferred
             again. Such an update may have undone a concurrent ``withdraw``.
+        :raises BackendUnavailable: no update could be written; the next call
+            starts with another one
         """
-        images = []
+        images: list[str] = []
         for urgency, report, _ in list(self._deferred.values()):
             if self._limiter.has_token(_RESERVED_TOKENS[urgency]):
-                self.publish(report)
+                try:
+                    self._write(report)
+                except errors.BackendUnavailable:
+                    if images:
+                        break
+                    raise
                 images.append(report.image)
         return images
 

@@ -7,15 +7,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from glance_geo.core import decisions, errors, user_messages
-from glance_geo.core.images.image_info import (
-    ImageInfo,
-    chunk_project,
-    find_by_manifest,
-)
+from glance_geo.core.images.image_info import ImageInfo, chunk_project
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.replicas.fetch_order import first_node
-from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.lookup import read_available_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
 from glance_geo.core.transfer.provider import SourceRank
@@ -110,9 +106,10 @@ class SourceFinder:
         self, nodes: Iterable[NodeName], image_info: ImageInfo, manifest: bytes
     ) -> dict[NodeName, Replica]:
         """Return node -> its replica report for one manifest of an image."""
+        reports, _ = read_available_reports(self._records, image_info, nodes)
         return {
             timed.report.node: timed.report
-            for timed in read_reports(self._records, image_info, nodes)
+            for timed in reports
             if timed.report.manifest == manifest.hex()
         }
 
@@ -336,7 +333,7 @@ class SourceResolver:
         self._site_wide = site_wide
 
     def _find_image(self, image: str, manifest: bytes) -> ImageInfo:
-        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        image_info = decisions.find_image(self._records, image, manifest)
         if image_info is None:
             raise errors.ImageDataUnavailable(
                 f'the record of image {image} at site {self._site} does not '
@@ -353,13 +350,9 @@ class SourceResolver:
         :raises PlacementForbidden: the placement policy excludes this site
         """
         image_info = self._find_image(image, manifest)
-        decision = decisions.decide(
-            self._records, image_info, self._site, include_prefetch=False
-        )
-        if not decision.allowed:
-            raise user_messages.read_forbidden_error(
-                image, self._site, decision.reason
-            )
+        denial = decisions.denial(self._records, image_info, self._site)
+        if denial is not None:
+            raise user_messages.read_forbidden_error(image, self._site, denial)
         return chunk_project(image_info, self._site_wide)
 
     def tenant(self, image: str, manifest: bytes) -> str:
@@ -374,12 +367,8 @@ class SourceResolver:
 
     def allows(self, image: str, manifest: bytes, site: str) -> bool:
         """Return True if the placement policy lets a site store an image."""
-        return decisions.decide(
-            self._records,
-            self._find_image(image, manifest),
-            site,
-            include_prefetch=False,
-        ).allowed
+        image_info = self._find_image(image, manifest)
+        return decisions.denial(self._records, image_info, site) is None
 
     def order(self, image: str, manifest: bytes) -> list[PeerClient]:
         """Return the peers that may have an image's data, best source

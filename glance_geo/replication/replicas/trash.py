@@ -35,9 +35,10 @@ def stored_bytes(
     }
     image_info = read_image_info(image, 0)
     stored = collections.Counter[str]()
-    for timed in lookup.read_reports(
+    reports, _ = lookup.read_available_reports(
         records, image_info, membership.nodes_at(keepers.values())
-    ):
+    )
+    for timed in reports:
         if timed.report.present_chunks:
             stored[timed.report.site] += timed.report.stored_bytes
     for location in image_info.site_local:

@@ -14,10 +14,16 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from glance_geo import logs
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
-from glance_geo.core.records.record import Context, Record
+from glance_geo.core.records.record import (
+    Context,
+    Record,
+    Unavailable,
+    Unreadable,
+)
 from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.replicas.index_pages import ReportCompactor
@@ -34,6 +40,8 @@ _DEBOUNCE_SECONDS = 0.05
 # notification come sooner, because an index can lag behind a write.
 _SHARED_POLL_SECONDS = (4.0, 20.0, 60.0)
 _SHARED_DEBOUNCE_SECONDS = 1.0
+# Longest interval between passes while a record is postponed.
+_POSTPONED_SECONDS = 10.0
 
 
 class ImageController(ABC):
@@ -113,6 +121,8 @@ class ImageWatcher:
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._has_begun = False
         self._cursor: Context = {}
+        # The keys of records to process again, in the order of their failures.
+        self._postponed: dict[str, None] = {}
         self._task = runtime.task(
             'watcher',
             self._work,
@@ -170,13 +180,15 @@ class ImageWatcher:
         )
         if not self._records.replicates:
             return _POLL_SECONDS
-        return next(self._pauses, _SHARED_POLL_SECONDS[-1])
+        pause = next(self._pauses, _SHARED_POLL_SECONDS[-1])
+        return min(pause, _POSTPONED_SECONDS) if self._postponed else pause
 
     def run_once(self) -> int:
         """Notify the registered components of newly changed records.
 
         Covers the image, site, placement and replica records that changed
-        since the last call.
+        since the last call. A record is postponed to a later call if it, or a
+        record that a controller needs for it, is unavailable.
 
         :returns: the number of image records processed
         """
@@ -184,31 +196,66 @@ class ImageWatcher:
         vector = vectors.without_seals(self._records.replication.vector())
         seen = 0
         for record in self._records.replication.changes(self._cursor):
-            self._cache.note(record)
-            if not isinstance(record, Record):
-                continue
-            # Only logged: the step is not retried, so an alert would not end.
-            with self._incidents.attempt('Indexing a changed record'):
-                self._index.note(record)
-            if record.kind == 'holding':
-                for report in self._compactor.process_record(record):
-                    for controller in self._controllers:
-                        controller.report_changed(report)
-            if record.kind in ('site', 'placement'):
-                for controller in self._controllers:
-                    controller.record_changed(record)
-            if record.kind == 'image':
-                seen += 1
-                self._notify(record)
-            if record.kind == 'placement':
-                for image in self._records.states([f'image/{record.id}']):
-                    if isinstance(image, Record):
-                        self._notify(image)
+            seen += self._attempt(record)
         self._cursor = vector
+        seen += self._retry_postponed()
         self._cache.caught_up()
         for controller in self._controllers:
             controller.caught_up()
         return seen
+
+    def _retry_postponed(self) -> int:
+        """Process postponed records until one is still unavailable.
+
+        That record moves to the end, so it cannot starve the others.
+
+        :returns: the number of image records processed
+        """
+        seen = 0
+        for key in list(self._postponed):
+            del self._postponed[key]
+            try:
+                states = list(self._records.states([key]))
+            except errors.BackendUnavailable as error:
+                states = [Unavailable(key, str(error))]
+            seen += sum(map(self._attempt, states))
+            if key in self._postponed:
+                break
+        return seen
+
+    def _attempt(self, record: Record | Unreadable) -> bool:
+        """Process or postpone a record; return True for a processed image."""
+        self._postponed.pop(record.key, None)
+        self._cache.note(record)
+        if not isinstance(record, Record):
+            # The repair of a corrupt record counts as a change.
+            if isinstance(record, Unavailable):
+                self._postponed[record.key] = None
+            return False
+        try:
+            self._process(record)
+        except errors.BackendUnavailable:
+            self._postponed[record.key] = None
+            return False
+        return record.kind == 'image'
+
+    def _process(self, record: Record) -> None:
+        # Only logged: the step is not retried, so an alert would not end.
+        with self._incidents.attempt('Indexing a changed record'):
+            self._index.note(record)
+        if record.kind == 'holding':
+            for report in self._compactor.process_record(record):
+                for controller in self._controllers:
+                    controller.report_changed(report)
+        if record.kind in ('site', 'placement'):
+            for controller in self._controllers:
+                controller.record_changed(record)
+        if record.kind == 'image':
+            self._notify(record)
+        if record.kind == 'placement':
+            for image in self._records.states([f'image/{record.id}']):
+                if isinstance(image, Record):
+                    self._notify(image)
 
     def _notify(self, image: Record) -> None:
         image_info = read_image_info(image)

@@ -240,7 +240,8 @@ class DeltaBaseFinder:
         tenants = {'', self._sources.tenant(target.image, target.manifest)}
         for replica in replicas:
             image = replica.image, replica.manifest
-            with contextlib.suppress(errors.ImageDataUnavailable):
+            # One unreadable record must not hide the other bases.
+            with contextlib.suppress(errors.GeoError):
                 if self._sources.tenant(*image) not in tenants:
                     continue
                 sources = frozenset(

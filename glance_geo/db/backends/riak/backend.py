@@ -120,6 +120,30 @@ class RiakBackend(MetadataBackend):
             if entry is not None
         }
 
+    def get_available(
+        self, keys: Sequence[str], allow_stale: bool = False
+    ) -> tuple[dict[str, Entry], dict[str, errors.BackendUnavailable]]:
+        # The larger side of a partition has a primary replica of most keys.
+        quorum = {'pr': 1} if allow_stale and self._quorum['pr'] else {}
+
+        def read(key: str) -> Entry | errors.BackendUnavailable | None:
+            try:
+                return self._cluster.read_optional(
+                    key,
+                    lambda node: self._entry(self._read(node, key, **quorum)),
+                )
+            except errors.BackendUnavailable as error:
+                return error
+
+        apply = map if len(keys) < 2 else self._cluster.pool.map
+        entries, failures = {}, {}
+        for key, result in zip(keys, apply(read, keys), strict=True):
+            if isinstance(result, Entry):
+                entries[key] = result
+            elif result is not None:
+                failures[key] = result
+        return entries, failures
+
     def propagate(self, keys: Sequence[str]) -> list[str]:
         """Trigger Riak's read repair by reading each key from all its primary
         nodes.

@@ -4,6 +4,7 @@
 import concurrent.futures
 import itertools
 import logging
+import threading
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -24,7 +25,9 @@ CONCURRENCY = 16
 """Maximum number of parallel requests in a batch operation."""
 _FIRST_BACKOFF = 5.0
 _MAX_BACKOFF = 60.0
-_LISTS_SECONDS = 5.0
+# A request that takes longer than this is taken to wait for a hung node.
+_HANGING_SECONDS = 1.0
+_SKIPPED_SECONDS = 15.0
 
 
 class RiakNode:
@@ -82,9 +85,6 @@ class RiakNode:
 class RiakNodePool:
     """One process's connections to a Riak cluster, with failover between
     nodes.
-
-    :ivar no_lists_until: monotonic time until which index queries fail
-        immediately
     """
 
     def __init__(
@@ -103,8 +103,11 @@ class RiakNodePool:
         ]
         self._kind = kind
         self._turn = itertools.count()
-        self.no_lists_until = 0.0
+        self._lock = threading.Lock()
+        # The error of the last scan, or '' if that scan succeeded.
         self._scan_error = ''
+        self._scan_starts: list[float] = []
+        self._skipped_until: dict[str, float] = {}
         self.pool = concurrent.futures.ThreadPoolExecutor(
             CONCURRENCY, thread_name_prefix='riak'
         )
@@ -162,26 +165,65 @@ class RiakNodePool:
         invalid = settings.diagnose(self._kind, message)
         raise invalid or errors.BackendUnavailable(message)
 
+    def read_optional(self, key: str, call: Callable[[RiakNode], Any]) -> Any:
+        """Read a key without which the caller can continue.
+
+        Only two nodes are tried. After a timeout the key is skipped for 15
+        seconds, so that not every request waits for the same hung replicas.
+
+        :raises BackendUnavailable: this read failed, or a recent one timed out
+        """
+        started = time.monotonic()
+        if started < self._skipped_until.get(key, 0.0):
+            raise errors.BackendUnavailable(
+                f'Riak: a recent read of {key} timed out'
+            )
+        try:
+            return self.call(call, 2)
+        except errors.BackendUnavailable:
+            now = time.monotonic()
+            if now - started >= _HANGING_SECONDS:
+                with self._lock:
+                    self._skipped_until = {
+                        other: until
+                        for other, until in self._skipped_until.items()
+                        if until > now
+                    } | {key: now + _SKIPPED_SECONDS}
+            raise
+
     def scan(self, call: Callable[[RiakNode], Any]) -> Any:
         """Run a query that involves all Riak nodes, such as an index scan.
 
         One hung node blocks every such query until the cluster marks it as
-        down. Therefore only two nodes are tried, and after a failure further
-        scans fail immediately for 5 seconds.
+        down, so only two nodes are tried. A failure alone does not affect
+        other scans. They fail immediately only while a scan that follows the
+        failure hangs too, so that scans cannot occupy all request threads.
 
-        :raises BackendUnavailable: this scan or a recent one failed
+        :raises BackendUnavailable: this scan failed, or scans are hanging
         """
-        if time.monotonic() < self.no_lists_until:
-            raise errors.BackendUnavailable(self._scan_error)
+        started = time.monotonic()
+        with self._lock:
+            oldest = min(self._scan_starts, default=None)
+            if (
+                self._scan_error
+                and oldest is not None
+                and started - oldest >= _HANGING_SECONDS
+            ):
+                raise errors.BackendUnavailable(self._scan_error)
+            self._scan_starts.append(started)
         try:
-            return self.call(call, 2)
+            result = self.call(call, 2)
         except errors.BackendUnavailable as error:
-            self._scan_error = (
+            self._scan_error = message = (
                 'list queries are unavailable because a Riak node does not '
                 f'respond: {error}'
             )
-            self.no_lists_until = time.monotonic() + _LISTS_SECONDS
-            raise errors.BackendUnavailable(self._scan_error) from error
+            raise errors.BackendUnavailable(message) from error
+        finally:
+            with self._lock:
+                self._scan_starts.remove(started)
+        self._scan_error = ''
+        return result
 
     def close(self) -> None:
         """Stop the thread pool and close the connections to all nodes."""
