@@ -37,10 +37,12 @@ limit_opts = [
         default=_DEFAULT.project // MIB,
         min=0,
         help='Maximum size in MiB of all metadata of one project: images, '
-        'namespaces and tasks, including deleted ones until they are '
-        'garbage-collected. Writes that exceed the limit fail with HTTP '
-        '413. Each glance-api process measures usage every 10 seconds, so a '
-        'project can slightly exceed the limit. 0 means unlimited.',
+        'namespaces and tasks. Deleted records do not count. Until they are '
+        'garbage-collected, they have a separate limit of the same size, '
+        'and of at least 256 MiB. Writes that exceed either limit fail with '
+        'HTTP 413. Each glance-api process updates its figures every 10 '
+        'seconds, so a project can slightly exceed the limits. 0 means '
+        'unlimited.',
     ),
 ]
 
@@ -53,4 +55,5 @@ def limits(group: Any) -> MetadataLimits:
         group.metadata_value_limit * KIB,
         group.metadata_record_limit * KIB,
         group.metadata_project_limit * MIB,
+        max(group.metadata_project_limit * MIB, _DEFAULT.tombstones),
     )

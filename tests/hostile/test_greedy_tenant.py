@@ -130,14 +130,14 @@ def test_value_limit_includes_the_property_name(room):
 
 
 def test_project_limit_does_not_affect_other_projects():
-    """Deleted images count, or create-delete cycles would fill the disk."""
+    """Tombstones are limited, or create-delete cycles would fill the disk."""
     with greedy.running() as world:
         site = world.sites['paris']
-        bound(site, limits.MetadataLimits(10_000, 20_000, 100_000))
+        bound(site, limits.MetadataLimits(10_000, 20_000, 50_000, 100_000))
         made = 0
         with pytest.raises(
             webob.exc.HTTPRequestEntityTooLarge,
-            match='project greedy has .* at most 100000',
+            match='project greedy has .* deleted metadata .* at most 100000',
         ):
             for _ in range(100):
                 id = create(site, properties={'p': 'x' * 5000})
@@ -168,7 +168,7 @@ def test_project_limit_does_not_affect_other_projects():
         patch(site, modest, {'p': 'y' * 5000}, MODEST)
         # Collecting the tombstones frees the quota.
         settle(world)
-        bound(site, limits.MetadataLimits(10_000, 20_000, 100_000))
+        bound(site, limits.MetadataLimits(10_000, 20_000, 50_000, 100_000))
         create(site, properties={'p': 'x' * 5000})
 
 

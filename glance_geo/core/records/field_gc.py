@@ -10,6 +10,7 @@ change is possible any more. An ordinary write then removes the field.
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from glance_geo.core.records import clock
 from glance_geo.core.records.families import (
     LOCATIONS,
     MEMBER_STATUSES,
@@ -17,7 +18,13 @@ from glance_geo.core.records.families import (
     PROPERTIES,
     SITE_PROPERTIES,
 )
-from glance_geo.core.records.record import REMOVED, Record, Siblings, covers
+from glance_geo.core.records.record import (
+    REMOVED,
+    Context,
+    Record,
+    Siblings,
+    covers,
+)
 
 _TOMBSTONED_PREFIXES = (
     PROPERTIES.prefix,
@@ -67,6 +74,19 @@ def _field_tombstones(record: Record) -> Iterator[str]:
                 status_fields = _status_fields(record)
             if field not in status_fields:
                 yield field
+
+
+def writes_before(record: Record, before_us: int) -> Context:
+    """Return a version vector of the record's values that precede a time.
+
+    :param before_us: microseconds since 1970
+    """
+    vector: Context = {}
+    for siblings in record.fields.values():
+        for (name, counter), value in siblings.items():
+            if 1000 * clock.milliseconds(value.hlc) < before_us:
+                vector[name] = max(counter, vector.get(name, 0))
+    return vector
 
 
 def gc_changes(record: Record, stable: Mapping[str, int]) -> dict[str, Any]:

@@ -57,13 +57,17 @@ class MetadataLimits:
     :ivar value: one value and its name, such as a property, tag or metadata
         definition
     :ivar record: one image, namespace or task with all its values
-    :ivar project: all records of a project, including deleted ones; 0 means
-        unlimited
+    :ivar project: all records of a project, except deleted ones; 0 means
+        unlimited, also for ``tombstones``
+    :ivar tombstones: the deleted records of a project that are not yet
+        garbage-collected; without it, repeated creation and deletion could
+        fill the disk
     """
 
     value: int = 64 * KIB
     record: int = MIB
     project: int = 256 * MIB
+    tombstones: int = 256 * MIB
 
 
 WIDEST = MetadataLimits(codec.MAX_RECORD_BYTES, codec.MAX_RECORD_BYTES, 0)

@@ -74,7 +74,8 @@ def _value(record: Record, field: str) -> Any:
     return resolution.resolve(field, siblings) if siblings else None
 
 
-def _is_deleted(record: Record) -> bool:
+def is_deleted(record: Record) -> bool:
+    """Return True for an image or namespace that a user has deleted."""
     return bool(_deletions(record)) and _is_deletion(
         _value(record, _DELETION_FIELDS[record.kind])
     )
@@ -104,7 +105,7 @@ def next_receipt(
     :param now_us: local time in microseconds since 1970
     :returns: None unless the record is a deleted image or namespace
     """
-    if not _is_deleted(after):
+    if not is_deleted(after):
         return None
     if before is not None and before.creation != after.creation:
         before = None
@@ -125,7 +126,7 @@ def receipt_of(record: Record) -> DeletionReceipt | None:
     A record has no stored receipt if it was imported, or if a shared backend
     merged concurrent writes. The deletion's own values are then used.
     """
-    if not _is_deleted(record):
+    if not is_deleted(record):
         return None
     if record.receipt is not None:
         return record.receipt

@@ -141,7 +141,7 @@ class RecordCollector:
         return (
             record.kind == 'placement'
             and self.is_deleted_or_expired(record)
-            and self._backend.get(f'image/{record.id}') is None
+            and not any(self._records.states([f'image/{record.id}']))
         )
 
     def _page_of(self, report: Record) -> replica_index.IndexPage | None:
@@ -238,7 +238,7 @@ class RecordCollector:
             1970
         """
         before_us = max(0, before_us)
-        for _, key, entry in itertools.chain(
+        for term, key, entry in itertools.chain(
             self._records.positions(
                 index_terms.GONE, stop=b'%016x' % before_us
             ),
@@ -251,8 +251,12 @@ class RecordCollector:
             except UNREADABLE as error:
                 self._records.note_unreadable(key, str(error))
                 continue
+            # A stale Riak replica can list a record that is live again.
+            is_current = self._records.numbered or index_terms.has(
+                record, (index_terms.GONE, index_terms.MARKERS_UNTIL), term
+            )
             # The index has the time that the deleting site chose.
-            if not trash.is_recent(record, before_us):
+            if is_current and not trash.is_recent(record, before_us):
                 yield record, entry.token
 
     def purge_from_trash(self, key: str) -> None:

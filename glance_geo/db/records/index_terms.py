@@ -24,6 +24,7 @@ from glance_geo.core.records import (
     image_fields,
     lifetimes,
     replica_index,
+    trash,
 )
 from glance_geo.core.records.families import PREFETCHES, PROPERTIES, TAGS
 from glance_geo.core.records.record import PENDING, Record
@@ -94,16 +95,16 @@ def quarantine_index(category: str, peer: str | None) -> str:
     return f'{QUARANTINE}/{category}/{peer or ""}'
 
 
-def project_index(owner: str) -> str:
+def project_index(owner: str, is_deleted: bool = False) -> str:
     """Return the name of the index that lists a project's records.
 
-    The index includes deleted records. Each sort key ends with the record's
-    size, so that the project's metadata usage can be summed without reading
-    the records.
+    Each sort key ends with the record's size, so that the project's metadata
+    usage can be summed without reading the records.
 
     :param owner: ID of the project
+    :param is_deleted: select the index of the deleted records instead
     """
-    return f'project/{owner}'
+    return f'{"deleted" if is_deleted else "project"}/{owner}'
 
 
 def replica_demand_index(owner: str) -> str:
@@ -173,7 +174,8 @@ def _of_project(record: Record, size: int | None) -> Iterator[Term]:
             if size is None:
                 size = len(codec.encode(record))
             yield Term(
-                project_index(name), b'%s/%08x' % (record.key.encode(), size)
+                project_index(name, is_deleted(record)),
+                b'%s/%08x' % (record.key.encode(), size),
             )
 
 
@@ -207,6 +209,13 @@ def size_in(term: bytes) -> int:
         as eight hexadecimal digits
     """
     return int(term[-8:], 16)
+
+
+def is_deleted(record: Record) -> bool:
+    """Return True if a record is deleted, or awaits Glance's scrubber."""
+    return trash.is_deleted(record) or (
+        record.kind != 'image' and deletion_time(record) is not None
+    )
 
 
 def deletion_time(record: Record) -> int | None:
@@ -260,7 +269,7 @@ def minimal_terms(record: Record, numbered: bool) -> Iterator[Term]:
     :param numbered: if True, index the record by the sequence numbers of its
         writes; if False, by the time of its last change
     """
-    if record.is_marker and numbered:
+    if record.is_marker:
         # Markers are numerous, so their terms are short. The index of their
         # kind omits them.
         name = hashlib.blake2b(record.key.encode(), digest_size=8).digest()
@@ -271,8 +280,7 @@ def minimal_terms(record: Record, numbered: bool) -> Iterator[Term]:
             else Term(MARKERS_UNTIL, until(end) + name)
         )
         return
-    if not record.is_marker:
-        yield Term(kind_index(record.kind), record.id.encode())
+    yield Term(kind_index(record.kind), record.id.encode())
     if numbered:
         yield from _seen(record)
     else:

@@ -13,7 +13,7 @@ from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.usage import ProjectUsageCache
+from glance_geo.db.records.usage import create_tracker
 from glance_geo.disk import free_space
 
 # Bytes of the database's disk reserved for deletions and status changes.
@@ -73,7 +73,10 @@ class WriteLimiter:
     ):
         self._backend = backend
         self._limits = size_limits
-        self._projects = ProjectUsageCache(self._count, now)
+        self._projects = create_tracker(backend, 'metadata', self._count, now)
+        self._tombstones = create_tracker(
+            backend, 'tombstones', lambda owner: self._count(owner, True), now
+        )
 
     def check(
         self,
@@ -114,7 +117,10 @@ class WriteLimiter:
                 'values count until the removal has reached every site'
             )
         owner = resolved_values(after).get('owner')
-        if owner != resolved.get('owner'):
+        # A namespace can replace a tombstone, which did not count.
+        if owner != resolved.get('owner') or (
+            present and present.creation != after.creation
+        ):
             before = 0
         if owner and self._limits.project:
             self._check_project(owner, size - before)
@@ -152,13 +158,23 @@ class WriteLimiter:
             raise errors.MetadataQuotaExceeded.public(
                 f'the write exceeds the metadata quota: project {owner} has '
                 f'{used} bytes of metadata at this site; at most '
-                f'{self._limits.project} can be stored. Deleted records '
-                'count until they are garbage-collected'
+                f'{self._limits.project} can be stored'
+            )
+        # Deletions are never rejected, so any new byte can become a tombstone.
+        used = self._tombstones.add(
+            owner, added_bytes, self._limits.tombstones
+        )
+        if used is not None:
+            raise errors.MetadataQuotaExceeded.public(
+                f'the write exceeds the metadata quota: project {owner} has '
+                f'{used} bytes of deleted metadata at this site; at most '
+                f'{self._limits.tombstones} can be stored. Deleted records '
+                'are garbage-collected when they leave the trash'
             )
 
-    def _count(self, owner: str) -> int:
-        """Return the total size of a project's records in bytes."""
+    def _count(self, owner: str, is_deleted: bool = False) -> int:
+        """Return the bytes of a project's live or deleted records."""
+        index = index_terms.project_index(owner, is_deleted)
         return sum(
-            index_terms.size_in(term)
-            for term, _ in self._backend.scan(index_terms.project_index(owner))
+            index_terms.size_in(term) for term, _ in self._backend.scan(index)
         )

@@ -7,6 +7,11 @@ a compact deletion marker, or a field tombstone removed. Age alone is never
 sufficient: a site that was disconnected for longer than any fixed delay would
 resurrect the records.
 
+A backend that all sites share has only one copy of each record, so no round is
+needed. One site collects the tombstones there once the requests that may use
+them have ended. A deletion marker wins every merge, and is never removed from
+Riak, so a stale Riak replica cannot resurrect an image or a namespace.
+
 Siblings (concurrent values) are pruned when they make a record too large. This
 and the removal of field tombstones are ordinary writes, normally made by one
 site: the record's home, or a substitute.
@@ -19,6 +24,7 @@ because they only merge.
 import collections
 import contextlib
 import dataclasses
+import itertools
 import logging
 import random
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -27,7 +33,7 @@ from typing import Any, Protocol
 from glance_geo.core import errors
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import codec, field_gc, sibling_pruning
+from glance_geo.core.records import codec, field_gc, sibling_pruning, trash
 from glance_geo.core.records.record import Record, includes
 from glance_geo.core.records.resolution import (
     acknowledge_deletion,
@@ -47,6 +53,12 @@ LOG = logging.getLogger(__name__)
 # Probability that a site prunes a record that is too large to send. It is low
 # because concurrent pruning creates new siblings.
 _PRUNE_PROBABILITY = 0.25
+SHARED_GRACE_US = 600_000_000
+"""Minimum age at which a tombstone on a shared backend is collected. Running
+requests have ended by then, and every running agent has seen the deletion.
+"""
+# Index queries on a shared backend cross the WAN, so most runs omit them.
+_RUNS_PER_SHARED_COLLECTION = 15
 
 
 class RoundPeer(Protocol):
@@ -134,7 +146,10 @@ def collect_tombstones(
         records.rounds.stable_vector(sites),
         records.rounds.awaited_sites(sites),
     )
-    before_us = records.now_us() - int(days * 86_400_000_000)
+    age_us = trash.period_us(days)
+    if records.replicates:
+        age_us = max(age_us, SHARED_GRACE_US)
+    before_us = records.now_us() - age_us
     waiting, blocked, collected = 0, collections.Counter[str](), 0
     for record, token in records.gc.tombstones(before_us):
         # A site that must still delete image data from its site-local store
@@ -142,7 +157,9 @@ def collect_tombstones(
         pending_sites = {
             location.site for location in pending_deletions(record, sites)
         }
-        if stable is None or not includes(stable, record.seen):
+        if not records.replicates and (
+            stable is None or not includes(stable, record.seen)
+        ):
             waiting += 1
             blocked.update(pending_sites.union(awaited))
         elif pending_sites:
@@ -181,24 +198,31 @@ def collect_field_tombstones(
     """Remove the tombstones of image fields that all sites have deleted.
 
     Each image is handled by only one site, normally its home site, so images
-    of other sites are skipped.
+    of other sites are skipped. On a shared backend, all images are handled.
 
     :param site: name of this site
     :param sites: the names of all member sites
     :returns: the number of images changed
     """
     stable = records.rounds.stable_vector(sites)
-    if stable is None:
+    if stable is None and not records.replicates:
         return 0
+    before_us = records.now_us() - SHARED_GRACE_US
 
     def change(present: Any) -> Mapping[str, Any] | None:
         if present is None or present.sealed:
             return None
-        return field_gc.gc_changes(present, stable) or None
+        applied = (
+            field_gc.writes_before(present, before_us)
+            if stable is None or records.replicates
+            else stable
+        )
+        return field_gc.gc_changes(present, applied) or None
 
     changed_count = 0
     for record in records.gc.images_with_field_tombstones():
-        if compacting_site(record, sites) == site and change(record):
+        is_own = records.replicates or compacting_site(record, sites) == site
+        if is_own and change(record):
             # An edge site can substitute for the home only in part.
             with contextlib.suppress(errors.WriteForbidden):
                 records.update('image', record.id, change)
@@ -302,6 +326,7 @@ class LeaderTasks:
         self._is_leader = is_leader
         self._recovery = Recovery(records, peers.site, trash_days)
         self._tombstone_stats = tombstone_stats
+        self._runs = itertools.count()
 
     def announce(self) -> None:
         """Publish this site's details to the other sites, if they have
@@ -335,9 +360,10 @@ class LeaderTasks:
         prune_siblings(
             self._records, self._site, self._peers.members(), self._rng
         )
-        if self._records.replicates:
-            return  # reads in progress at other sites are unknown
-        self._recovery.resume()
+        if not self._records.replicates:
+            self._recovery.resume()
+        elif not self._is_shared_collection_due():
+            return
         collect_tombstones(
             self._records,
             self._peers.members(),
@@ -347,3 +373,15 @@ class LeaderTasks:
         collect_field_tombstones(
             self._records, self._site, self._peers.members()
         )
+
+    def _is_shared_collection_due(self) -> bool:
+        """Return True if this run collects the tombstones of a shared backend.
+
+        The first reachable member by name does so. A second collector only
+        repeats the work.
+        """
+        if next(self._runs) % _RUNS_PER_SHARED_COLLECTION:
+            return False
+        down = {peer.client.site for peer in self._peers.unreachable()}
+        members = {*self._peers.members()} - down
+        return self._site == min(members, default=None)
