@@ -6,6 +6,7 @@ The tests use the cluster in ``tests/riak``, which models five real nodes.
 """
 
 import contextlib
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -21,7 +22,7 @@ from glance_geo.db.backends.riak import nodes
 from glance_geo.db.records import change_feed
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
-from tests.riak.cluster import Content, kv
+from tests.riak.cluster import Content, kv, messages
 from tests.riak.model import DETECTION_SECONDS, MAX_SIBLINGS
 from tests.support.callers import ADMIN
 from tests.support.polling import poll
@@ -218,6 +219,62 @@ def test_outdated_index_entries_do_not_end_a_listing_early(riak):
     assert len(backend.scan('images')) > COUNT / 2
     listed = RecordStore(backend, 'paris').positions('images', batch=7)
     assert len(list(listed)) == COUNT / 2
+
+
+def create_image(data_api, number, **values):
+    """Create an active image, and return its ID."""
+    id = f'00000000-0000-4000-8000-{number:012d}'
+    defaults = {
+        'id': id,
+        'name': 'debian',
+        'owner': 'a' * 32,
+        'status': 'active',
+        'disk_format': 'qcow2',
+        'container_format': 'bare',
+        'size': number,
+        'checksum': 'b' * 32,
+        'os_hash_value': 'c' * 128,
+    }
+    data_api.image_create(ADMIN, defaults | values)
+    return id
+
+
+def index_entries(riak, id):
+    at = (b'glance_geo', b'glance_geo', f'image/{id}'.encode())
+    (content,) = riak.ring.get(0, at, 3, 0).values.values()
+    return [value for _, value in content.indexes]
+
+
+def test_index_entries_of_an_image_are_few_and_printable(riak):
+    data_api = api.load(riak.url())
+    entries = index_entries(riak, create_image(data_api, 1))
+    assert len(entries) <= 43 and sum(map(len, entries)) < 4200
+    hostile = 'é, \r\n\x01'
+    id = create_image(data_api, 2, name=hostile, owner=hostile)
+    for entry in entries + index_entries(riak, id):
+        assert re.fullmatch(rb'[\w!~-]+', entry)
+    data_api.close()
+
+
+def test_page_of_several_scopes_reads_only_its_own_records(riak):
+    data_api = api.load(riak.url())
+    visibilities = ('public', 'community', 'shared', 'private')
+    ids = [
+        create_image(data_api, number, visibility=visibilities[number % 4])
+        for number in range(40)
+    ]
+    riak.calls.clear()
+    page = data_api.image_get_all(
+        ADMIN,
+        {'deleted': False, 'visibility': 'all'},
+        ids[4],
+        5,
+        ['size'],
+        ['asc'],
+    )
+    assert [row['id'] for row in page] == ids[5:10]
+    assert riak.calls.count(messages.MSG_CODE_GET_REQ) == 1 + 5
+    data_api.close()
 
 
 def test_full_scans_read_one_page_at_a_time(riak, monkeypatch):

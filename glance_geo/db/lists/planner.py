@@ -41,6 +41,14 @@ _UNSELECTIVE_VALUES = {
     'disk_format': None,
     'container_format': None,
 }
+_SPLIT_INDEXES = {
+    f'image.{key}': tuple(
+        f'image.{key}/{index_terms.visibility_scope(visibility)}'
+        for visibility in index_terms.VISIBILITIES
+    )
+    for key in index_terms.IMAGE_SORT_KEYS
+    if key not in index_terms.UNSCOPED_SORT_KEYS
+}
 
 RangeSet = tuple[Range, ...]
 """Index ranges that together contain every image of a list, and possibly more.
@@ -145,8 +153,6 @@ def _filter_ranges(key: str, value: Any) -> RangeSet | None:
     """Return the index ranges that contain a filter's matches, or None if no
     index helps.
     """
-    if key in ('checksum', 'os_hash_value'):
-        return (_prefixed(index_terms.EQUAL, index_terms.digest(key, value)),)
     if key == 'os_hidden':
         return (
             (_prefixed(index_terms.EQUAL, index_terms.digest(key, True)),)
@@ -155,6 +161,8 @@ def _filter_ranges(key: str, value: Any) -> RangeSet | None:
         )
     if value is None or key in ('deleted', 'is_public'):
         return None
+    if key in ('checksum', 'os_hash_value'):
+        return (_prefixed(index_terms.EQUAL, index_terms.digest(key, value)),)
     if key == 'changes-since':
         since = image_fields.to_us(timeutils.normalize_time(value))
         return (
@@ -272,6 +280,17 @@ def _narrowed(
     return Range(index, start, stop)
 
 
+def _stored(ranges: RangeSet) -> RangeSet:
+    """Replace each range of a sort index of all images that is not stored with
+    the same range in the index of each visibility.
+    """
+    return tuple(
+        dataclasses.replace(part, index=index)
+        for part in ranges
+        for index in _SPLIT_INDEXES.get(part.index, (part.index,))
+    )
+
+
 def plan(
     filters: Mapping[str, Any],
     order: SortOrder,
@@ -318,8 +337,8 @@ def plan(
             streams = equal[0]
     return ListPlan(
         _ids(filters),
-        tuple(choices.values()),
-        streams,
+        tuple(map(_stored, choices.values())),
+        _stored(streams),
         column,
         reverse,
         grouped,

@@ -275,9 +275,12 @@ class ImageSearch:
         if not empty:
             return
         ranges = [stream.next_range(size) for stream in empty]
+        # After the marker's round trip, reading the records of all streams
+        # saves another, unless each record is a request of its own.
+        read_ahead = self._marker is not None and not self._siblings
         results: Sequence[Sequence[tuple]] = (
             self._backend.fetch_many(ranges)
-            if len(streams) == 1 or self._marker is not None
+            if len(streams) == 1 or read_ahead
             else self._backend.scan_and_get(ranges)[0]
         )
         for stream, part in zip(empty, results, strict=True):

@@ -50,6 +50,13 @@ IMAGE_SORT_KEYS = (
     'updated_at',
 )
 """Sort keys of image lists. The most common is first, to speed up ``has``."""
+UNSCOPED_SORT_KEYS = ('created_at', 'name')
+"""Sort keys that also have an index of all images.
+
+For the other keys, the indexes of the four visibilities together list every
+image. These two serve the most frequent queries, which must take one scan.
+"""
+VISIBILITIES = ('public', 'community', 'shared', 'private')
 _SIGN = 1 << 63
 
 
@@ -406,10 +413,8 @@ def _image(record: Record) -> Iterator[Term]:
 def _listed(
     id: str, values: dict[str, Any], members: list[Any]
 ) -> Iterator[Term]:
-    """Yield an image's list terms: per sort key, one global and one per
-    scope.
-    """
-    scopes = ['', '/' + visibility_scope(values['visibility'])]
+    """Yield an image's list terms: one for each sort key and scope."""
+    scopes = ['/' + visibility_scope(values['visibility'])]
     if values['owner'] is not None:
         scopes.append('/' + owner_scope(values['owner']))
     if values['visibility'] == 'shared':
@@ -421,7 +426,7 @@ def _listed(
     suffix = ordered(values['created_at'], id)
     for key in IMAGE_SORT_KEYS:
         term = ordered(values[key]) + suffix
-        for scope in scopes:
+        for scope in ['', *scopes] if key in UNSCOPED_SORT_KEYS else scopes:
             yield Term(f'image.{key}{scope}', term, descends=True)
 
 
@@ -430,7 +435,8 @@ def _equal(
 ) -> Iterator[tuple[str, Any]]:
     """Yield the (field, value) pairs that equality filters can look up."""
     for name in ('checksum', 'os_hash_value'):
-        yield name, values[name]
+        if values[name] is not None:
+            yield name, values[name]
     if values['os_hidden']:
         yield 'os_hidden', True
     for field, data in resolved.items():

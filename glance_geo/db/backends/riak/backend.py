@@ -289,8 +289,7 @@ class RiakBackend(MetadataBackend):
                 )
             )
             positions += [
-                (term_of(range.index, value, range.reverse), key)
-                for value, key in pairs
+                (term_of(value, range.reverse), key) for value, key in pairs
             ]
             if continuation is None:
                 break

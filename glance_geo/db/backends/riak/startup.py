@@ -16,7 +16,7 @@ from glance_geo.core import errors
 from glance_geo.db.backends.riak import settings
 from glance_geo.db.backends.riak.address import RiakAddress
 from glance_geo.db.backends.riak.nodes import RiakNode, RiakNodePool, riak
-from glance_geo.db.backends.riak.terms import UP
+from glance_geo.db.backends.riak.terms import LOWEST, UP
 
 # One hung node makes every index query time out, which delays the start.
 _INDEX_SECONDS = 1.0
@@ -69,7 +69,7 @@ def _probe(
 
 def _query_index(node: RiakNode, timeout_ms: int) -> None:
     node.client.get_index(
-        node.bucket, UP, '!', max_results=1, timeout=timeout_ms
+        node.bucket, UP, LOWEST, max_results=1, timeout=timeout_ms
     )
 
 

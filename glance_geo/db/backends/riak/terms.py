@@ -1,54 +1,64 @@
 # SPDX-License-Identifier: Apache-2.0
-r"""Encodes index terms as Riak secondary index entries.
+"""Encodes index terms as Riak secondary index entries.
 
-An index position is the value ``INDEX \\x01 TERM`` in the field ``up_bin``.
-Riak scans indexes only in ascending order, so terms that need descending scans
-are also stored, complemented, in ``down_bin``. Bytes are mapped to code points
-from 2 upwards, whose UTF-8 encoding preserves their order.
+Riak's HTTP interface sends index entries as headers, so OpenRiak supports only
+printable ones. Index names and terms contain arbitrary bytes from users.
+
+An entry in the field ``up_bin`` is therefore a hash of the index name, the
+term, and ``!``. The hash and the term are in base 64, with an alphabet in
+ASCII order, which preserves the order of the terms. Riak scans only in
+ascending order, so terms that need descending scans are also stored in
+``down_bin``, with the alphabet reversed and ``~`` at the end.
 """
 
+import base64
+import hashlib
+import string
 from collections.abc import Iterable
 
 from glance_geo.core.interfaces.backend import Term
 
 UP, DOWN = 'up_bin', 'down_bin'
-_END = '\x01'  # terminates an ascending term
-_END_DOWN, _PAST_DOWN = 'Ą', 'ą'  # terminate a descending term
-_LAST = 'Ć'  # sorts after every position of an index
-HIGHEST = '\U0010ffff'
+# These characters sort before and after the alphabet.
+LOWEST, HIGHEST = '!', '~'
+_END = {False: LOWEST, True: HIGHEST}
+_STANDARD = (
+    f'{string.ascii_uppercase}{string.ascii_lowercase}{string.digits}-_'
+)
+_SORTED = {down: ''.join(sorted(_STANDARD, reverse=down)) for down in _END}
+_ENCODE = {down: str.maketrans(_STANDARD, _SORTED[down], '=') for down in _END}
+_DECODE = {down: str.maketrans(_SORTED[down], _STANDARD) for down in _END}
+# Long enough that a user cannot find a name with another index's hash.
+_NAME_BYTES = 9
+_NAME_LENGTH = _NAME_BYTES * 4 // 3
 
 
-def _upwards(term: bytes) -> str:
-    return ''.join(chr(byte + 2) for byte in term)
+def _encode(data: bytes, down: bool = False) -> str:
+    return base64.urlsafe_b64encode(data).decode().translate(_ENCODE[down])
 
 
-def _downwards(term: bytes) -> str:
-    return ''.join(chr(257 - byte) for byte in term)
+def _prefix(index: str) -> str:
+    return _encode(
+        hashlib.blake2b(index.encode(), digest_size=_NAME_BYTES).digest()
+    )
 
 
 def position(index: str, term: bytes, down: bool = False) -> str:
     """Encode an index name and a sort key as a Riak secondary index value.
 
-    All of the backend's indexes share the same Riak index fields, so the value
-    starts with the index name.
-
     :param term: the sort key within the index
-    :param down: invert the sort order, because Riak scans only in ascending
-        order
+    :param down: invert the sort order
     """
-    if down:
-        return f'{index}\x01{_downwards(term)}{_END_DOWN}'
-    return f'{index}\x01{_upwards(term)}{_END}'
+    return _prefix(index) + _encode(term, down) + _END[down]
 
 
-def term_of(index: str, value: str, down: bool) -> bytes:
+def term_of(value: str, down: bool) -> bytes:
     """Extract the sort key (term) from a Riak secondary index value.
 
-    :param index: the index name with which ``value`` starts
     :param down: ``value`` is in the inverted encoding for descending scans
     """
-    text = value[len(index) + 1 : -1]
-    return bytes((257 - ord(c)) if down else (ord(c) - 2) for c in text)
+    text = value[_NAME_LENGTH:-1].translate(_DECODE[down])
+    return base64.urlsafe_b64decode(text + '=' * (-len(text) % 4))
 
 
 def bounds(
@@ -61,17 +71,13 @@ def bounds(
 
     :param down: use the inverted encoding for descending scans
     """
-    prefix = f'{index}\x01'
+    prefix = _prefix(index)
+    at_start = position(index, start or b'', down)
     if down:
-        return (
-            prefix + ('' if stop is None else _downwards(stop) + _PAST_DOWN),
-            prefix
-            + (_LAST if start is None else _downwards(start) + _END_DOWN),
-        )
-    return (
-        prefix + ('' if start is None else _upwards(start)),
-        prefix + (_LAST if stop is None else _upwards(stop)),
-    )
+        if stop is None:
+            return prefix, at_start
+        return position(index, stop, down) + HIGHEST, at_start
+    return at_start, prefix + (HIGHEST if stop is None else _encode(stop))
 
 
 def fields(terms: Iterable[Term]) -> set[tuple[str, str]]:
