@@ -9,14 +9,17 @@ import os
 import socket
 import sqlite3
 import threading
+from unittest import mock
 
 import pytest
+import redis
 import webob.exc
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
+from glance_geo.db.backends.redis import scripts
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
 from tests.support import servers
@@ -65,6 +68,19 @@ def test_a_paused_redis_answers_503_within_its_timeout(server, data_api):
     assert_unavailable(data_api.image_get, ADMIN, image(1)['id'])
     server.resume()
     assert data_api.image_get(ADMIN, image(1)['id'])
+
+
+def test_index_scan_of_redis_is_paged(server, data_api, monkeypatch):
+    data_api.image_create(ADMIN, image(1))
+    backend = data_api.records.backend
+    expected = sorted(backend.postings())
+    with redis.Redis.from_url(server.url) as client:
+        client.mset({f'other:{number}': '' for number in range(5000)})
+    run = mock.Mock(wraps=backend._runner.run)
+    monkeypatch.setattr(backend._runner, 'run', run)
+    assert sorted(backend.postings()) == expected
+    called = [call.args[0] for call in run.call_args_list]
+    assert called.count(scripts.REPAIR_INDEX_LIST) > 1
 
 
 def test_a_slow_redis_is_waited_for(server, data_api):
@@ -301,6 +317,8 @@ def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
         ('redis://h?shared=maybe', 'true or false'),
         ('redis://h?prefix={x}', 'braces'),
         ('redis://u:hidden@h?timeout=x', 'timeout'),
+        ('redis://u:hidden@h?timeout=0', 'timeout=0 is invalid'),
+        ('redis://u:hidden@h?timeout=nan', 'timeout=nan is invalid'),
         ('redis://h?allow_nondurable=fsync', 'appendonly, appendfsync'),
         ('riak://h/b?tpye=x', 'unknown option .*tpye'),
         ('riak://', 'is not host'),

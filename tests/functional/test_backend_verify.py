@@ -9,6 +9,7 @@ import uuid
 import pytest
 from sqlalchemy.engine import make_url
 
+from glance_geo.core import errors
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from tests.riak import RiakCluster
@@ -139,6 +140,19 @@ def test_a_user_who_may_not_create_a_schema_gets_advice(tmp_path):
     assert result.returncode == 1
     (row,) = json.loads(result.stdout)
     assert 'with the owner of the database in the URL' in row['detail']
+
+
+@on_postgresql
+def test_missing_table_privileges_are_not_reported_as_an_outage():
+    url, user = cockroach.database(), f'user_{uuid.uuid4().hex}'
+    open_backend(url).close()
+    in_database(
+        url,
+        f'CREATE USER {user}; GRANT USAGE ON SCHEMA crdb TO {user}; '
+        f'ALTER ROLE {user} SET search_path = public, crdb, pg_catalog',
+    )
+    with pytest.raises(errors.ConfigurationInvalid, match=f'GRANT .* {user}'):
+        open_backend(url.replace('root@', f'{user}@'))
 
 
 @pytest.mark.parametrize(

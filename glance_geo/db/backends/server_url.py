@@ -9,6 +9,7 @@ A typing error can move a password into any other part of a URL. The error
 messages therefore describe the invalid part, and do not quote it.
 """
 
+import contextlib
 import dataclasses
 import re
 from collections.abc import Collection
@@ -130,3 +131,17 @@ def _options(query: str, known: Collection[str]) -> dict[str, str]:
             quoted = f' {name!r}' if value and name.isidentifier() else ''
             raise invalid(f'unknown option{quoted}; use {", ".join(known)}')
     return options
+
+
+def parse_timeout(text: str) -> float:
+    """Return the value of the URL option ``timeout``, in seconds.
+
+    :raises ConfigurationInvalid: no request could succeed with this value
+    """
+    with contextlib.suppress(ValueError):
+        if 0.001 <= float(text) <= 3600:
+            return float(text)
+    raise invalid(
+        f'the URL option timeout={text} is invalid: use a number of seconds '
+        'from 0.001 to 3600'
+    )

@@ -55,6 +55,11 @@ def sqlstate(error: BaseException) -> str:
     return getattr(getattr(error, 'orig', error), 'pgcode', None) or ''
 
 
+def is_permission_denied(error: BaseException | None) -> bool:
+    """Return True if the database user lacks a privilege."""
+    return error is not None and sqlstate(error) == '42501'
+
+
 def _first_line(error: BaseException) -> str:
     return str(getattr(error, 'orig', error)).strip().partition('\n')[0]
 

@@ -82,6 +82,15 @@ class CockroachDBBackend(MetadataBackend, StateReader):
             raise error_class(
                 f'metadata_backend: {error_translation.explain(error)}'
             ) from error
+        except errors.BackendUnavailable as error:
+            if not error_translation.is_permission_denied(error.__cause__):
+                raise
+            raise errors.ConfigurationInvalid(
+                f'metadata_backend: {error}. As the owner of the database, '
+                'run: GRANT SELECT, INSERT, UPDATE, DELETE ON '
+                f'{ENTRIES.name}, {TERMS.name}, {NUMBERS.name} TO '
+                f'{url.username}'
+            ) from error
 
     def _create(self) -> None:
         tables.create(self._transactions.engine)

@@ -15,7 +15,6 @@ from glance_geo.core import errors
 from glance_geo.db import sql_url
 from glance_geo.db.cockroachdb import call_context, error_translation, plugin
 
-_INSUFFICIENT_PRIVILEGE = '42501'
 _DEFAULT_SCHEMAS = ('public', '$user')
 
 
@@ -97,7 +96,7 @@ def scratch_url(url: str, name: str) -> Iterator[str]:
             f'the CockroachDB URL is invalid: {error}'
         ) from error
     except (sa.exc.SQLAlchemyError, DBError) as error:
-        if error_translation.sqlstate(error) == _INSUFFICIENT_PRIVILEGE:
+        if error_translation.is_permission_denied(error):
             raise errors.ConfigurationInvalid(
                 f'the database user may not create the scratch schema {name}: '
                 'run the command with the owner of the database in the URL'

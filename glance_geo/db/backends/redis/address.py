@@ -324,9 +324,9 @@ def _allowed(text: str) -> frozenset[str]:
     return names
 
 
-def _number(name: str, text: str, kind: type) -> Any:
+def _number(name: str, text: str) -> int:
     try:
-        value = kind(text)
+        value = int(text)
         if value < 0:
             raise ValueError
     except ValueError:
@@ -392,7 +392,7 @@ def parse(url: str) -> RedisAddress:
         username=parts.username,
         password=parts.password,
         master=master,
-        database=_number('database', path[0], int) if path else 0,
+        database=_number('database', path[0]) if path else 0,
         prefix=prefix,
         scratch=options.get('scratch', ''),
         shared=_flag('shared', options.get('shared', 'no')),
@@ -400,9 +400,8 @@ def parse(url: str) -> RedisAddress:
         wait_replicas=_number(
             'wait_replicas',
             options.get('wait_replicas', '0' if form == 'redis' else '1'),
-            int,
         ),
-        timeout=_number('timeout', options.get('timeout', '5'), float),
+        timeout=server_url.parse_timeout(options.get('timeout', '5')),
         files=tuple((name, options[name]) for name in files),
         sentinel=tuple(sentinel),
     )

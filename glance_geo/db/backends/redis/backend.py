@@ -220,9 +220,23 @@ class RedisBackend(MetadataBackend, StateReader):
             if cursor == b'0':
                 return
 
+    def _repair_index_list(self) -> list[bytes]:
+        """Return the Redis keys of all indexes, and repair the list of them.
+
+        The scan is paged, because a script blocks the server while it runs.
+        """
+        cursor, names = b'0', set()
+        while True:
+            cursor, page = self._runner.run(
+                scripts.REPAIR_INDEX_LIST, cursor, wait=True
+            )
+            names.update(page)
+            if cursor == b'0':
+                return sorted(names)
+
     def postings(self) -> Iterator[tuple[str, bytes, str]]:
         cut = len(f'{self._base}:i:')
-        for name in self._runner.run(scripts.REPAIR_INDEX_LIST, wait=True):
+        for name in self._repair_index_list():
             index = name[cut:].decode(errors='surrogateescape')
             start, page = b'-', [b'']
             while page:

@@ -295,11 +295,12 @@ return {page[1], result}
 """
 )
 
-# Repairs the list of indexes and returns their names. Deletes index keys of
+# ARGV: a cursor. Repairs the list of indexes for one page of Redis keys,
+# and returns the next cursor and the page's index names. Deletes index keys of
 # the wrong type, which would block every write, and members with a non-zero
 # score, which are out of order. The index check then reports both as missing.
 REPAIR_INDEX_LIST = Script(
-    _SCAN
+    _PATTERN
     + """
 local names, result = KEYS[1] .. ':indexes', {}
 local function tidy(index)
@@ -311,14 +312,16 @@ local function tidy(index)
   end
 end
 if redis.call('EXISTS', names) == 1 then tidy(names) end
-scan(':i:*', function(index)
+local page = redis.call('SCAN', ARGV[1], 'MATCH', pattern(':i:*'),
+                        'COUNT', 1000)
+for _, index in ipairs(page[2]) do
   tidy(index)
   if redis.call('EXISTS', index) == 1 then
     result[#result + 1] = index
     redis.call('ZADD', names, 0, index)
   end
-end)
-return result
+end
+return {page[1], result}
 """
 )
 

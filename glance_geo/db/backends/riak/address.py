@@ -3,7 +3,6 @@
 
 from typing import Any, NamedTuple
 
-from glance_geo.core import errors
 from glance_geo.db.backends import server_url
 from glance_geo.db.backends.riak import security, settings
 
@@ -35,10 +34,6 @@ class RiakAddress(NamedTuple):
     login: security.Login | None = None
 
 
-def _invalid(text: str) -> errors.ConfigurationInvalid:
-    return errors.ConfigurationInvalid(f'metadata_backend: {text}')
-
-
 def parse(url: str) -> RiakAddress:
     """Parse
     ``riak://[user[:password]@]host[:8087],host.../[bucket][?options]``.
@@ -49,25 +44,16 @@ def parse(url: str) -> RiakAddress:
         url, 8087, ('type', 'timeout', *_QUORUM, *security.OPTIONS)
     )
     options = parts.options
-    try:
-        timeout = float(options.get('timeout', '3'))
-        if not 0.001 <= timeout <= 3600:
-            raise ValueError
-        quorum = _QUORUM | {
-            name: settings.parse_quorum(name, text)
-            for name, text in options.items()
-            if name in _QUORUM
-        }
-    except ValueError:
-        raise _invalid(
-            'the Riak URL has an invalid option: timeout must be a number '
-            'of seconds from 0.001 to 3600'
-        ) from None
+    quorum = _QUORUM | {
+        name: settings.parse_quorum(name, text)
+        for name, text in options.items()
+        if name in _QUORUM
+    }
     return RiakAddress(
         list(parts.hosts),
         parts.path.strip('/') or 'glance_geo',
         options.get('type', 'glance_geo'),
-        timeout,
+        server_url.parse_timeout(options.get('timeout', '3')),
         quorum,
         security.login_of(parts),
     )

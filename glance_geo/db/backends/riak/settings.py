@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.db.backends.server_url import invalid
 
 _MIN_REPLICAS = 3
 _QUORUM_NAMES = ('one', 'quorum', 'all', 'default')
@@ -22,10 +23,6 @@ _CREATE_TYPE = (
 )
 
 
-def _invalid(text: str) -> errors.ConfigurationInvalid:
-    return errors.ConfigurationInvalid(f'metadata_backend: {text}')
-
-
 def wrong_type(kind: str, reason: str) -> errors.ConfigurationInvalid:
     """Return the configuration error for an unsuitable Riak bucket type.
 
@@ -34,7 +31,7 @@ def wrong_type(kind: str, reason: str) -> errors.ConfigurationInvalid:
     :param kind: name of the bucket type
     :param reason: completes the sentence "the bucket type ..."
     """
-    return _invalid(
+    return invalid(
         f"Riak's bucket type {kind!r} {reason}. Create a suitable type and "
         f'set it with type=NAME in the URL: {_CREATE_TYPE}'
     )
@@ -51,7 +48,7 @@ def parse_quorum(name: str, text: str) -> int | str:
         return text
     if re.fullmatch('[0-9]{1,3}', text) and int(text) >= lowest:
         return int(text)
-    raise _invalid(
+    raise invalid(
         f'the URL option {name}={text} is invalid: use '
         f'{", ".join(_QUORUM_NAMES)}, or a number of replicas from {lowest} '
         "to the bucket type's n_val"
@@ -85,7 +82,7 @@ def check_bucket(
         count = properties.get(name) if inherited else value
         if isinstance(count, int) and count > replicas:
             source = 'bucket property' if inherited else 'URL option'
-            raise _invalid(
+            raise invalid(
                 f'the {source} {name}={count} requires more replicas than '
                 f"Riak's bucket type {kind!r} has (n_val {replicas}). Set "
                 f'{name}=quorum in the URL'
@@ -101,14 +98,14 @@ def diagnose(kind: str, response: str) -> errors.ConfigurationInvalid | None:
     if re.search(r'No bucket-type named|\bno_type\b', response):
         return wrong_type(kind, 'does not exist or is not activated')
     if found := re.search(r'indexes_not_supported,\s*(\w+)', response):
-        return _invalid(
+        return invalid(
             f'a Riak node uses a storage backend without secondary indexes '
             f'({found[1]}). Set "storage_backend = leveled" in riak.conf on '
             'every Riak node, and restart the nodes. The new storage backend '
             'does not read the data of the old one'
         )
     if found := re.search(r'n_val_violation,\s*(\d+)', response):
-        return _invalid(
+        return invalid(
             f"a quorum requires more replicas than Riak's bucket type "
             f'{kind!r} has (n_val {found[1]}). Remove the options r, pr, w, '
             'dw and pw from the URL'
