@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fast parser for Riak's get and put responses that skips index entries.
 
-An image has about 60 index entries, which follow the value. They make up most
+An image has about 45 index entries, which follow the value. They make up most
 of a response and most of the parsing time of the standard client.
 """
 
