@@ -149,7 +149,8 @@ def test_missing_table_privileges_are_not_reported_as_an_outage():
     in_database(
         url,
         f'CREATE USER {user}; GRANT USAGE ON SCHEMA crdb TO {user}; '
-        f'ALTER ROLE {user} SET search_path = public, crdb, pg_catalog',
+        f'ALTER ROLE {user} SET search_path = public, crdb, pg_catalog; '
+        f'GRANT SELECT ON ALL TABLES IN SCHEMA public TO {user}',
     )
     with pytest.raises(errors.ConfigurationInvalid, match=f'GRANT .* {user}'):
         open_backend(url.replace('root@', f'{user}@'))
