@@ -335,6 +335,9 @@ class ChunkMaintenance(Protocol):
         registered for it, or when the deletion of its data is requested.
         """
 
+    def has_removal_request(self, image: str) -> bool:
+        """Return True if the removal of some of an image's data is pending."""
+
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:

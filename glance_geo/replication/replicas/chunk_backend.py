@@ -273,7 +273,9 @@ class ChunkBackend(ImageController, ReplicaBackend):
     def release(self, image_info: ImageInfo) -> None:
         try:
             for name in image_info.names:
-                self._releaser.release(name)
+                # Nothing else can be released, so do not read the records.
+                if image_info.deleted or self._store.has_removal_request(name):
+                    self._releaser.release(name)
             if not image_info.deleted:
                 project = chunk_project(image_info, self._site_wide)
                 for name in image_info.names:

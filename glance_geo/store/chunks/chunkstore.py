@@ -175,6 +175,9 @@ class ChunkStore(StoreState):
         """
         return self.refs.after(image, limit)
 
+    def has_removal_request(self, image: str) -> bool:
+        return self.refs.has_removal_request(image)
+
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:

@@ -147,6 +147,9 @@ class NullChunkStore:
     def share(self, image: str, project: str) -> None:
         """Do nothing, because this store has no chunks."""
 
+    def has_removal_request(self, image: str) -> bool:
+        return False
+
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:

@@ -404,6 +404,14 @@ class References:
                 (image, manifest, nonce),
             )
 
+    def has_removal_request(self, image: str) -> bool:
+        """Return True if ``queue_check`` was called for data of an image."""
+        return any(
+            self._index.query(
+                'SELECT 1 FROM checks WHERE image = ? LIMIT 1', (image,)
+            )
+        )
+
     def release_obsolete(
         self, image: str, listed: Collection[tuple[bytes, str]], deleted: bool
     ) -> int:
