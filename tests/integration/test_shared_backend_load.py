@@ -4,6 +4,7 @@
 The agents run in simulated time, on real backend servers.
 """
 
+import collections
 import contextlib
 import time
 from unittest import mock
@@ -69,6 +70,18 @@ def test_an_idle_agent_makes_few_requests(start, backend, sites):
     for requests in cloud.requests_during(60 * minutes):
         assert requests.total() <= 30 * minutes, requests
         assert index_queries(requests) <= 2 * minutes, requests
+
+
+def test_an_upload_to_three_sites_needs_few_requests(start):
+    cloud = start()
+    cloud.clock.run(30)
+    image = cloud.nodes[0].upload(geo_policy='everywhere')
+    requests = sum(cloud.requests_during(30), collections.Counter())
+    assert all(node.has(image) for node in cloud.nodes)
+    heartbeats = sum(
+        n for each, n in requests.items() if each.cause == 'nodes'
+    )
+    assert requests.total() - heartbeats <= 100, requests
 
 
 def test_garbage_collection_does_not_read_every_image(start):
