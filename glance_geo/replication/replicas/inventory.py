@@ -592,7 +592,10 @@ class ReplicaInventory:
             self._withdraw_if_deleted(image)
 
     def _report_change(self, image: str, manifest: bytes) -> None:
-        image_info = find_by_manifest(self.images_of(image), manifest)
+        try:
+            image_info = decisions.find_image(self._records, image, manifest)
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            return  # already logged; must not block other images
         if image_info is not None:
             self.report(image_info, manifest)
             self._withdraw_if_deleted(image_info.image)
