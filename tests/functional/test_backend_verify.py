@@ -103,7 +103,7 @@ def test_nothing_remains_in_a_riak_cluster(tmp_path):
         result = verify(configuration(tmp_path, '', riak.url()))
         assert result.returncode == 0, result.stdout
         name = re.search(r'verify_\w+', result.stderr)[0]
-        url = riak.url(bucket=f'glance_geo_{name}')
+        url = riak.url(bucket=f'glance_geo.{name}')
         with contextlib.closing(open_backend(url)) as backend:
             assert not list(backend.entries())
 

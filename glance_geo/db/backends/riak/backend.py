@@ -412,7 +412,7 @@ def scratch_url(url: str, name: str) -> Iterator[str]:
 
     Riak stores nothing for an empty bucket that has its type's properties.
     """
-    path = f'/{parse(url).bucket}_{name}'
+    path = f'/{parse(url).bucket}.{name}'
     scratch = server_url.with_path(url, path)
     with contextlib.closing(open_backend(scratch)) as backend:
         try:
