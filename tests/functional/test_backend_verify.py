@@ -77,6 +77,15 @@ def test_verification_does_not_change_the_real_metadata(name, tmp_path):
         assert (dict(backend.entries()), backend.last_number()) == before
 
 
+def test_a_comment_after_a_redis_url_does_not_select_the_real_keys(tmp_path):
+    url = metadata_backends.url('redis', tmp_path)
+    with contextlib.closing(open_backend(url)) as backend:
+        backend.put('image/real', b'value', None, ())
+        result = verify(configuration(tmp_path, '', f'{url}#production'))
+        assert [key for key, _ in backend.entries()] == ['image/real']
+        assert result.returncode == 0, result.stdout
+
+
 def test_nothing_remains_beside_an_sqlite_database(tmp_path):
     (directory := tmp_path / 'data').mkdir()
     url = f'sqlite:///{directory}/metadata.db'

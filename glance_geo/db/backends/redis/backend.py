@@ -349,6 +349,9 @@ def open_backend(url: str, **requirements: Any) -> RedisBackend:
 @contextlib.contextmanager
 def scratch_url(url: str, name: str) -> Iterator[str]:
     """Yield a URL for keys of their own, and delete those keys afterwards."""
+    parse(url)  # refuses a "#" in the password
+    # An option after a "#" is ignored, which would select the real keys.
+    url = url.partition('#')[0]
     scratch = f'{url}{"&" if "?" in url else "?"}scratch={name}'
     with contextlib.closing(open_backend(scratch)) as backend:
         try:
