@@ -99,7 +99,7 @@ class CountingBackend:
         subjects = ['']
         if name in ('put', 'delete'):
             subjects = [_subject(arguments[0])]
-        elif name in ('get_many', 'get_available', 'propagate'):
+        elif name.startswith('get_') or name == 'propagate':
             subjects = [_subject(key) for key in arguments[0]]
         elif name in ('scan_and_get', 'fetch_many'):
             subjects = [each.index.split('.0')[0] for each in arguments[0]]

@@ -141,6 +141,7 @@ class Records:
     def __init__(self, log):
         sites = list(log.sites())
         self.sites = lambda: sites
+        self.states = lambda keys: [one for one in sites if one.key in keys]
         self.get = functools.cache(log.get)
         self.images_of = functools.cache(log.images_of)
 

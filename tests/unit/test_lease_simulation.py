@@ -96,6 +96,7 @@ class CachedRecords:
     def __init__(self, records):
         sites = list(records.sites())
         self.sites = lambda: sites
+        self.states = lambda keys: [one for one in sites if one.key in keys]
         self.get = functools.cache(records.get)
         self.images_of = functools.cache(records.images_of)
 

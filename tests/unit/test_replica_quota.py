@@ -1,22 +1,27 @@
 # SPDX-License-Identifier: Apache-2.0
 """Replica quotas limit each project, and errors give the figures."""
 
+from unittest import mock
+
 import pytest
 import webob.exc
 
 from glance_geo.core import decisions
+from glance_geo.core.errors import BackendUnavailable
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults, prefetch, quota
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records import validation
 from glance_geo.core.records.families import PREFETCHES
+from glance_geo.core.records.record import Unavailable
 from glance_geo.db import api
 from glance_geo.db.calls.placement import PlacementSettings
 from glance_geo.replication.placement.health import find_under_replication
 from tests.histories.world import user
 from tests.support.callers import ADMIN
 from tests.support.placement_nodes import MINUTE, PlacementNode
+from tests.support.report_helpers import watch
 
 GIB = 1 << 30
 SITES = {'paris': 'eu', 'rennes': 'eu', 'lyon': 'eu', 'austin': 'us'}
@@ -209,6 +214,22 @@ def test_quota_is_not_granted_before_all_images_were_seen(cloud):
     # After a restart, the watcher may need minutes to reach the other image.
     record = cloud.api.records.get('image', large)
     node.controller.image_changed(record, read_image_info(record))
+    node.simulation.run(5 * MINUTE)
+    assert not node.writes
+
+
+def test_quota_is_not_granted_while_an_image_is_unavailable(cloud):
+    small, large = (cloud.create(n, geo_policy='everywhere') for n in (1, 2))
+    cloud.upload(small, 2 * GIB)
+    cloud.upload(large, 3 * GIB)
+    records = cloud.api.records
+    node = PlacementNode('paris', records, quotas=ReplicaQuotas(10 * GIB))
+    changes = [records.get('image', large), Unavailable(f'image/{small}', '')]
+    with (
+        mock.patch.object(records.replication, 'changes', lambda _: changes),
+        mock.patch.object(records, 'states', side_effect=BackendUnavailable),
+    ):
+        watch(node.simulation.runtime(), records, node.controller).run_once()
     node.simulation.run(5 * MINUTE)
     assert not node.writes
 

@@ -88,6 +88,7 @@ class Known:
     """A cached view of a record store, shared by all interleavings."""
 
     def __init__(self, records):
+        self.states = records.states
         self.get = functools.cache(records.get)
         self.images_of = functools.cache(records.images_of)
 

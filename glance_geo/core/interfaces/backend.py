@@ -208,6 +208,14 @@ class MetadataBackend(abc.ABC):
         """
         return self.get_many([key]).get(key)
 
+    def get_confirmed(self, keys: Sequence[str]) -> dict[str, Entry]:
+        """Read like ``get_many``, for a caller that acts on a key's absence.
+
+        :raises BackendUnavailable: no server that stores a key is reachable,
+            even if the backend's options would let another server respond
+        """
+        return self.get_many(keys)
+
     def get_available(
         self, keys: Sequence[str], allow_stale: bool = False
     ) -> tuple[dict[str, Entry], dict[str, BackendUnavailable]]:

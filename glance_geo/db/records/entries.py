@@ -12,7 +12,13 @@ from glance_geo.core.interfaces.backend import (
     Trait,
 )
 from glance_geo.core.placement import quota
-from glance_geo.core.records import codec, collisions, digests, validation
+from glance_geo.core.records import (
+    codec,
+    collisions,
+    digests,
+    trash,
+    validation,
+)
 from glance_geo.core.records.record import (
     Context,
     Record,
@@ -422,7 +428,9 @@ class RecordEntries:
         """
         present = self.get('image', id)
         moved = (
-            self.backend.get_many(self._lookups.moved_images(id))
+            self._lookups.moved_images(
+                id, present is None or trash.is_deleted(present)
+            )
             if self._lookups
             else self._indexed_moves(id, present)
         )

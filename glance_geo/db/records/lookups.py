@@ -60,14 +60,19 @@ class KeyLookups:
             unite=_unite,
         )
 
-    def moved_images(self, id: str) -> list[str]:
-        """Return the keys of the images that were moved from an image ID.
+    def moved_images(self, id: str, is_deleted: bool) -> dict[str, Entry]:
+        """Return the undecoded images that were moved from an ID, by key.
 
+        :param is_deleted: no live image has the ID, so an incomplete result
+            would let the caller delete the data of a moved image
         :raises RecordCorrupt: the list cannot be decoded, so the caller must
             not delete the data that is stored under the ID
         """
-        entry = self._backend.get(self._documents.key(f'moved/{id}'))
-        return _unite([*map(unpack, entry.values)])[_KEYS] if entry else []
+        backend, key = self._backend, self._documents.key(f'moved/{id}')
+        read = backend.get_confirmed if is_deleted else backend.get_many
+        if (entry := read([key]).get(key)) is None:
+            return {}
+        return read(_unite([*map(unpack, entry.values)])[_KEYS])
 
     def sites(self) -> dict[str, Entry]:
         """Return the undecoded records of all sites, by key.

@@ -10,6 +10,7 @@ and does not fail the write.
 import contextlib
 import dataclasses
 import logging
+import secrets
 import time
 from collections.abc import Callable, Sequence
 
@@ -184,9 +185,13 @@ class ProjectUsageCounter(ProjectUsageCache):
     def _publish(
         self, project: str, change: Callable[[Document], Document]
     ) -> bool:
+        # The backend treats equal concurrent versions as one.
+        nonce = secrets.token_hex(8)
         try:
             self._documents.change(
-                self._prefix + project, change, unite=_unite
+                self._prefix + project,
+                lambda old: change(old) | {'nonce': nonce},
+                unite=_unite,
             )
         except errors.BackendUnavailable:
             return False

@@ -62,6 +62,27 @@ def revoked(record: Record | None) -> int:
     return 0 if record is None else record.extra.get(REVOKED, 0)
 
 
+def read_current(
+    records: RecordReader, sites: Iterable[str]
+) -> dict[str, Record]:
+    """Return the existing records of some sites, by site name.
+
+    On Riak, ``get`` and ``sites`` substitute an older state for an unavailable
+    site record. This function fails instead.
+
+    :raises BackendUnavailable: a record is unavailable
+    :raises RecordCorrupt: a record cannot be decoded by this release
+    """
+    current = {}
+    for state in records.states([f'site/{site}' for site in sites]):
+        if not isinstance(state, Record) or state.sealed:
+            raise errors.RecordCorrupt(
+                f'the record {state.key} is corrupt, or needs a newer release'
+            )
+        current[state.id] = state
+    return current
+
+
 def nodes_of(record: Record | None, site: str) -> Nodes:
     """Return the nodes listed in a site's record, each mapped to its address
     or None.

@@ -20,6 +20,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record, Unreadable
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.tasks import Signal
 
@@ -39,8 +40,7 @@ class RecordCache:
     :param site: name of this site
     :ivar records: the record store, with reads answered from the copies.
         ``update``, ``images_of`` and ``list_strict`` always read the backend.
-    :ivar uncached: the record store itself, for decisions that must see every
-        earlier write
+    :ivar uncached: the record store itself
     :ivar sites: the records by site name; None while the cache is not in use
     :ivar has_pages: whether the backend contains replica index pages. Agents
         write none to a shared backend, but a migration can bring some.
@@ -51,6 +51,8 @@ class RecordCache:
         self._clock = clock
         self._site = self._verified_site = site
         self._verify_at = 0.0
+        # The backend's list of sites can be outdated, and lack one of these.
+        self._noted_sites: set[str] = set()
         # Key -> (record, monotonic time at which the copy expires).
         self._images: dict[str, tuple[Record, float]] = {}
         # Several threads change single entries, so iterate only over a copy.
@@ -68,6 +70,8 @@ class RecordCache:
         """Update the copies with a new or changed record of any kind."""
         kind, _, id = record.key.partition('/')
         self.has_pages |= _is_page(record.key)
+        if kind == 'site':
+            self._noted_sites.add(id)
         if self.sites is None:
             return
         self.discard_image(record.key)
@@ -117,7 +121,11 @@ class RecordCache:
             return
         try:
             if self.sites is None:
-                self.sites = {each.id: each for each in self.uncached.sites()}
+                # No later change would correct an outdated record.
+                listed = {each.id for each in self.uncached.sites()}
+                self.sites = membership.read_current(
+                    self.uncached, sorted(listed | self._noted_sites)
+                )
                 self.changed.emit()
             elif self._clock.monotonic() >= self._verify_at:
                 self._verify(sorted(self.sites))
@@ -137,7 +145,8 @@ class RecordCache:
             min(names, default=self._site),
         )
         for site in sorted({self._site, self._verified_site}):
-            self.put_site(site, self.uncached.get('site', site))
+            current = membership.read_current(self.uncached, [site])
+            self.put_site(site, current.get(site))
 
 
 def _is_page(key: str) -> bool:

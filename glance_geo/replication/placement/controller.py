@@ -318,7 +318,7 @@ class PlacementController(ImageController):
         return [self.task]
 
     # -- change notifications ---------------------------------------------
-    def caught_up(self) -> None:
+    def all_images_seen(self) -> None:
         self._has_all_summaries = True
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:

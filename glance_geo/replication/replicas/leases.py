@@ -179,7 +179,8 @@ class LeaseManager:
 
     def _is_draining(self) -> bool:
         # Not cached, because another node may have started the drain.
-        return membership.leaving(self._records.get('site', self._site))
+        current = membership.read_current(self._records, [self._site])
+        return membership.leaving(current.get(self._site))
 
     def _verify_and_grant(
         self, caller: str, request: LeaseRequest

@@ -69,9 +69,12 @@ class ImageController(ABC):
         """Prepare for the first record. Called once, and may block."""
 
     def caught_up(self) -> None:  # noqa: B027
-        """Note that all records have been passed to the controller at least
-        once. Called after every pass over the changed records.
+        """Note that all available records have been passed to the controller
+        at least once. Called after every pass over the changed records.
         """
+
+    def all_images_seen(self) -> None:  # noqa: B027
+        """Note that a pass has ended without any postponed image record."""
 
     def report_changed(self, report: Replica | None) -> None:  # noqa: B027
         """Handle a node's new or changed replica report. Must be idempotent.
@@ -200,8 +203,11 @@ class ImageWatcher:
         self._cursor = vector
         seen += self._retry_postponed()
         self._cache.caught_up()
+        is_complete = not any(k.startswith('image/') for k in self._postponed)
         for controller in self._controllers:
             controller.caught_up()
+            if is_complete:
+                controller.all_images_seen()
         return seen
 
     def _retry_postponed(self) -> int:
@@ -215,10 +221,13 @@ class ImageWatcher:
         for key in list(self._postponed):
             del self._postponed[key]
             try:
-                states = list(self._records.states([key]))
+                seen += sum(map(self._attempt, self._records.states([key])))
             except errors.BackendUnavailable as error:
-                states = [Unavailable(key, str(error))]
-            seen += sum(map(self._attempt, states))
+                self._attempt(Unavailable(key, str(error)))
+            except Exception:
+                # The backend does not report this change again.
+                self._postponed[key] = None
+                raise
             if key in self._postponed:
                 break
         return seen

@@ -120,6 +120,18 @@ class RiakBackend(MetadataBackend):
             if entry is not None
         }
 
+    def get_confirmed(self, keys: Sequence[str]) -> dict[str, Entry]:
+        if self._quorum['pr']:
+            return self.get_many(keys)
+
+        # With pr=0, fallback nodes report existing keys as missing.
+        def read(key: str) -> Entry | None:
+            return self._cluster.call(
+                lambda node: self._entry(self._read(node, key, pr=1))
+            )
+
+        return {key: entry for key in keys if (entry := read(key))}
+
     def get_available(
         self, keys: Sequence[str], allow_stale: bool = False
     ) -> tuple[dict[str, Entry], dict[str, errors.BackendUnavailable]]:
