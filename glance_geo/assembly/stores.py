@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
 
-from glance_geo.assembly import glance
+from glance_geo.assembly import glance, sql
 from glance_geo.assembly.metadata import records
 from glance_geo.conf import options, registration, store_options
 from glance_geo.core import errors, user_messages
@@ -115,6 +115,11 @@ def _known_images(
     try:
         record_store = records(conf)
     except errors.ConfigurationInvalid:
+        # In the SQL mode, Glance can serve an image although the agents'
+        # tables are unusable. That must not disable the zone checks.
+        is_sql = conf[options.GROUP].metadata_backend == options.SQL
+        if is_sql and sql.on_cockroachdb(conf):
+            raise
         return
 
     def candidates() -> Iterator[Record]:

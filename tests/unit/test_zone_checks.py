@@ -1,0 +1,34 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The store's zone checks when the site's records cannot be opened."""
+
+import pytest
+from oslo_config import cfg
+from oslo_db import options as db_options
+
+from glance_geo.assembly import stores
+from glance_geo.conf import options, registration
+from glance_geo.core import errors
+
+
+def sql_mode(connection, monkeypatch):
+    def refuse(conf):
+        raise errors.ConfigurationInvalid('permission denied')
+
+    monkeypatch.setattr(stores, 'records', refuse)
+    conf = cfg.ConfigOpts()
+    registration.register(conf)
+    db_options.set_defaults(conf)
+    conf.set_override('metadata_backend', options.SQL, options.GROUP)
+    conf.set_override('connection', connection, 'database')
+    return conf
+
+
+def test_p7_unusable_agent_tables_do_not_disable_the_zone_check(monkeypatch):
+    conf = sql_mode('cockroachdb://glance@db/glance', monkeypatch)
+    with pytest.raises(errors.ConfigurationInvalid):
+        stores.check_read_zone(conf, 'image', bytes(32))
+
+
+def test_a_database_without_agents_has_no_zones(monkeypatch):
+    conf = sql_mode('mysql+pymysql://glance@db/glance', monkeypatch)
+    stores.check_read_zone(conf, 'image', bytes(32))
