@@ -137,6 +137,16 @@ def test_sql_mode_does_not_use_the_real_tables(tmp_path):
 
 
 @on_postgresql
+def test_real_tables_later_in_the_search_path_stop_the_command(tmp_path):
+    url = cockroach.database()
+    in_database(url, 'CREATE SCHEMA glance CREATE TABLE images (id text)')
+    path = 'options=-c+search_path%3Dpublic,glance,crdb,pg_catalog'
+    result = verify(configuration(tmp_path, f'{url}&{path}'), '-f', 'json')
+    (row,) = json.loads(result.stdout)
+    assert 'uses the schema glance instead' in row['detail']
+
+
+@on_postgresql
 def test_a_user_who_may_not_create_a_schema_gets_advice(tmp_path):
     url, user = cockroach.database(), f'user_{uuid.uuid4().hex}'
     in_database(

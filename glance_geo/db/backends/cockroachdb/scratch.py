@@ -16,21 +16,27 @@ from glance_geo.db import sql_url
 from glance_geo.db.cockroachdb import call_context, error_translation, plugin
 
 _DEFAULT_SCHEMAS = ('public', '$user')
+_SCHEMA_WITH_REAL_TABLES = sa.text(
+    'SELECT table_schema FROM information_schema.tables '
+    "WHERE table_name IN ('images', 'geo_entries') "
+    'AND table_schema::text = ANY (current_schemas(false)::text[]) LIMIT 1'
+)
 
 
 def check_isolated(engine: sa.Engine, schema: str) -> None:
-    """Check that an engine creates and finds its tables in ``schema``.
+    """Check that an engine creates tables in ``schema``, and sees no others.
 
     :raises ConfigurationInvalid: the engine would use other tables
     """
     with engine.connect() as connection:
         current = connection.scalar(sa.text('SELECT current_schema()'))
-    if current != schema:
+        real = connection.scalar(_SCHEMA_WITH_REAL_TABLES)
+    if real or current != schema:
         raise errors.ConfigurationInvalid(
-            f'the database connection uses the schema {current} instead of '
-            f'the scratch schema {schema}, so no check was run. Remove any '
-            'search_path from the connection options, and connect to the '
-            'database without a connection pooler'
+            f'the database connection uses the schema {real or current} '
+            f'instead of the scratch schema {schema}, so no check was run. '
+            'Remove any search_path from the connection options, and connect '
+            'to the database without a connection pooler'
         )
 
 

@@ -315,10 +315,14 @@ class RedisBackend(MetadataBackend, StateReader):
         self._runner.run(scripts.RESET)
 
     def drop(self) -> None:
-        """Delete all keys, including the counters that ``reset`` keeps.
+        """Delete all keys of a scratch namespace, including its counters.
 
         The scan is paged, so that it does not block the server's other users.
+
+        :raises ValueError: the backend has the real keys
         """
+        if not self._address.scratch:
+            raise ValueError('only a scratch namespace can be dropped')
         for key, _ in self.entries():
             self.delete(key)
         self._runner.run(scripts.DELETE_COUNTERS)
