@@ -24,7 +24,7 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.entries import key_of
 
 # Glance changes a membership by its ID alone, directly after it has looked up
-# the members of the image. Remembering that image saves an index query.
+# or created the membership. Remembering that image saves an index query.
 _last_image: contextvars.ContextVar[str | None] = contextvars.ContextVar(
     'last_member_image', default=None
 )
@@ -114,6 +114,7 @@ class MemberCalls(DataAPICalls):
             return self._new_membership(image_id, member, values)
 
         record = self._update_image(image_id, change)
+        _last_image.set(image_id)
         return _format(self._membership(record, member))
 
     def _images_with(self, memb_id: int) -> Iterator[tuple[Entry, Record]]:
