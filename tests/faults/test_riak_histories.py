@@ -33,9 +33,15 @@ def test_p4_responses_are_correct_or_503_in_many_histories(tmp_path, rng):
 
 
 def test_checker_detects_anomalies_with_default_quorums():
-    with (
-        histories.Histories(options='&pr=0&pw=0') as runner,
-        pytest.raises(histories.Wrong, match='is neither of'),
-    ):
+    """Riak's defaults allow both incomplete lists and wrong reads. Search the
+    histories for a wrong read.
+    """
+    with histories.Histories(options='&pr=0&pw=0') as runner:
         for seed in range(20):
-            runner.run(seed, STEPS)
+            try:
+                runner.run(seed, STEPS)
+            except histories.Wrong as anomaly:
+                assert isinstance(anomaly.__cause__, histories.Wrong), anomaly
+                if 'is neither of' in str(anomaly.__cause__):
+                    return
+    pytest.fail('no history had a wrong read')
