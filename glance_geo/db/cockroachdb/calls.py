@@ -152,7 +152,9 @@ class _Call:
         api: 'RetryingAPI',
         seconds: float,
         stale: bool,
+        changed: Callable[[], None],
     ):
+        self._changed = changed
         self._name, self._api, self._seconds = name, api, seconds
         self._reads_back = name in _READS_BACK
         self._function = (
@@ -169,7 +171,7 @@ class _Call:
     def __call__(self, *arguments: Any, **options: Any) -> Any:
         result = self._with_retries(arguments, options)
         if self._changes_image:
-            self._api.changed()
+            self._changed()
         return result
 
     def _with_retries(
@@ -278,7 +280,6 @@ class RetryingAPI:
         stale_lists: bool = False,
         changed: Callable[[], None] = lambda: None,
     ):
-        self.changed = changed
         self._api = api
         for name, function in inspect.getmembers(api, inspect.isfunction):
             # One of Glance's decorators does not preserve ``__module__``.
@@ -287,7 +288,9 @@ class RetryingAPI:
                 and name[0] != '_'
                 and name not in _NOT_CALLS
             ):
-                call = _Call(name, function, self, seconds, stale_lists)
+                call = _Call(
+                    name, function, self, seconds, stale_lists, changed
+                )
                 setattr(self, name, functools.wraps(function)(call))
 
     def __getattr__(self, name: str) -> Any:
