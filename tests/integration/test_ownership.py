@@ -73,6 +73,7 @@ def test_only_the_ownership_module_creates_files():
         and path.name != 'ownership.py'
     ]
     allowed = (
+        'assembly/scratch_database.py',  # a temporary directory
         'conf/location_keys.py',  # keeps the owner of the replaced file
         'disk/sqlite.py',  # the file is created beforehand
         'operations/join.py',  # a temporary directory

@@ -334,7 +334,8 @@ def scratch_url(url: str, name: str) -> Iterator[str]:
     parent = os.path.dirname(os.path.abspath(path_of(url)))
     directory = os.path.join(parent, name)
     try:
-        os.mkdir(directory, 0o700)
+        os.stat(parent)  # must exist, or it would be created and left behind
+        ownership.make_directory(directory, 0o700)
     except OSError as error:
         raise errors.ConfigurationInvalid(
             f'cannot create a directory in {parent}: {error.strerror}'
