@@ -441,7 +441,9 @@ def test_a_call_that_needs_a_transaction_now_and_then_stays_fast():
                 raise database_errors.NeedsTransaction('second')
             return arguments[0]
 
-    call = Sometimes('image_get', lambda rare: rare, None, 1.0, False)
+    call = Sometimes(
+        'image_get', lambda rare: rare, None, 1.0, False, lambda: None
+    )
     for number in range(200):
         tried = []
         call(number % 10 == 0)
