@@ -67,9 +67,9 @@ def test_p8_draining_site_grants_no_shard_lease():
     cluster = world(TWO)
     cluster.nodes['paris'].store.chunks = set(orders.CHUNKS)
     rennes = cluster.nodes['rennes'].log
-    own, usual = RecordStore(MemoryBackend(), 'rennes'), rennes.get
+    own = RecordStore(MemoryBackend(), 'rennes')
     membership.set_leaving(own, 'rennes', True)
-    rennes.get = lambda kind, id: own.get(kind, id) or usual(kind, id)
+    rennes.states = own.states
     cluster.nodes['paris'].free()
     assert cluster.nodes['paris'].store.chunks == orders.CHUNKS
 
