@@ -364,7 +364,9 @@ class PeerSync:
         self._interval = intervals.sync
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
         self._pull_due = self._notify_due = True
-        self._was_notified = self._is_lost = False
+        self._was_notified = False
+        # True once the current outage of the peer has been signalled.
+        self._is_lost = False
         # True if the last attempt found the peer still scanning its records.
         self._awaits_scan = False
         # The writes that the peer last announced, or None if unspecified.
