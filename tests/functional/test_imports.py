@@ -114,6 +114,13 @@ def wait_active(client, image):
     wait(lambda: (client.show(image) or {}).get('status') == 'active', 120)
 
 
+def wait_imported(client, image, count=1):
+    """Wait for the import tasks, which delete the staged data only after the
+    image has become active and lists the store.
+    """
+    wait(lambda: tasks(client, image) == ['success'] * count, 120)
+
+
 def internal_properties(shown):
     return [name for name in shown if name.startswith('os_glance_')]
 
@@ -146,7 +153,7 @@ def test_other_sites_see_an_import_by_its_status_alone(lab, paris, rennes):
     (location,) = snapshots[-1]['locations']
     assert location['url'].startswith('geo:')
     assert rennes.read(image).content == data
-    wait(lambda: tasks(rennes, image) == ['success'], 120)
+    wait_imported(rennes, image)
     assert sorted(paris.show(image)['stores'].split(',')) == ['file', 'geo']
     for store in ('geo', 'file'):
         for client in (paris, rennes):
@@ -226,7 +233,8 @@ def test_sites_copy_an_image_to_their_own_stores_at_once(lab, paris, rennes):
         )
         assert answer.status_code == 202, answer.text
     for client in (paris, rennes):
-        wait(lambda user=client: 'file' in user.show(image)['stores'], 120)
+        wait_imported(client, image, len(SITES))
+        assert 'file' in client.show(image)['stores']
     assert sorted(files(lab, image)) == [(site, 'files') for site in SITES]
     assert rennes.delete(image).status_code == 204
     purge(lab, 'paris', image)
@@ -240,15 +248,14 @@ def test_a_reconnected_site_frees_all_data_of_deleted_images(
     data = text_of(300_000, 5)
     image, staged = stage(paris, data), stage(paris, data)
     bring_in(paris, image, 'glance-direct', ['geo', 'file'])
+    wait_imported(rennes, image)
     wait_active(rennes, image)
     wait(lambda: rennes.show(staged))
     for client in (paris, rennes):
         assert client.read(image).content == data
-    assert sorted(files(lab, image)) == [
-        ('paris', 'cache'),
-        ('paris', 'files'),
-        ('rennes', 'cache'),
-    ]
+    # Glance moves a file into its cache after it has sent the last byte.
+    expected = [('paris', 'cache'), ('paris', 'files'), ('rennes', 'cache')]
+    wait(lambda: sorted(files(lab, image)) == expected)
     lab.isolate('paris')
     for item in (image, staged):
         started = time.monotonic()
