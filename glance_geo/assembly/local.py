@@ -29,7 +29,11 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
     group = conf[options.GROUP]
     path = group.agent_socket
     if path not in _local_agents:
-        _local_agents[path] = LocalAgent(path, group.read_stall_timeout)
+        _local_agents[path] = LocalAgent(
+            path,
+            group.read_stall_timeout,
+            catch_up_timeout=group.unknown_image_timeout,
+        )
     return _local_agents[path]
 
 

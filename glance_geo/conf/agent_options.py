@@ -85,6 +85,16 @@ agent_opts = [
         'links with very high latency.',
     ),
     cfg.FloatOpt(
+        'unknown_image_timeout',
+        default=3.0,
+        min=0,
+        help='Maximum number of seconds that a request for an unknown image '
+        'ID waits for the latest metadata of other sites before it returns '
+        'HTTP 404. The wait usually takes one round trip, and lets Nova use '
+        'an image that it has just created at another site. Increase it for '
+        'links with very high latency. 0 disables the wait.',
+    ),
+    cfg.FloatOpt(
         'read_stall_timeout',
         default=30.0,
         min=0,

@@ -59,6 +59,9 @@ class NoAgent:
     def check_member(self) -> None:
         pass
 
+    def catch_up(self, has_arrived: Callable[[], bool]) -> None:
+        pass
+
     def claim_home(self, image_id: str) -> None:
         raise errors.HomeUnreachable(
             f'cannot contact the home site of image {image_id}: no agent is '

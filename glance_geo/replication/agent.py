@@ -255,6 +255,7 @@ class Agent:
             [
                 *self._actions().endpoints(),
                 routes.FETCH.bind(functools.partial(fetch, storage)),
+                routes.CATCH_UP.bind(self.sync_service.catch_up.poll),
                 routes.CLAIM_HOME.bind(claim_home),
                 routes.WIDEN_PLACEMENT.bind(widen),
                 routes.STATUS.bind(lambda request: self.status()),

@@ -34,6 +34,7 @@ from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import gc
 from glance_geo.replication.sync.attestation import Attestations, SigningKeys
+from glance_geo.replication.sync.catch_up import CatchUp
 from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
 from glance_geo.replication.sync.gc import TombstoneStats
 from glance_geo.replication.sync.gossip import ChangeFeedWatcher, PeerSyncs
@@ -134,6 +135,7 @@ class MetadataSyncService:
             is_leader,
         )
         self.syncs = PeerSyncs(context)
+        self.catch_up = CatchUp(runtime.clock, self.syncs)
         self.discovery = (
             None
             if contacts.connect is None

@@ -56,8 +56,8 @@ def check_arrival(call: Call) -> Document:
     """Check whether a change to an image has been replicated to this site.
 
     Send either ``version`` or ``deleted``. The request changes nothing and
-    returns immediately, so poll until ``arrived`` is true. An image that is
-    not visible to the caller is reported as not arrived. A deletion is
+    does not wait for the change, so poll until ``arrived`` is true. An image
+    that is not visible to the caller is reported as not arrived. A deletion is
     reported only to the image's project and to administrators.
     """
     arrived = _is_deleted(call) if 'deleted' in call.body else _has_seen(call)

@@ -145,6 +145,9 @@ class Site:
     def claim_home(self, image: str) -> None:
         home.claim(self._log, self._peers, self.site, image)
 
+    def catch_up(self, has_arrived) -> None:
+        pass  # Only the steps of a history replicate records.
+
     def changed(self) -> None:
         pass
 

@@ -155,3 +155,13 @@ def test_p2_the_timeout_starts_when_the_agent_exits(tmp_path, monkeypatch):
     monkeypatch.setattr(agent, 'call', call)
     reading = ReadPosition('reader', 5, 9, 1, True)
     assert agent.ensure('i', b'm', [b'c'], reading=reading)
+
+
+def test_p3_a_catch_up_ends_if_the_agent_is_absent_or_hangs(tmp_path):
+    path = str(tmp_path / 'agent.sock')
+    agent = LocalAgent(path, catch_up_timeout=0.1)
+    agent.catch_up(pytest.fail)
+    with socket.socket(socket.AF_UNIX) as hanging:
+        hanging.bind(path)
+        hanging.listen()
+        agent.catch_up(pytest.fail)

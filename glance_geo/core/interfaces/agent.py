@@ -6,6 +6,7 @@ The agent is the process on each node that communicates with other nodes.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol
 
 
@@ -24,6 +25,14 @@ class NodeAgent(Protocol):
 
         :raises SiteRetired: the site was permanently removed; the message
             explains how to rejoin
+        """
+
+    def catch_up(self, has_arrived: Callable[[], bool]) -> None:
+        """Wait briefly for the writes that reachable sites have made so far.
+
+        Returns without an error after a timeout, or if the agent is down.
+
+        :param has_arrived: polled during the wait, which ends when it is True
         """
 
     def claim_home(self, image_id: str) -> None:

@@ -5,6 +5,7 @@
   ``image_members``, ``image_usage``, ``image_cache``, ``tasks``: the functions
   for images and tasks
 - ``image_access``: permission checks for images
+- ``image_lookup``: waits for an image that was just created at another site
 - ``image_home``: restricts the upload of an image to its home site
 - ``placement``: placement validation, default placements and replica quotas
 - ``image_values``: validation and conversion of image attributes

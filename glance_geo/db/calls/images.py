@@ -25,6 +25,7 @@ from glance_geo.db.calls.image_access import (
     is_mutable,
 )
 from glance_geo.db.calls.image_home import BINDING_STATUSES, HomeClaims
+from glance_geo.db.calls.image_lookup import ImageLookup
 from glance_geo.db.calls.image_values import (
     check_values,
     column_values,
@@ -42,6 +43,9 @@ class ImageCalls(DataAPICalls):
     def __init__(self, *dependencies: Any):
         super().__init__(*dependencies)
         self._access = ImageAccess(self._records, self._scheme)
+        self._lookup = ImageLookup(
+            self._records, self._access, self._node_agent
+        )
         self._locations = LocationChanges(self._records, self._verify)
         self._home = HomeClaims(
             self._records.site, self._node_agent, self._update_image
@@ -51,9 +55,7 @@ class ImageCalls(DataAPICalls):
     def image_get(
         self, context, image_id, force_show_deleted=False, v1_mode=False
     ):
-        record = self._access.require_visible(
-            context, image_id, self._access.find(image_id), force_show_deleted
-        )
+        record = self._lookup.find(context, image_id, force_show_deleted)
         image = self._access.to_row(
             context, record, show_deleted=force_show_deleted
         )

@@ -6,10 +6,12 @@
 connect.
 """
 
+import contextlib
+import functools
 import os
 import socket
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import httpx
@@ -21,13 +23,18 @@ from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.stats import encode_read_report
 from glance_geo.replication.rpc import framing, local_messages
 from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
-from glance_geo.replication.rpc.local_messages import FetchRequest, ImageQuery
+from glance_geo.replication.rpc.local_messages import (
+    CatchUpRequest,
+    FetchRequest,
+    ImageQuery,
+)
 from glance_geo.replication.rpc.messages import PlacementRequest
 
 # A download over a slow link takes long, and the agent has its own timeouts.
 _RESPONSE_SECONDS = 3600.0
 _CONNECT_SECONDS = 5.0
 _RETRY_SECONDS = 0.25
+_FIRST_POLL_SECONDS, _LAST_POLL_SECONDS = 0.01, 0.1
 # Large, because chunks that are not stored are returned in the response.
 _RESPONSE_MAXIMUM = 256 * 1024 * 1024
 ERROR_HEADER = 'x-geo-error'
@@ -65,6 +72,7 @@ class LocalAgent:
     :param stall_timeout: seconds that a download in progress waits for an
         unavailable agent, for example during a restart
     :param timeout: seconds to wait for a response
+    :param catch_up_timeout: seconds that ``catch_up`` waits for other sites
     """
 
     def __init__(
@@ -72,7 +80,9 @@ class LocalAgent:
         agent_socket: str,
         stall_timeout: float = 30.0,
         timeout: float = _RESPONSE_SECONDS,
+        catch_up_timeout: float = 0.0,
     ):
+        self._catch_up_timeout = catch_up_timeout
         self._timeout = timeout
         self._path = agent_socket
         self._stall_timeout = stall_timeout
@@ -248,6 +258,27 @@ class LocalAgent:
                 f'image {image_id}: {len(names)} chunks are not stored on '
                 f'this node, and its agent could not download them: {error}'
             ) from error
+
+    @functools.cached_property
+    def _catch_up_client(self) -> 'LocalAgent':
+        """A client with a short timeout, in case the agent hangs."""
+        return LocalAgent(self._path, timeout=self._catch_up_timeout)
+
+    def catch_up(self, has_arrived: Callable[[], bool]) -> None:
+        timeout = self._catch_up_timeout
+        deadline = time.monotonic() + timeout
+        since, delay = None, _FIRST_POLL_SECONDS
+        # Polling occupies none of the agent's threads while a request waits.
+        with contextlib.suppress(errors.GeoError):
+            while time.monotonic() < deadline:
+                response = local_messages.CATCH_UP.call(
+                    self._catch_up_client, CatchUpRequest(timeout, since)
+                )
+                if response.is_done or has_arrived():
+                    return
+                since = response.since
+                time.sleep(delay)
+                delay = min(1.5 * delay, _LAST_POLL_SECONDS)
 
     def claim_home(self, image_id: str) -> None:
         try:

@@ -72,6 +72,29 @@ class ImageQuery(Message, frozen=True):
     image: str
 
 
+class CatchUpRequest(Message, frozen=True):
+    """Requests the writes that other sites have made so far.
+
+    :ivar timeout: a site is not awaited if its running exchange has already
+        taken this many seconds
+    :ivar since: None to start; then the value from the first response
+    """
+
+    timeout: float
+    since: float | None = None
+
+
+class CatchUpResponse(Result, frozen=True):
+    """The state of a catch-up.
+
+    :ivar since: the start of the catch-up, on the agent's monotonic clock
+    :ivar is_done: no further site is awaited
+    """
+
+    since: float
+    is_done: bool
+
+
 class FreedSpace(Result, frozen=True):
     """Reports whether the agent could free space in the chunk store."""
 
@@ -338,6 +361,7 @@ WIDEN_PLACEMENT = LocalRoute(
     '/widen', PlacementRequest, Empty, LocalPool.CLAIM
 )
 CLAIM_HOME = LocalRoute('/claim', ImageQuery, Empty, LocalPool.CLAIM)
+CATCH_UP = LocalRoute('/catch-up', CatchUpRequest, CatchUpResponse)
 FREE_SPACE = LocalRoute('/room', Empty, FreedSpace, LocalPool.SPACE)
 
 STATUS = LocalRoute('/status', Empty, AgentStatus)

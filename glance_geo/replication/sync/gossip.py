@@ -166,7 +166,7 @@ class PeerSyncs(Mapping[str, PeerSync]):
                 draw,
             )
             if len(selected) < len(candidates):
-                cores = self._core_sites().intersection(candidates) - {*down}
+                cores = self.core_sites().intersection(candidates) - {*down}
                 core = overlay.core_peer(
                     self._peers.site, candidates, cores, draw
                 )
@@ -175,7 +175,8 @@ class PeerSyncs(Mapping[str, PeerSync]):
             self._chosen = inputs, selected
         return self._chosen[1]
 
-    def _core_sites(self) -> set[str]:
+    def core_sites(self) -> set[str]:
+        """Return the names of the core sites; empty if they cannot be read."""
         try:
             return {*membership.core_sites(self._context.records.list('site'))}
         except errors.GeoError:

@@ -341,6 +341,8 @@ class PeerSync:
     it of local ones.
 
     :ivar shown: the version vector that the peer sent with its last pull
+    :ivar current_as_of: monotonic time at which the last successful pull
+        began; this site has received the peer's earlier writes
     :ivar task: runs the exchanges that are due
     """
 
@@ -373,6 +375,10 @@ class PeerSync:
         self._news: Context | None = None
         # Monotonic times of the last pull, and of the next periodic one.
         self._pulled = self._due = -math.inf
+        self.current_as_of = -math.inf
+        # Monotonic time at which the running exchange began, if there is one.
+        self._busy_since: float | None = None
+        self._pull_began = -math.inf
         self.task = runtime.task(f'sync-{peer.site}', self._run)
         self.task.run_under(context.doubtful_limit)
         peer.probe_scheduled.subscribe(self.task.wake)
@@ -395,6 +401,18 @@ class PeerSync:
             self._news = news
         self._pull_due = self._was_notified = True
         self.task.wake()
+
+    def has_pull_after(self, time: float) -> bool:
+        """Return True if a pull is scheduled, or has begun since the given
+        monotonic time.
+        """
+        return self._pull_due or self._pull_began >= time
+
+    @property
+    def busy_seconds(self) -> float:
+        """The duration of the running exchange so far; 0 if there is none."""
+        since = self._busy_since
+        return 0.0 if since is None else self._clock.monotonic() - since
 
     def on_notification(self, news: Context | None) -> None:
         """Schedule a pull because the peer has announced new writes.
@@ -492,6 +510,7 @@ class PeerSync:
                 raise
         if self._pull_due:
             self._pull_due = False
+            self._pull_began = self._clock.monotonic()
             try:
                 if self._records.replication.stale_reason:
                     # Only an audit finds deletions whose tombstones the other
@@ -509,6 +528,7 @@ class PeerSync:
             if self._records.replication.stale_reason:
                 self.pull_soon()
             self._pulled = self._clock.monotonic()
+            self.current_as_of = self._pull_began
             if changed:
                 self.records_received += changed
                 self._announce_received()
@@ -533,6 +553,7 @@ class PeerSync:
         address, began = peer.client.address, self._clock.monotonic()
         work = f'Sync with site {peer.site} ({address})'
         self._awaits_scan = False
+        self._busy_since = began
         try:
             self.run_once()
         except PeerNotReady as error:
@@ -548,6 +569,8 @@ class PeerSync:
             return False
         else:
             self._incidents.succeeded(work)
+        finally:
+            self._busy_since = None
         self._is_lost = False
         if peer.record_success():
             self._context.peers.recovered.emit()
