@@ -98,9 +98,10 @@ agent_opts = [
         'read_stall_timeout',
         default=30.0,
         min=0,
-        help='Seconds that a download in progress waits for an unavailable '
-        'link, source site or agent before it fails. Other sites that have '
-        'the image are tried immediately.',
+        help='Seconds that a download waits for an unavailable link, source '
+        'site or agent before it fails. Other sites that have the image are '
+        'tried immediately. A download that starts during an outage waits '
+        'only until the outage has lasted this long. 0 disables waiting.',
     ),
     cfg.StrOpt(
         'geo_fill',

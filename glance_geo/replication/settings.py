@@ -28,7 +28,7 @@ class AgentSettings:
     :ivar default_fill: the ``geo_fill`` value of images that do not set it
     :ivar site_dead_after: seconds for which a site can be unreachable before
         its replicas are re-created elsewhere; 0 means never
-    :ivar read_stall_timeout: seconds that a download in progress waits for an
+    :ivar read_stall_timeout: seconds that a download waits for an
         unavailable source
     :ivar retired_marker: path of the file that tells glance-api that the site
         is retired; None if the node runs no glance-api

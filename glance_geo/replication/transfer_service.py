@@ -49,6 +49,9 @@ class MeteredSources:
     def allows(self, image: str, manifest: bytes, site: str) -> bool:
         return self._resolver.allows(image, manifest, site)
 
+    def outage_start(self, image: str, manifest: bytes, since: float) -> float:
+        return self._resolver.outage_start(image, manifest, since)
+
     def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
         """Return the possible download sources of an image, best first.
 

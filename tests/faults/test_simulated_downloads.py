@@ -3,7 +3,7 @@
 
 import pytest
 
-from glance_geo.core import health
+from glance_geo.core import errors, health
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.rates import RateSchedule
@@ -111,3 +111,30 @@ def test_p9_a_pause_applies_to_a_download_that_has_failed(make_cloud):
         cloud.clock.run(5)
         pulls = rennes.agent.status().pulls
         assert (pulls['paused'], pulls['failed']) == (1, 0)
+
+
+def seconds_to_fail(cloud, site, image):
+    started = cloud.clock.now
+    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
+        site.read(image)
+    return cloud.clock.now - started
+
+
+def test_p5_a_new_read_waits_only_early_in_an_outage(make_cloud, monkeypatch):
+    # Connections fail almost at once, as they do when an agent restarts.
+    monkeypatch.setattr('studylib.network.TIMEOUT_SECONDS', 0.01)
+    with make_cloud(1) as cloud:
+        paris, rennes = cloud['paris'], cloud['rennes']
+        for _ in range(2):  # Each outage has its own timeout.
+            first, second = paris.create(100_000), paris.create(100_000)
+            cloud.clock.run(15)
+            cloud.cut(paris)
+            cloud.clock.after(8, cloud.heal)
+            rennes.read(first)
+            cloud.cut(paris)
+            assert 30 <= seconds_to_fail(cloud, rennes, second) < 32
+            assert seconds_to_fail(cloud, rennes, second) < 1
+            # The new outage of a site without a replica is no reason to wait.
+            cloud.cut(cloud['brest'])
+            assert seconds_to_fail(cloud, rennes, second) < 1
+            cloud.heal()

@@ -2,6 +2,7 @@
 """Calls from the processes of a node to its agent."""
 
 import functools
+import os
 import socket
 import threading
 from types import SimpleNamespace
@@ -104,7 +105,7 @@ def test_a_busy_agent_counts_as_running(tmp_path):
 
 
 @pytest.mark.parametrize('has_begun', [True, False])
-def test_p2_only_a_read_that_has_begun_waits_for_an_agent_to_start(
+def test_p2_only_a_read_that_has_begun_waits_for_an_agent_that_never_ran(
     tmp_path, has_begun
 ):
     class Source:
@@ -165,3 +166,24 @@ def test_p3_a_catch_up_ends_if_the_agent_is_absent_or_hangs(tmp_path):
         hanging.bind(path)
         hanging.listen()
         agent.catch_up(pytest.fail)
+
+
+def test_a_new_read_waits_once_for_each_outage_of_the_agent(
+    tmp_path, simulation
+):
+    path = str(tmp_path / 'agent.sock')
+    agent = LocalAgent(path, stall_timeout=5)
+    reading = ReadPosition('reader', 0, 9, 1, has_begun=False)
+
+    def seconds_to_fail():
+        started = simulation.now
+        with simulation.ticking(), pytest.raises(errors.ImageDataUnavailable):
+            agent.ensure('i', b'm', [b'c'], reading=reading)
+        return simulation.now - started
+
+    assert seconds_to_fail() == 0
+    with socket.socket(socket.AF_UNIX) as stopped:
+        stopped.bind(path)
+    for agent_started_at in (1, 2):
+        os.utime(path, (agent_started_at, agent_started_at))
+        assert [seconds_to_fail(), seconds_to_fail()] == [5, 0]

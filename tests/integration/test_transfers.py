@@ -4,6 +4,7 @@
 import logging
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -99,16 +100,18 @@ def test_p2_a_read_fails_after_the_stall_timeout(sites):
     assert time.monotonic() - start_time >= 1.0
 
 
-# A read that waited for this timeout would not end.
-@pytest.mark.agent_settings(read_stall_timeout=3600.0)
-def test_p2_a_read_that_has_not_begun_fails_at_once(sites):
-    """At that point the error can still be returned to the client."""
+@pytest.mark.agent_settings(read_stall_timeout=120.0)
+def test_p5_a_read_that_starts_in_an_outage_waits(sites, caplog):
     paris, rennes, _ = sites
-    manifest = paris.create(data_of(1_000_000))
+    data = data_of(1_000_000)
+    manifest = paris.create(data)
     wait_for_metadata(manifest, rennes)
     paris.serving.stop()
-    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
-        read(rennes, manifest)
+    with ThreadPoolExecutor() as pool:
+        reading = pool.submit(read, rennes, manifest)
+        wait(lambda: 'is waiting for a source' in caplog.text)
+        paris.serve(paris.port)
+        assert reading.result() == data
 
 
 @pytest.mark.agent_settings(read_stall_timeout=1.0)

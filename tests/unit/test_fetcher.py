@@ -97,6 +97,9 @@ class Node:
 
     tenant = permit
 
+    def outage_start(self, image, manifest, since):
+        return float('-inf')
+
     def candidates(self, image, manifest):
         return [
             Candidate(

@@ -93,7 +93,7 @@ class ReadPosition(NamedTuple):
     :ivar needed: number of requested chunks that the client is waiting for;
         the remaining chunks are read-ahead
     :ivar has_begun: the client has already received data, so the read waits
-        for an unavailable source instead of failing immediately
+        even for a source that has long been unavailable
     """
 
     reader: str

@@ -3,6 +3,7 @@
 it can be downloaded, without network calls.
 """
 
+import math
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
@@ -224,6 +225,18 @@ class SourceFinder:
             if rank.get(node.name, _UNKNOWN) != _UNKNOWN
         ]
 
+    def outage_start(
+        self, image_info: ImageInfo, manifest: bytes, since: float
+    ) -> float:
+        """See ``ImageSources.outage_start``."""
+        return max(
+            (
+                node.peer.outage_start(since)
+                for node in self._likely_sources(image_info, manifest)
+            ),
+            default=-math.inf,
+        )
+
     def remote_sites(
         self, image_info: ImageInfo, manifest: bytes
     ) -> list[str]:
@@ -369,6 +382,12 @@ class SourceResolver:
         """Return True if the placement policy lets a site store an image."""
         image_info = self._find_image(image, manifest)
         return decisions.denial(self._records, image_info, site) is None
+
+    def outage_start(self, image: str, manifest: bytes, since: float) -> float:
+        """See ``ImageSources.outage_start``."""
+        return self._finder.outage_start(
+            self._find_image(image, manifest), manifest, since
+        )
 
     def order(self, image: str, manifest: bytes) -> list[PeerClient]:
         """Return the peers that may have an image's data, best source

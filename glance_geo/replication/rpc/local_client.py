@@ -8,6 +8,7 @@ connect.
 
 import contextlib
 import functools
+import math
 import os
 import socket
 import time
@@ -69,7 +70,7 @@ class LocalAgent:
     Thread-safe.
 
     :param agent_socket: path of the agent's Unix socket
-    :param stall_timeout: seconds that a download in progress waits for an
+    :param stall_timeout: seconds that a download waits for an
         unavailable agent, for example during a restart
     :param timeout: seconds to wait for a response
     :param catch_up_timeout: seconds that ``catch_up`` waits for other sites
@@ -86,6 +87,8 @@ class LocalAgent:
         self._timeout = timeout
         self._path = agent_socket
         self._stall_timeout = stall_timeout
+        self._outage_began = -math.inf
+        self._failed_socket: int | None = None  # its creation time
         self._pid = 0
         self._http: httpx.Client | None = None
         self._notification_socket: socket.socket | None = None
@@ -203,23 +206,37 @@ class LocalAgent:
         )
         raise error_class(*framing.unpack(response.content))
 
-    def _fetch(
-        self, request: FetchRequest, retry_seconds: float
-    ) -> Mapping[bytes, bytes]:
-        """Request chunks, retrying for ``retry_seconds`` while the agent is
-        unavailable.
-        """
-        deadline = float('inf')
+    def _fetch(self, request: FetchRequest) -> Mapping[bytes, bytes]:
+        """Request chunks, and let a reader wait for an agent that restarts."""
+        reading, stalled_at = request.reading, math.inf
         while True:
             try:
                 return local_messages.FETCH.call(self, request).chunks
             except errors.AgentUnavailable:
+                if reading is None or not request.names:
+                    raise
                 # Count from the first failure: the agent may have worked on
                 # the request for a long time before it stopped.
-                deadline = min(deadline, time.monotonic() + retry_seconds)
-                if time.monotonic() >= deadline:
+                now = time.monotonic()
+                stalled_at = min(
+                    stalled_at,
+                    now if reading.has_begun else self._outage_start(now),
+                )
+                if now - stalled_at >= self._stall_timeout:
                     raise
             time.sleep(_RETRY_SECONDS)
+
+    def _outage_start(self, now: float) -> float:
+        """Return the monotonic time at which a read first found the agent
+        unavailable, or ``-math.inf`` if no agent has run on this node.
+        """
+        # Each start of the agent creates a new socket, and thereby ends an
+        # outage even if this process made no call in the meantime.
+        with contextlib.suppress(OSError):
+            created = os.stat(self._path).st_mtime_ns
+            if created != self._failed_socket:
+                self._outage_began, self._failed_socket = now, created
+        return self._outage_began
 
     def ensure(
         self,
@@ -230,9 +247,6 @@ class LocalAgent:
         priority: Priority = Priority.READ,
         reading: ReadPosition | None = None,
     ) -> Mapping[bytes, bytes]:
-        should_retry = (
-            bool(names) and reading is not None and reading.has_begun
-        )
         try:
             return self._fetch(
                 FetchRequest(
@@ -242,8 +256,7 @@ class LocalAgent:
                     use_store,
                     priority.value,
                     reading,
-                ),
-                self._stall_timeout if should_retry else 0.0,
+                )
             )
         except errors.AgentUnavailable as error:
             raise errors.ImageDataUnavailable(

@@ -4,6 +4,7 @@
 import contextlib
 import email.utils
 import logging
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
@@ -209,7 +210,7 @@ class PeerClient:
         self._directory = directory
         self._rtt_samples: tuple[float, ...] = ()
         self.link = LinkEstimate()
-        self._failed_at = 0.0
+        self._failed_at = self._outage_began = -math.inf
         self._peer_vector = PeerVectorCache()
 
     @property
@@ -251,6 +252,15 @@ class PeerClient:
             and self._clock.monotonic() - self._failed_at
             < _UNRESPONSIVE_SECONDS
         )
+
+    def outage_start(self, since: float) -> float:
+        """Return the monotonic time of the first failure of the last outage.
+
+        :param since: ignore an outage that had ended by this monotonic time
+        :returns: ``-math.inf`` if there is no such outage
+        """
+        has_ended = self.last_error is None and self._failed_at < since
+        return -math.inf if has_ended else self._outage_began
 
     @property
     def vector(self) -> Context | None:
@@ -638,7 +648,10 @@ class PeerClient:
             ) from error
         except OSError as error:
             text = str(error) or type(error).__name__
-            self.last_error, self._failed_at = text, self._clock.monotonic()
+            now = self._clock.monotonic()
+            if self.last_error is None:
+                self._outage_began = now
+            self.last_error, self._failed_at = text, now
             self.certificate_expired = is_expiry_error(error)
             self._fail_over(address)
             raise errors.Unreachable(

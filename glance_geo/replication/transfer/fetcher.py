@@ -84,7 +84,7 @@ class FetchSettings:
     """The settings of a node's downloads.
 
     :ivar node: the name of this node
-    :ivar stall_timeout: seconds that a read in progress waits for a source
+    :ivar stall_timeout: seconds that a read waits for a source
     :ivar hedge_budget: the fraction of a download's chunks that may be
         requested twice because they are late
     """
@@ -175,8 +175,9 @@ class Fetcher:
     ) -> dict[bytes, bytes]:
         """Block until the named chunks are stored locally or held in memory.
 
-        If the reader has already sent data to its client, an unavailable
-        source is retried until the stall timeout.
+        A reader retries until the stall timeout. Before the reader has sent
+        data to its client, the timeout counts from the start of a source's
+        outage, so that a disconnected site reports the error at once.
 
         :param names: hashes of the chunks
         :param use_store: False to bypass the local store, because it cannot be
@@ -188,7 +189,7 @@ class Fetcher:
         :raises ImageDataUnavailable: no provider delivered the chunks
         """
         description = f'Read of image {image} is waiting for a source'
-        first_failure_at: float | None = None
+        started_at, stalled_at = self._clock.monotonic(), math.inf
         # A call without chunk names only reports the read position.
         with self.tracker.track_read(
             image, manifest, priority, is_waiting=bool(names)
@@ -199,15 +200,18 @@ class Fetcher:
                         image, manifest, names, use_store, priority, reading
                     )
                 except errors.ImageDataUnavailable as error:
+                    if reading is None:
+                        raise
                     now = self._clock.monotonic()
-                    if first_failure_at is None:
-                        first_failure_at = now
-                    if (
-                        reading is None
-                        or not reading.has_begun
-                        or now - first_failure_at
-                        >= self._settings.stall_timeout
-                    ):
+                    stalled_at = min(
+                        stalled_at,
+                        now
+                        if reading.has_begun
+                        else self._sources.outage_start(
+                            image, manifest, started_at
+                        ),
+                    )
+                    if now - stalled_at >= self._settings.stall_timeout:
                         raise
                     # One outage shows as a reset, a refusal or a timeout,
                     # depending on the moment of each attempt.

@@ -71,6 +71,13 @@ class ImageSources(Protocol):
     def allows(self, image: str, manifest: bytes, site: str) -> bool:
         """Return True if the placement policy lets a site store the image."""
 
+    def outage_start(self, image: str, manifest: bytes, since: float) -> float:
+        """Return the latest monotonic time at which a node that has the image
+        stopped responding, or ``-math.inf`` if none did.
+
+        :param since: ignore outages that had ended by this monotonic time
+        """
+
     def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
         """Return the possible sources of the image, best first."""
 
