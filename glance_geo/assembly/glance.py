@@ -22,7 +22,12 @@ from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
 
-from glance_geo.assembly import property_quota, sql, store_details
+from glance_geo.assembly import (
+    patch_requests,
+    property_quota,
+    sql,
+    store_details,
+)
 from glance_geo.conf import (
     agent_options,
     installation,
@@ -337,6 +342,7 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
     glance.quota.keystone.db = data_api
     store_details.install()
     property_quota.install()
+    patch_requests.install()
     installation.warn_if_glance_duplicated()
     if installation.is_glance_newer() and (names := missing_calls(data_api)):
         LOG.warning(

@@ -14,7 +14,7 @@ from glance_geo.core.records.resolution import COMPUTED
 def install() -> None:
     """Exempt computed image properties from Glance's property quota.
 
-    Properties such as ``geo_home`` are added when an image is read, and must
+    These properties are added when an image is read, and therefore must
     not count against ``image_property_quota``. This patches Glance's quota
     check in the current process, and is safe to call again.
     """

@@ -101,6 +101,20 @@ class Call:
         )
         return bool(self.enforcer.check(self.context, rule.name, target))
 
+    def is_allowed_for_all_projects(self, rule: Rule) -> bool:
+        """Return True if a rule authorizes the caller for any owner."""
+        return self.is_allowed(rule, {'id': '*', 'owner': '*'})
+
+    def require(self, rule: Rule, document: ImageDocument | None) -> None:
+        """Raise ``ApiError`` (HTTP 403) unless ``is_allowed``."""
+        if not self.is_allowed(rule, document):
+            raise ApiError(
+                403,
+                f'The policy rule {rule.name} does not allow this '
+                'request. Check your project and roles, or ask an '
+                'administrator.',
+            )
+
     @functools.cached_property
     def sees_details(self) -> bool:
         """Whether the caller may see node names and internal error

@@ -4,12 +4,15 @@
 import itertools
 from collections.abc import Iterable, Iterator
 
+from oslo_utils import uuidutils
+
 from glance_geo.core import errors, units
+from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.api import DataAPI
 from glance_geo.operations import conflicts, trash
 from glance_geo.rest import policies
-from glance_geo.rest.calls import Call, Document, Routes
+from glance_geo.rest.calls import Call, Document, Image, Routes
 from glance_geo.rest.errors import ApiError, as_conflict
 from glance_geo.rest.schemas import (
     IMAGE,
@@ -74,6 +77,67 @@ def _data_api(call: Call) -> DataAPI:
     return call.site.data_api
 
 
+def _own_image(call: Call, rule: policies.Rule, kind: str, id: str) -> Image:
+    """Return the image named by a caller who has no rights in other projects.
+
+    :raises ApiError: HTTP 403 or 404
+    """
+    if kind != 'image' or not uuidutils.is_uuid_like(id):
+        raise ApiError(
+            403,
+            f'The policy rule {rule.name} allows this request only for one '
+            'image of your project. Specify the image.',
+        )
+    image = call.visible(id)
+    call.require(rule, image.document)
+    return image
+
+
+def _readable_values(image: Image) -> Iterator[conflicts.ConflictValue]:
+    """Yield the conflicting values that no property protection hides."""
+    for value in conflicts.values_of(image.record):
+        if value.field in image.document:
+            yield value
+
+
+def _resolve_as_owner(call: Call, image: Image, field: str) -> None:
+    """Resolve a conflict by updating the image through Glance, so that an
+    owner cannot, for example, make the image public without permission.
+    """
+    values = [each for each in _readable_values(image) if each.field == field]
+    site = call.body.get('keep')
+    kept = next((each for each in values if site in (None, each.site)), None)
+    if kept is None:
+        sites = ', '.join(sorted({each.site for each in values}))
+        raise ApiError(
+            409,
+            f'No value of {field} was written at site {site}. Choose one of '
+            f'these sites: {sites}.'
+            if values
+            else f'Image {image.id} has no conflict on {field}.',
+        )
+    value = call.body.get('value', kept.value)
+    is_property = PROPERTIES.field(field) in image.record.fields
+    path = '/' + field.replace('~', '~0').replace('/', '~1')
+    if not is_property and value == values[0].value:
+        # Glance refuses to assign some attributes, such as the disk format of
+        # an active image, even if the value stays the same.
+        with as_conflict(call.sees_details):
+            conflicts.resolve(
+                call.site.records,
+                'image',
+                image.id,
+                field,
+                conflicts.KeepValue(),
+            )
+    elif is_property and value is None:
+        call.glance.patch(image.id, [{'op': 'remove', 'path': path}])
+    else:
+        call.glance.patch(
+            image.id, [{'op': 'replace', 'path': path, 'value': value}]
+        )
+
+
 def _grouped(values: Iterable[conflicts.ConflictValue]) -> Iterator[Document]:
     for key, group in itertools.groupby(
         values, lambda value: (value.kind, value.id, value.field)
@@ -110,10 +174,15 @@ def list_conflicts(call: Call) -> Document:
     """List metadata fields that several sites changed concurrently.
 
     Without the ``id`` filter, each page requires a scan of all images at the
-    site.
+    site. By default, only administrators can omit the filter.
     """
     records, kind = _data_api(call).records, call.query.get('kind')
-    if 'id' in call.query:
+    rule = policies.GET_CONFLICTS
+    if not call.is_allowed_for_all_projects(rule):
+        values = _readable_values(
+            _own_image(call, rule, kind or 'image', call.query.get('id', ''))
+        )
+    elif 'id' in call.query:
         try:
             record = conflicts.find(records, kind or 'image', call.query['id'])
         except errors.ConfigurationInvalid as error:
@@ -145,16 +214,19 @@ def resolve_conflict(call: Call) -> Document:
             'Cannot resolve the conflict: the request body must contain '
             f'exactly one of {", ".join(_CHOICES)}.',
         )
-    conflict_key = body.get('kind', 'image'), body['id'], body['field']
-    with as_conflict(call.sees_details):
-        conflicts.resolve(
-            _data_api(call).records,
-            *conflict_key,
+    kind, id, field = body.get('kind', 'image'), body['id'], body['field']
+    records, rule = _data_api(call).records, policies.RESOLVE_CONFLICT
+    if call.is_allowed_for_all_projects(rule):
+        resolution: conflicts.SetValue | conflicts.KeepValue = (
             conflicts.SetValue(body['value'])
             if 'value' in body
-            else conflicts.KeepValue(body.get('keep')),
+            else conflicts.KeepValue(body.get('keep'))
         )
-    return dict(zip(_FIELD, conflict_key, strict=True))
+        with as_conflict(call.sees_details):
+            conflicts.resolve(records, kind, id, field, resolution)
+    else:
+        _resolve_as_owner(call, _own_image(call, rule, kind, id), field)
+    return {'kind': kind, 'id': id, 'field': field}
 
 
 @ROUTES.add('GET /trash', policies.GET_TRASH, page('trash', _TRASHED), paged())

@@ -91,13 +91,7 @@ class GeoMiddleware:
             {} if route.request is None else _body(request, route.request),
         )
         target = call.image.document if '{image_id}' in route.path else None
-        if not call.is_allowed(route.rule, target):
-            raise ApiError(
-                403,
-                f'The policy rule {route.rule.name} does not allow this '
-                'request. Check your project and roles, or ask an '
-                'administrator.',
-            )
+        call.require(route.rule, target)
         return route.handler(call)
 
     def _get_site(self) -> Site:

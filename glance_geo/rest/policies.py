@@ -9,6 +9,7 @@ from oslo_policy import policy
 _ADMIN = 'rule:context_is_admin'
 _READER = f'{_ADMIN} or role:reader'
 _OWNER = f'{_ADMIN} or (role:reader and project_id:%(project_id)s)'
+_MEMBER = f'{_ADMIN} or (role:member and project_id:%(project_id)s)'
 
 
 class Rule(NamedTuple):
@@ -77,12 +78,17 @@ MANAGE_REPLICAS = Rule(
     'Pull an image to this site, regardless of quotas, or evict its replica.',
 )
 GET_CONFLICTS = Rule(
-    'geo:get_conflicts', _ADMIN, 'List the metadata conflicts of all projects.'
+    'geo:get_conflicts',
+    _OWNER,
+    'List the metadata conflicts of an image. A caller who passes this rule '
+    'for every project can list all conflicts.',
 )
 RESOLVE_CONFLICT = Rule(
     'geo:resolve_conflict',
-    _ADMIN,
-    'Resolve the metadata conflicts of all projects.',
+    _MEMBER,
+    "Resolve the metadata conflicts of an image, within Glance's policy for "
+    'image updates. A caller who passes this rule for every project can '
+    'resolve any conflict.',
 )
 GET_TRASH = Rule(
     'geo:get_trash',

@@ -1,9 +1,4 @@
 ---
-upgrade:
-  - |
-    The properties ``geo_replica_sites`` and ``geo_home`` are reserved like
-    ``geo_conflicts``: dropped from what clients write, and not shown where
-    they were stored.
 fixes:
   - |
     Lists filter, sort and page as Glance's SQL data API does:

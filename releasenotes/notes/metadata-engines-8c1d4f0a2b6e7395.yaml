@@ -9,7 +9,7 @@ features:
     trips to the engine.
   - |
     Conflicts are shown on the image to its owner and to administrators
-    (``geo_conflicts``), and settled by ``glance-geo conflicts resolve``. Images
+    (``os_geo_conflicts``), and settled by ``glance-geo conflicts resolve``. Images
     whose deletion met a change can be given back by ``glance-geo trash
     restore``.
   - |

@@ -32,5 +32,5 @@ fixes:
     again with each exchange. It is made smaller, and what made way is kept for
     review.
   - |
-    ``geo_conflicts`` shows the beginnings of long values: lists carried all of
+    ``os_geo_conflicts`` shows the beginnings of long values: lists carried all of
     them.

@@ -82,7 +82,7 @@ def in_conflict(lab, paris, rennes, image, one, other):
     paris.set(image, **one)
     rennes.set(image, **other)
     lab.heal()
-    wait(lambda: 'geo_conflicts' in paris.show(image), 60)
+    wait(lambda: 'os_geo_conflicts' in paris.show(image), 60)
 
 
 # -- data loss ---------------------------------------------------------------
@@ -153,7 +153,7 @@ def test_p8_a_restored_image_keeps_its_data_at_another_site(lab, sites, rng):
     restored = geo_api.ask(paris, f'POST /trash/{image}/restore', {})['id']
     nantes.wait_active(restored)
     assert nantes.show(restored)['tags'] == ['red']
-    assert 'geo_conflicts' not in nantes.show(restored)
+    assert 'os_geo_conflicts' not in nantes.show(restored)
 
     purge(lab, 'paris', image)
     wait(lambda: image not in nantes.http.get('/v2/geo/trash').text, 60)
@@ -376,7 +376,7 @@ def test_conflicts_are_bounded_and_outside_the_property_quota(lab, sites):
     names = [f'property-{number}' for number in range(127)]
     one, other = (dict.fromkeys(names, letter * 300) for letter in 'é€')
     in_conflict(lab, paris, rennes, image, one, other)
-    text = paris.show(image)['geo_conflicts']
+    text = paris.show(image)['os_geo_conflicts']
     shown = json.loads(text)
     assert len(text.encode()) <= 16 * 1024
     assert shown.pop('geo_omitted') + len(shown) == len(names)

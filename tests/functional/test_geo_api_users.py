@@ -21,7 +21,12 @@ FOR_ALL = {
 }
 BODIES = {
     'check_arrival': {'deleted': True},
-    'resolve_conflict': {'id': ABSENT, 'field': 'name', 'keep_current': True},
+    'resolve_conflict': {
+        'kind': 'namespace',
+        'id': 'n',
+        'field': 'owner',
+        'keep_current': True,
+    },
     'set_placement': {'policy': 'local'},
 }
 

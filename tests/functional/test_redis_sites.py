@@ -64,8 +64,8 @@ def test_p4_a_conflict_is_shown_to_the_owner_and_resolved(lab, sites):
     rennes.set(image, name='by-rennes')
     lab.heal()
     for client in (paris, rennes):
-        wait(lambda user=client: 'geo_conflicts' in user.show(image))
-    conflicts = json.loads(paris.show(image)['geo_conflicts'])
+        wait(lambda user=client: 'os_geo_conflicts' in user.show(image))
+    conflicts = json.loads(paris.show(image)['os_geo_conflicts'])
     assert {v['site']: v['value'] for v in conflicts['name']} == {
         'paris': 'by-paris',
         'rennes': 'by-rennes',
@@ -73,14 +73,14 @@ def test_p4_a_conflict_is_shown_to_the_owner_and_resolved(lab, sites):
     shown = json.loads(
         openstack(lab, 'rennes', 'image', 'show', image, '-f', 'json')
     )
-    assert 'by-paris' in json.dumps(shown['properties']['geo_conflicts'])
+    assert 'by-paris' in json.dumps(shown['properties']['os_geo_conflicts'])
     rows = geo(lab, 'paris', 'conflicts', 'show', image)
     assert {row['site'] for row in rows} == {'paris', 'rennes'}
     # The owner resolves it with a normal update; the property is not stored.
     rennes.set(image, name='settled')
     for client in sites:
         wait(lambda client=client: client.show(image)['name'] == 'settled')
-        assert 'geo_conflicts' not in client.show(image)
+        assert 'os_geo_conflicts' not in client.show(image)
 
 
 def test_p4_an_image_is_restored_after_a_delete_update_conflict(lab, sites):

@@ -90,8 +90,6 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
 
     def metadata(client):
         listed = client.listed()
-        for image in listed.values():
-            image.pop('geo_replica_sites', None)
         return {image: listed.get(image) for image in contents}
 
     golden = create(core, visibility='public', protected=True)

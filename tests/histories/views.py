@@ -46,7 +46,7 @@ def image(site: Site, row: Any) -> EntityView:
         for p in row['properties']
         if not p['deleted'] and not is_site_local(p['name'])
     }
-    listed = json.loads(properties.pop('geo_conflicts', '{}'))
+    listed = json.loads(properties.pop('os_geo_conflicts', '{}'))
     members = {
         m['member']: m['status']
         for m in site.api.image_member_find(ADMIN, image_id=row['id'])

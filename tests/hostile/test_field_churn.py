@@ -195,7 +195,7 @@ def test_p4_field_tombstone_gc_waits_for_concurrent_writes():
             properties = {
                 p['name']: p['value']
                 for p in site.api.image_get(me, tenant.id)['properties']
-                if not p['deleted'] and p['name'] != 'geo_conflicts'
+                if not p['deleted'] and p['name'] != 'os_geo_conflicts'
             }
             assert properties == {'kept': 'new'}
         assert equal(world)

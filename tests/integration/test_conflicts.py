@@ -92,7 +92,7 @@ def test_a_conflict_property_sent_by_a_client_is_not_stored(sites):
         {'properties': {p.name: p.value for p in image['properties']}},
         purge_props=True,
     )
-    assert 'prop:geo_conflicts' not in paris.records.get('image', ID).fields
+    assert 'prop:os_geo_conflicts' not in paris.records.get('image', ID).fields
     assert conflict_of(paris, ADMIN)['name']
 
 

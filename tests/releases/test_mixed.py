@@ -38,11 +38,7 @@ def is_shown_alike(one, other, path):
         return False  # not replicated yet
 
     def shown(answer):
-        response = answer.raise_for_status().json()
-        # Each site reports replica locations from its own, possibly stale,
-        # view.
-        response.pop('geo_replica_sites', None)
-        return response
+        return answer.raise_for_status().json()
 
     return shown(answers[0]) == shown(answers[1])
 
@@ -75,7 +71,7 @@ def images(writer, other, rng):
         changed = {
             k for k in {*before, *after} if before.get(k) != after.get(k)
         }
-        assert changed <= {'name', 'updated_at', 'geo_replica_sites'}
+        assert changed <= {'name', 'updated_at'}
     member = f'images/{created[-1]}/members/{MEMBER}'
     wait(lambda: is_shown_alike(writer, other, member), _SECONDS)
     ask(other, 'PUT', member, json={'status': 'accepted'})

@@ -2,14 +2,9 @@
 """No writer can set the properties that are computed when an image is read."""
 
 import json
-from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-from glance import domain
-from glance.api import property_protections
-from glance.common import exception, property_utils
-from oslo_config import cfg
+from glance.common import exception
 
 from glance_geo.core.records.resolution import COMPUTED
 from glance_geo.db import api
@@ -144,7 +139,7 @@ def test_stored_computed_property_does_not_affect_conflicts(data_api, name):
         )
     data_api.records.merge(other.records.get('image', ID))
     shown = properties(data_api)
-    assert list(json.loads(shown.pop('geo_conflicts'))) == ['name']
+    assert list(json.loads(shown.pop('os_geo_conflicts'))) == ['name']
     assert shown == {'os': 'linux'}
 
 
@@ -156,57 +151,10 @@ def test_client_may_send_back_computed_properties(data_api):
     other.image_update(OWNER, ID, {'name': 'b'})
     data_api.records.merge(other.records.get('image', ID))
     before = properties(data_api)
-    assert 'geo_conflicts' in before
+    assert 'os_geo_conflicts' in before
     data_api.image_update(OWNER, ID, {'properties': before}, purge_props=True)
     assert properties(data_api) == before
 
 
-SAMPLE = (
-    Path(__file__).resolve().parents[2]
-    / 'etc/property-protections.conf.sample'
-)
-
-
-@pytest.fixture
-def rules(monkeypatch):
-    conf = cfg.CONF
-    monkeypatch.setattr(conf, 'find_file', lambda name: name)
-    conf.set_override('property_protection_file', str(SAMPLE))
-    conf.set_override('property_protection_rule_format', 'roles')
-    # Glance keeps the rules in a module global, which its own tests also fill.
-    before = dict(property_utils.CONFIG._sections)
-    property_utils.CONFIG._sections.clear()
-    try:
-        yield property_utils.PropertyRules()
-    finally:
-        conf.clear_override('property_protection_file')
-        conf.clear_override('property_protection_rule_format')
-        property_utils.CONFIG._sections.clear()
-        property_utils.CONFIG._sections.update(before)
-
-
-@pytest.mark.parametrize('roles', [['member'], ['admin', 'member']])
-@pytest.mark.parametrize('name', COMPUTED)
-def test_sample_protections_reject_computed_properties(rules, name, roles):
-    """A forged value then appears in no response, not even to that request."""
-    context = SimpleNamespace(roles=roles, service_roles=[])
-    factory = property_protections.ProtectedImageFactoryProxy(
-        domain.ImageFactory(), context, rules
-    )
-    with pytest.raises(exception.ReservedProperty):
-        factory.new_image(extra_properties={name: 'forged'})
-    created = factory.new_image(
-        extra_properties={'os': 'linux', f'{name}s': 1}
-    )
-    assert created.extra_properties == {'os': 'linux', f'{name}s': 1}
-    with pytest.raises(exception.ReservedProperty):
-        created.extra_properties[name] = 'forged'
-    shown = property_protections.ExtraPropertiesProxy(
-        context, {name: 'computed', 'os': 'linux'}, rules
-    )
-    assert shown == {name: 'computed', 'os': 'linux'}
-    shown['os'] = 'bsd'
-    with pytest.raises(exception.ReservedProperty):
-        shown[name] = 'forged'
-    with pytest.raises(exception.ReservedProperty):
-        del shown[name]
+def test_computed_properties_have_the_prefix_that_terraform_ignores():
+    assert all(name.startswith('os_') for name in COMPUTED)

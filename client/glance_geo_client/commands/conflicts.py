@@ -42,7 +42,8 @@ class ListConflict(base.Lister):
         filters.add_argument(
             '--image',
             metavar='<image>',
-            help='List only conflicts of this image (name or ID)',
+            help='List only conflicts of this image (name or ID). Required '
+            'unless you are an administrator',
         )
 
     def take_action(self, parsed_args):

@@ -47,9 +47,13 @@ from glance_geo.core.records.record import (
     join,
 )
 
-CONFLICTS = 'geo_conflicts'
-COMPUTED = (CONFLICTS, 'geo_replica_sites', 'geo_home')
-"""Properties that are computed when an image is read, and never stored."""
+CONFLICTS = 'os_geo_conflicts'
+COMPUTED = (CONFLICTS,)
+"""Properties that are computed when an image is read, and never stored.
+
+Their names begin with ``os_``, because Terraform plans to remove every other
+property that its configuration does not list.
+"""
 
 UPLOADING_STATUSES = ('saving', 'uploading', 'importing')
 """Statuses of an image whose data is being uploaded or imported at its home

@@ -14,8 +14,9 @@ from glance.db import utils as db_utils
 from glance_geo.core import errors
 from glance_geo.core.placement import policy
 from glance_geo.core.records import image_fields, trash, validation
+from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.db.calls import read_snapshots, rows
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
@@ -210,6 +211,7 @@ class ImageCalls(DataAPICalls):
                     keep=sets_deleted_status,
                 )
             )
+            changes.update(_resolutions(record, new_columns, properties))
             if not sets_deleted_status:
                 changes.update(
                     self._placement.derive_changes(
@@ -277,6 +279,24 @@ class ImageCalls(DataAPICalls):
 
         record = self._update_image(image_id, change)
         return self._access.to_row(context, record)
+
+
+def _resolutions(
+    record: Record, columns: dict[str, Any], properties: dict[str, Any]
+) -> dict[str, Any]:
+    """Return the writes for the conflicting fields that the user assigned.
+
+    Such a field is written even if its shown value stays the same, because
+    only a new write replaces the concurrent values.
+    """
+    writes = {}
+    for name in read_snapshots.assigned_names():
+        if name in image_fields.PLAIN:
+            writes[name] = columns[name]
+        elif name in properties:
+            value = {'value': properties[name], 'removed': False}
+            writes[PROPERTIES.field(name)] = value
+    return {name: writes[name] for name in conflicts(record).keys() & writes}
 
 
 def _with_deletion(record: Record, changes: dict[str, Any]) -> dict[str, Any]:

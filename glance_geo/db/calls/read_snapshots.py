@@ -8,10 +8,11 @@ three-way merge: only values that differ from the snapshot are written. See
 decision 0056.
 """
 
+import contextlib
 import contextvars
 import copy
 import datetime
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from glance_geo.core.records import image_fields
@@ -201,6 +202,26 @@ _just_read: contextvars.ContextVar[ImageSnapshot | None]
 _just_saved: contextvars.ContextVar[ImageSnapshot | None]
 _just_read = contextvars.ContextVar('just_read', default=None)
 _just_saved = contextvars.ContextVar('just_saved', default=None)
+_assigned = contextvars.ContextVar('assigned', default=frozenset[str]())
+
+
+@contextlib.contextmanager
+def assigning(names: Iterable[str]) -> Iterator[None]:
+    """Mark image attributes and properties as set explicitly by the user, for
+    the saves within the block.
+    """
+    token = _assigned.set(frozenset(names))
+    try:
+        yield
+    finally:
+        _assigned.reset(token)
+
+
+def assigned_names() -> frozenset[str]:
+    """Return the attributes and properties that the current PATCH request
+    names, whether or not their values change; empty for other requests.
+    """
+    return _assigned.get()
 
 
 def attach(image: dict[str, Any]) -> None:

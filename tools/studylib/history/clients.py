@@ -33,7 +33,7 @@ _TIMEOUT_SECONDS = 10.0
 def _shown(image: dict | None) -> dict | None:
     if image is None:
         return None
-    conflicts = json.loads(image.get('geo_conflicts', '{}'))
+    conflicts = json.loads(image.get('os_geo_conflicts', '{}'))
     others = {conflict['value'] for conflict in conflicts.get('note', ())}
     notes = [image.get('note'), *sorted(others - {None})]
     return {

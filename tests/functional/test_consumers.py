@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The behaviour that Nova, Cinder and Terraform rely on, through HTTP."""
+
+import json
+
+import pytest
+
+from tests.support.geo_api import ask
+from tests.support.labs import Client, Lab, Stores, wait
+
+ADMIN = 'root:demo:admin'
+RESOLVE = 'POST /conflicts/resolve'
+
+
+@pytest.fixture(scope='module')
+def lab(tmp_path_factory):
+    deployment = Lab(tmp_path_factory.mktemp('consumers') / 'lab')
+    deployment.up(
+        ('paris', 'rennes'),
+        stores=Stores(('geo', 'file')),
+        extra=['enabled_import_methods = [copy-image]'],
+    )
+    yield deployment
+    deployment.down()
+
+
+def conflicts(client, image):
+    return {*json.loads(client.show(image).get('os_geo_conflicts', '{}'))}
+
+
+def make_conflicts(lab, image, at_paris, at_rennes):
+    paris, rennes = (Client(lab, site, ADMIN) for site in ('paris', 'rennes'))
+    wait(lambda: rennes.show(image), 120)
+    lab.isolate('rennes')
+    try:
+        paris.set(image, **at_paris)
+        rennes.set(image, **at_rennes)
+    finally:
+        lab.heal()
+    wait(lambda: conflicts(paris, image) and conflicts(rennes, image), 120)
+
+
+def test_p4_setting_the_shown_value_resolves_only_that_conflict(
+    lab, paris, rennes
+):
+    image = paris.create()
+    one = {'name': 'a', 'min_ram': 1, 'os': 'a', 'geo_fill': 'read'}
+    other = {'name': 'b', 'min_ram': 2, 'os': 'b', 'geo_fill': 'always'}
+    make_conflicts(lab, image, one, other)
+    shown, remaining = rennes.show(image), {*one}
+    rennes.set(image, unrelated='x')
+    for name in one:
+        assert conflicts(rennes, image) == remaining
+        rennes.set(image, **{name: shown[name]})
+        remaining.remove(name)
+    wait(lambda: not conflicts(paris, image), 120)
+    assert all(paris.show(image)[name] == shown[name] for name in one)
+
+
+def test_p7_owners_resolve_conflicts_within_their_rights(lab, paris):
+    image = paris.create()
+    names = ('name', 'os', 'a~1b')
+    make_conflicts(
+        lab,
+        image,
+        {**dict.fromkeys(names, 'a'), 'visibility': 'public'},
+        {**dict.fromkeys(names, 'b'), 'visibility': 'community'},
+    )
+
+    def resolve(client, field, status=200, **choice):
+        body = {'id': image, 'field': field, **choice}
+        return ask(client, RESOLVE, body, status)
+
+    listing = f'GET /conflicts?id={image}'
+    stranger = Client(lab, 'paris', 'bob:other:member')
+    reader = Client(lab, 'paris', 'rita:demo:reader')
+    assert len(ask(reader, listing)['conflicts']) == 4
+    ask(stranger, listing, status=403)
+    assert 'Specify the image' in ask(paris, 'GET /conflicts', status=403)
+    for client in (stranger, reader):
+        resolve(client, 'name', 403, keep_current=True)
+    resolve(paris, 'visibility', 403, keep='paris')
+    resolve(paris, 'visibility', 403, value='public')
+    assert 'paris, rennes' in resolve(paris, 'name', 409, keep='lyon')
+    assert 'no conflict' in resolve(paris, 'owner', 409, value='other')
+
+    resolve(paris, 'visibility', keep_current=True)
+    resolve(paris, 'a/b', value=None)
+    resolve(paris, 'name', keep='paris')
+    resolve(paris, 'os', keep_current=True)
+    shown = paris.show(image)
+    assert (shown['name'], shown['visibility']) == ('a', 'community')
+    assert 'a/b' not in shown and not conflicts(paris, image)
+    paris.set(image, visibility='private')
+    ask(stranger, listing, status=404)
