@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """The behaviour that Nova, Cinder and Terraform rely on, through HTTP."""
 
+import contextlib
 import json
 
 import pytest
 
+from glance_geo.core.records.resolution import resolved_values
+from glance_geo.db.backends import open_backend
+from glance_geo.db.migration.read_only import BackendReader
 from tests.support.geo_api import ask
 from tests.support.labs import Client, Lab, Stores, wait
 
@@ -93,3 +97,48 @@ def test_p7_owners_resolve_conflicts_within_their_rights(lab, paris):
     assert 'a/b' not in shown and not conflicts(paris, image)
     paris.set(image, visibility='private')
     ask(stranger, listing, status=404)
+
+
+def record_time(lab, image):
+    """Return ``updated_at`` at rennes, more precisely than Glance."""
+    url = f'sqlite:///{lab.folder}/rennes/metadata.db'
+    with contextlib.closing(open_backend(url, read_only=True)) as backend:
+        record = BackendReader(backend, 'rennes').get('image', image)
+    return resolved_values(record)['updated_at']
+
+
+@pytest.mark.parametrize('protected', [False, True])
+def test_a_site_local_copy_does_not_change_updated_at(lab, paris, protected):
+    admin = Client(lab, 'rennes', ADMIN)
+    image = paris.create(data=b'data' * 1000, protected=protected)
+    admin.wait_active(image)
+    before = record_time(lab, image)
+    admin.http.post(
+        f'/v2/images/{image}/import',
+        json={'method': {'name': 'copy-image'}, 'stores': ['file']},
+    ).raise_for_status()
+    tasks = f'/v2/images/{image}/tasks'
+    wait(
+        lambda: (
+            admin.http.get(tasks).json()['tasks'][0]['status'] == 'success'
+        ),
+        120,
+    )
+    assert 'file' in admin.show(image)['stores']
+    assert record_time(lab, image) == before
+    admin.http.delete(f'/v2/stores/file/{image}').raise_for_status()
+    assert record_time(lab, image) == before
+
+
+def test_changes_that_all_sites_see_advance_updated_at(lab, rennes):
+    image = rennes.create(data=b'data')
+    for change in (
+        lambda: rennes.set(image, os='linux'),
+        lambda: rennes.set(image, tags=['one']),
+        lambda: rennes.http.put(f'/v2/images/{image}/tags/two'),
+        lambda: rennes.http.delete(f'/v2/images/{image}/tags/two'),
+        lambda: rennes.http.post(f'/v2/images/{image}/actions/deactivate'),
+    ):
+        before = record_time(lab, image)
+        change()
+        assert record_time(lab, image) > before

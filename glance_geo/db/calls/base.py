@@ -13,7 +13,6 @@ from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import access, image_fields, resolution
 from glance_geo.core.records.record import REMOVED
-from glance_geo.core.roles import Role
 from glance_geo.db.calls.new_locations import (
     LocationVerifier,
     skip_verification,
@@ -85,12 +84,6 @@ class DataAPICalls:
                 # A removal leaves no value that would identify its author.
                 time = resolution.resolved_values(stored).get('updated_at')
                 changes = {'updated_at': time, **changes}
-            if self._records.role is Role.EDGE and self._records.is_locked(
-                stored
-            ):
-                # A copy into a site-local store remains possible.
-                changes = dict(changes)
-                changes.pop('updated_at', None)
             placement.clear()
             placement.update(
                 (name, changes[name]) for name in access.FIELDS & {*changes}

@@ -14,7 +14,12 @@ from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls import read_snapshots
-from glance_geo.db.calls.base import DataAPICalls, check_4byte, not_found
+from glance_geo.db.calls.base import (
+    DataAPICalls,
+    check_4byte,
+    not_found,
+    now_us,
+)
 from glance_geo.db.calls.image_access import ImageAccess
 from glance_geo.db.lists import planner
 from glance_geo.db.lists.filters import (
@@ -205,6 +210,8 @@ class TagCalls(DataAPICalls):
             current, now = resolved_values(stored), self._records.clock.next()
             merged = snapshot.merged_tags(tags, image_fields.tags(current))
             changes = image_fields.tag_changes(current, merged, now)
+            if changes and snapshot.kept_updated_at:
+                changes['updated_at'] = now_us()
             return self._with_placement(stored, changes) if changes else None
 
         self._update_image(image_id, change)

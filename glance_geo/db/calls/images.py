@@ -14,7 +14,11 @@ from glance.db import utils as db_utils
 from glance_geo.core import errors
 from glance_geo.core.placement import policy
 from glance_geo.core.records import image_fields, trash, validation
-from glance_geo.core.records.families import PROPERTIES
+from glance_geo.core.records.families import (
+    LOCATIONS,
+    PROPERTIES,
+    SITE_PROPERTIES,
+)
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.records.site_properties import property_fields
@@ -175,7 +179,7 @@ class ImageCalls(DataAPICalls):
             sets_deleted_status and purge_props and values.keys() == {'status'}
         )
 
-        def change(stored: Any) -> dict[str, Any]:
+        def change(stored: Any) -> dict[str, Any] | None:
             record = self._access.require_visible(context, image_id, stored)
             if binds_data:
                 self._placement.check_upload(record)
@@ -227,7 +231,12 @@ class ImageCalls(DataAPICalls):
                 )
                 changes.update(self._locations.for_replace(record, merged))
                 self._locations.check_removal(record, changes)
-            return _with_deletion(record, changes) if destroys else changes
+            if destroys:
+                return _with_deletion(record, changes)
+            snapshot.kept_updated_at = _is_site_local(changes, snapshot)
+            if snapshot.kept_updated_at:
+                changes.pop('updated_at', None)
+            return changes or None
 
         try:
             record = self._home.update(image_id, change, full_save=True)
@@ -279,6 +288,26 @@ class ImageCalls(DataAPICalls):
 
         record = self._update_image(image_id, change)
         return self._access.to_row(context, record)
+
+
+def _is_site_local(
+    changes: dict[str, Any], snapshot: read_snapshots.ImageSnapshot
+) -> bool:
+    """Return True if a save of a complete image is invisible at other sites.
+
+    Such a save must keep ``updated_at``, because Cinder and Ironic at every
+    site discard their cached copy when that time changes.
+    """
+    return (
+        snapshot.status in ('active', 'deactivated')
+        and read_snapshots.assigned_names() <= {'locations'}
+        and all(
+            field == 'updated_at'
+            or SITE_PROPERTIES.has(field)
+            or (LOCATIONS.has(field) and value['site'] is not None)
+            for field, value in changes.items()
+        )
+    )
 
 
 def _resolutions(

@@ -39,6 +39,8 @@ class ImageSnapshot:
         self.tags: set[str] | None = None
         # Set if the last save deleted the image; see ``image_update``.
         self.tombstone: Record | None = None
+        # True if the last save did not advance ``updated_at``.
+        self.kept_updated_at = False
         self._columns: dict[str, Any] = {}
         self._properties: dict[str, Any] | None = None
         self._locations: dict[int | str, Any] | None = None
