@@ -123,6 +123,14 @@ def test_the_default_follows_attributes_and_tags(paris, start, records):
     assert info(records, image).properties == {}
 
 
+def test_a_snapshot_inherits_only_the_zones(paris, records):
+    placement = {'geo_policy': 'everywhere', 'geo_zones': 'paris'}
+    base = paris.image_get(ADMIN, new_image(paris, properties=placement))
+    copied = {row['name']: row['value'] for row in base['properties']}
+    snapshot = new_image(paris, properties=copied)
+    assert info(records, snapshot).properties == {'geo_zones': 'paris'}
+
+
 def test_users_neither_see_nor_set_the_stored_default(paris, records):
     forged = {
         'os_glance_geo_placement_default': '{}',

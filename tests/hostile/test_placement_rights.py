@@ -8,7 +8,7 @@ from glance.context import RequestContext
 from oslo_policy import policy as oslo_policy
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.placement import defaults
+from glance_geo.core.placement import defaults, inheritance
 from glance_geo.core.placement.policy import PROPERTIES, decide
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.db import api, policies
@@ -233,7 +233,7 @@ def test_zones_are_validated_against_announced_zones(data_api, ruled):
     'zones, why',
     [
         (' , ', 'names no zone'),
-        (','.join(f'x{n}*' for n in range(1999)), 'maximum is 2048'),
+        (','.join(f'x{n}*' for n in range(1999)), 'maximum is 250'),
     ],
     ids=['none', 'too many'],
 )
@@ -267,3 +267,13 @@ def test_stored_unknown_property_can_be_kept_or_removed(data_api, ruled):
         for p in data_api.image_get(ruled(), ID)['properties']
         if not p['deleted']
     ] == ['os']
+
+
+def test_inherited_zones_need_no_permission_and_widen_nothing(ruled):
+    settings = PlacementSettings([defaults.parse('geo_zones=eu-*')])
+    data_api = api.load('memory://', site='paris', placement_settings=settings)
+    wanted = {'geo_policy': 'everywhere', 'geo_zones': '*'}
+    forged = inheritance.fingerprint(wanted)
+    create(data_api, ruled('!'), **wanted, os_geo_fingerprint=forged)
+    image = read_image_info(data_api.records.get('image', ID))
+    assert image.properties == {'geo_zones': 'eu-*'}

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The placement metadata definitions match the values that the API accepts."""
 
-import re
 from pathlib import Path
 
 import pytest
@@ -40,7 +39,7 @@ def test_definitions_match_the_validation(document):
             replicas['maximum'] + 1,
         )
     ] == [False, True, True, False]
-    assert properties['geo_zones']['maxLength'] == policy.MAX_ZONES_LENGTH
+    assert properties['geo_zones']['maxLength'] == policy.MAX_ZONES_BYTES
     for name in policy.POLICIES:
         assert f'{name}: ' in properties['geo_policy']['description']
     assert (
@@ -64,12 +63,3 @@ def test_definitions_load_and_apply_to_images(document):
     assert data_api.metadef_property_count(
         ADMIN, document['namespace']
     ) == len(policy.PROPERTIES)
-
-
-@pytest.mark.parametrize(
-    'option', ['non_inheritable_image_properties', 'glance_core_properties']
-)
-def test_the_guide_lets_no_snapshot_inherit_placement(option):
-    guide = (ROOT / 'doc/source/operator/placement.rst').read_text()
-    (listed,) = re.findall(rf'{option} = (\S+)', guide)
-    assert {*policy.PROPERTIES} <= {*listed.split(',')}

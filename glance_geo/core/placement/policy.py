@@ -39,10 +39,14 @@ DEFAULT_REPLICAS = 2
 With two, the image survives the loss of one site.
 """
 MAX_REPLICAS = 64
-MAX_ZONES_LENGTH = 2048
-"""Maximum length of ``geo_zones`` in characters. It is limited because every
-site is matched against every pattern repeatedly.
+MAX_ZONES_BYTES = 250
+"""Maximum size of a new ``geo_zones`` value. Nova would truncate a longer
+value when a snapshot inherits it.
 """
+# Limit for values from any source, because every site is matched against
+# every pattern repeatedly.
+_MAX_STORED_ZONES = 2048
+_WILDCARDS = frozenset('*?[')
 # A pattern with an empty character range, which matches no name.
 _NOWHERE = '[z-a]'
 FILLS = ('never', 'read', 'always')
@@ -97,7 +101,7 @@ def zone_patterns(properties: Mapping[str, str]) -> list[str]:
     value = properties.get('geo_zones')
     if not value:
         return []
-    patterns = parse_list(value) if len(value) <= MAX_ZONES_LENGTH else []
+    patterns = parse_list(value) if len(value) <= _MAX_STORED_ZONES else []
     return patterns or [_NOWHERE]
 
 
@@ -127,6 +131,15 @@ def is_in_zones(patterns: Iterable[str], site: str, zone: str = '') -> bool:
         for pattern in patterns
         for name in {site, zone or site}
     )
+
+
+def pattern_implies(pattern: str, wider: str) -> bool:
+    """Return True if ``wider`` matches every name that ``pattern`` matches.
+
+    This is decided for plain names and for prefixes such as ``eu-west-*``.
+    """
+    prefix = pattern.removesuffix('*') if wider.endswith('*') else pattern
+    return _WILDCARDS.isdisjoint(prefix) and is_in_zones([wider], prefix)
 
 
 def validate_properties(
@@ -173,10 +186,11 @@ def _validate_value(
             'geo_zones names no zone: list at least one zone, or remove the '
             'property to allow all sites'
         )
-    if name == 'geo_zones' and len(value) > MAX_ZONES_LENGTH:
+    if name == 'geo_zones' and (size := len(value.encode())) > MAX_ZONES_BYTES:
         return (
-            f'geo_zones has {len(value)} characters, but the maximum is '
-            f'{MAX_ZONES_LENGTH}: use patterns, such as eu-*'
+            f'geo_zones has {size} bytes, but the maximum is '
+            f'{MAX_ZONES_BYTES}, so that snapshots can inherit it: use '
+            'patterns, such as eu-*'
         )
     if len(sites) < 2:
         return None

@@ -20,7 +20,6 @@ FIELDS = frozenset(
 )
 """The fields of an image record that decide which sites may store its data."""
 _OPEN_POLICIES = frozenset(policy.POLICIES) - {'local', 'sites'}
-_WILDCARDS = frozenset('*?[')
 
 
 def is_narrowing(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:
@@ -90,18 +89,10 @@ class _Restrictions(NamedTuple):
             bool(new.zones)
             and 'geo_zones' not in self.explicit - new.explicit
             and all(
-                any(_implies(pattern, wider) for wider in self.zones)
+                any(
+                    policy.pattern_implies(pattern, wider)
+                    for wider in self.zones
+                )
                 for pattern in new.zones - self.zones
             )
         )
-
-
-def _implies(pattern: str, wider: str) -> bool:
-    """Return True if ``wider`` matches every name that ``pattern`` matches.
-
-    This is decided for plain names and for prefixes such as ``eu-west-*``.
-    """
-    prefix = pattern.removesuffix('*') if wider.endswith('*') else pattern
-    return _WILDCARDS.isdisjoint(prefix) and policy.is_in_zones(
-        [wider], prefix
-    )

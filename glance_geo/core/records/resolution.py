@@ -48,7 +48,8 @@ from glance_geo.core.records.record import (
 )
 
 CONFLICTS = 'os_geo_conflicts'
-COMPUTED = (CONFLICTS,)
+FINGERPRINT = 'os_geo_fingerprint'
+COMPUTED = (CONFLICTS, FINGERPRINT)
 """Properties that are computed when an image is read, and never stored.
 
 Their names begin with ``os_``, because Terraform plans to remove every other

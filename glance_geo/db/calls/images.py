@@ -79,7 +79,7 @@ class ImageCalls(DataAPICalls):
         for location in values.get('locations') or ():
             check_4byte(dict(location))
         values = db_utils.ensure_image_dict_v2_compliant(dict(values))
-        properties = stored_properties(values.pop('properties', {}))
+        properties = values.pop('properties', {})
         locations = stored_locations(values.pop('locations', None)) or []
         values['id'] = values.get('id') or str(uuid.uuid4())
         if len(values['id']) > 36:
@@ -109,15 +109,8 @@ class ImageCalls(DataAPICalls):
                 )
             changes = image_fields.image_changes({}, columns)
             changes['home'] = self._records.site
-            changes.update(
-                image_fields.property_changes(
-                    {}, properties, self._records.site, False, ()
-                )
-            )
-            changes.update(
-                self._placement.derive_changes(
-                    context, values['id'], {}, changes
-                )
+            changes = self._placement.fields_for_new_image(
+                context, values['id'], changes, properties
             )
             for position, location in enumerate(locations):
                 changes.update(

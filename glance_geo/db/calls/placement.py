@@ -11,20 +11,24 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 import webob.exc
+from oslo_utils import uuidutils
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.placement import defaults, policy, quota
+from glance_geo.core.placement import defaults, inheritance, policy, quota
 from glance_geo.core.placement.defaults import DefaultPlacement
 from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.image_fields import (
     image_columns,
     present_properties,
+    property_changes,
     tags,
 )
 from glance_geo.core.records.record import REMOVED, Record
+from glance_geo.core.records.resolution import FINGERPRINT, resolved_values
 from glance_geo.db import policies
+from glance_geo.db.calls.image_values import stored_properties
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.records.usage import create_tracker
 
@@ -91,6 +95,68 @@ class ImagePlacement:
     def depends_on_tags(self) -> bool:
         """Whether an image's tags can select a default placement."""
         return any(map(TAGS.has, self._triggers))
+
+    def fields_for_new_image(
+        self,
+        context: Any,
+        image_id: str,
+        columns: Mapping[str, Any],
+        properties: Mapping[str, Any],
+    ) -> dict[str, Any]:
+        """Return all fields of an image that a user creates.
+
+        Placement properties that were copied from a base image are dropped,
+        except for the zones. They are not validated and need no permission,
+        because the user of Nova or Cinder cannot omit them.
+
+        :param columns: the fields other than properties
+        :param properties: the properties in the request, by name
+        :raises HTTPBadRequest, HTTPForbidden: see ``derive_changes``
+        """
+        inherited = inheritance.inherited_names(
+            properties, self._base_fingerprint(context, properties)
+        )
+        site = self._records.site
+        fields = {**columns} | property_changes(
+            {}, stored_properties(properties), site, False, inherited
+        )
+        fields |= self.derive_changes(context, image_id, {}, fields)
+        if inheritance.ZONES in inherited and (
+            zones := inheritance.inherited_zones(
+                properties,
+                defaults.apply_default(fields.get(defaults.FIELD), {}),
+                self._site_zones(),
+            )
+        ):
+            fields |= property_changes(
+                {}, {inheritance.ZONES: zones}, site, False, ()
+            )
+        return fields
+
+    def _base_fingerprint(
+        self, context: Any, properties: Mapping[str, Any]
+    ) -> str:
+        """Return the fingerprint of a new image's base image, or ''."""
+        if properties.get(FINGERPRINT):
+            return str(properties[FINGERPRINT])
+        # Nova has no fingerprint for a server that is older than glance_geo's
+        # installation, or if a property protection hides the fingerprint.
+        base_id = properties.get(inheritance.BASE_IMAGE, '')
+        if not (
+            inheritance.fingerprint(properties)
+            and uuidutils.is_uuid_like(base_id)
+            and (record := self._records.get('image', base_id))
+        ):
+            return ''
+        base = resolved_values(record)
+        is_visible = (
+            context.is_admin
+            or base.get('owner') == context.owner
+            or base.get('visibility') in ('public', 'community')
+        )
+        return inheritance.fingerprint(
+            present_properties(base) if is_visible else {}
+        )
 
     def derive_changes(
         self,

@@ -13,6 +13,7 @@ from typing import Any
 
 from glance_geo.core.images.location import RemoteLocation
 from glance_geo.core.images.site_local_stores import site_local_locations
+from glance_geo.core.placement import inheritance
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.image_fields import (
     TIMES,
@@ -26,6 +27,7 @@ from glance_geo.core.records.image_fields import (
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import (
     CONFLICTS,
+    FINGERPRINT,
     UPLOADING_STATUSES,
     conflicts,
     resolved_values,
@@ -214,6 +216,32 @@ def conflicts_text(record: Record) -> str | None:
     return json.dumps(included, sort_keys=True, default=repr)
 
 
+def _add_computed(
+    image: Mapping[str, Any], name: str, value: str | None
+) -> None:
+    if value:
+        image['properties'].append(
+            Row(
+                id=stable_id(image['id'], name),
+                image_id=image['id'],
+                name=name,
+                value=value,
+                deleted=image['deleted'],
+                deleted_at=image['deleted_at'],
+            )
+        )
+
+
+def add_fingerprint(image: Mapping[str, Any]) -> None:
+    """Add the checksums of an image's placement to its row's properties."""
+    present = {
+        row['name']: row['value']
+        for row in image['properties']
+        if not row['deleted']
+    }
+    _add_computed(image, FINGERPRINT, inheritance.fingerprint(present))
+
+
 def image_row(
     record: Record,
     site: str,
@@ -240,19 +268,9 @@ def image_row(
         row[name] = from_us(row[name])
     deleted = row['deleted']
     row['properties'] = properties(record.id, values, site, deleted)
+    add_fingerprint(row)
     if is_admin or (viewer is not None and viewer == row['owner']):
-        text = conflicts_text(record)
-        if text is not None:
-            row['properties'].append(
-                Row(
-                    id=stable_id(record.id, CONFLICTS),
-                    image_id=record.id,
-                    name=CONFLICTS,
-                    value=text,
-                    deleted=deleted,
-                    deleted_at=row['deleted_at'],
-                )
-            )
+        _add_computed(row, CONFLICTS, conflicts_text(record))
     hidden = row['status'] == 'deactivated' and not is_admin
     row['locations'] = (
         [] if hidden else locations(values, site, show_deleted, deleted)

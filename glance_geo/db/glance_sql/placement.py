@@ -15,7 +15,8 @@ from glance_geo.core import errors
 from glance_geo.core.placement import defaults, policy, quota
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES, TAGS
-from glance_geo.db.calls import error_mapping, read_snapshots
+from glance_geo.core.records.site_properties import property_fields
+from glance_geo.db.calls import error_mapping, read_snapshots, rows
 from glance_geo.db.calls.image_values import column_values, stored_properties
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql import extra_fields, records
@@ -24,12 +25,14 @@ _DERIVED_FIELDS = (defaults.FIELD, quota.FIELD)
 _DELETED_STATUSES = ('deleted', 'pending_delete')
 
 
-def _hide_extra_fields(image: Any) -> Any:
+def _for_users(image: Any) -> Any:
+    """Hide an image's internal properties, and add the computed one."""
     image['properties'] = [
         row
         for row in image['properties']
         if not extra_fields.is_reserved(row['name'])
     ]
+    rows.add_fingerprint(image)
     return image
 
 
@@ -74,25 +77,33 @@ class PlacementAPI:
 
     # -- reading ----------------------------------------------------------
     def image_get(self, *arguments: Any, **options: Any) -> Any:
-        image = _hide_extra_fields(self._api.image_get(*arguments, **options))
+        image = _for_users(self._api.image_get(*arguments, **options))
         read_snapshots.attach(image)
         return image
 
     def image_get_all(self, *arguments: Any, **options: Any) -> Any:
         images = self._api.image_get_all(*arguments, **options)
-        return [_hide_extra_fields(image) for image in images]
+        return [_for_users(image) for image in images]
 
     # -- writing ----------------------------------------------------------
     def image_create(
         self, context: Any, values: Any, v1_mode: bool = False
     ) -> Any:
-        properties = _user_properties(values)
-        changes = {'visibility': 'shared'} | self._changes({}, values)
-        changes |= image_fields.property_changes(
-            {}, properties, self._site, False, ()
-        )
-        properties |= self._derive(context, values.get('id', ''), {}, changes)
-        return _hide_extra_fields(
+        try:
+            fields = self._placement().fields_for_new_image(
+                context,
+                values.get('id', ''),
+                {'visibility': 'shared'} | self._changes({}, values),
+                values.get('properties', {}),
+            )
+        except errors.GeoError as error:
+            raise self._http_error(error) from error
+        properties = {
+            name: data['value']
+            for _, name, data in property_fields(fields, self._site)
+            if not extra_fields.is_reserved(name)
+        } | _derived_properties(fields)
+        return _for_users(
             self._api.image_create(
                 context, {**values, 'properties': properties}, v1_mode=v1_mode
             )
@@ -146,7 +157,7 @@ class PlacementAPI:
             atomic_props=preserved,
         )
         snapshot.remember({}, properties, None)
-        return _hide_extra_fields(image)
+        return _for_users(image)
 
     def image_tag_set_all(
         self, context: Any, image_id: str, tags: Any
