@@ -86,6 +86,7 @@ test-system: test-env
 test-long:
 	@$(PYTHON) tests/support/shards.py '$(SHARD)'
 	@$(MAKE) --no-print-directory test-env
+	$(if $(filter nova,$(SHARD)),$(TOX) run -q -e nova)
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
 	  $(PYTEST) --shard $(SHARD)

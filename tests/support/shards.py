@@ -102,6 +102,7 @@ SHARDS = (
         'client histories under kills, disk faults and membership changes',
         _nemeses('kill', 'disk-full', 'bit-flip', 'membership'),
     ),
+    Shard('nova', "Nova's and Cinder's image code", ('consumers/',)),
     Shard('bench', 'tools/bench', ('functional/test_bench.py',)),
     Shard('evaluation', 'tools/study', ('functional/test_evaluation.py',)),
     Shard(
