@@ -6,8 +6,3 @@ features:
     ``image_type=snapshot geo_policy=local``. The site at which an image is
     created writes that down, for all sites. ``glance-geo image show`` says
     where a placement comes from.
-upgrade:
-  - |
-    Let snapshots not inherit placement: set ``non_inheritable_image_properties``
-    in ``nova.conf`` and ``glance_core_properties`` in ``cinder.conf``, as the
-    guide says.
