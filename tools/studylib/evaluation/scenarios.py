@@ -96,7 +96,13 @@ def burst(cloud, cell, wan):
     with wan():
         began = time.monotonic()
         image = cloud.user(EDGE).create()
-        cloud.wait_until_shown(image, 'queued')
+
+        # A request by ID would trigger the replication that is measured.
+        def is_listed(site):
+            with contextlib.suppress(httpx.HTTPError):
+                return bool(cloud.user(site).images(id=image))
+
+        cloud.wait_at_all(is_listed, f'image {image} is listed')
         spread = _since(began)
         end = time.monotonic() + _SECONDS
         map_concurrently(work, cloud.names)
