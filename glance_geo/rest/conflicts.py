@@ -122,6 +122,7 @@ def _resolve_as_owner(call: Call, image: Image, field: str) -> None:
     if not is_property and value == values[0].value:
         # Glance refuses to assign some attributes, such as the disk format of
         # an active image, even if the value stays the same.
+        call.require(policies.MODIFY_IMAGE, image.document)
         with as_conflict(call.sees_details):
             conflicts.resolve(
                 call.site.records,

@@ -35,6 +35,7 @@ class Rule(NamedTuple):
         )
 
 
+MODIFY_IMAGE = Rule('modify_image', '', "Glance's own rule for image updates.")
 GET_SITES = Rule(
     'geo:get_sites',
     _READER,

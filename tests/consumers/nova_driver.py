@@ -54,7 +54,10 @@ def snapshots(api_endpoint, compute_endpoint, image, count):
 def volume_backed_snapshot(endpoint, image):
     api = image_service(endpoint)
     metadata = compute_utils.initialize_instance_snapshot_metadata(
-        USER, boot(api, image), 's', {'bdm_v2': True}
+        USER,
+        boot(api, image),
+        's',
+        {'bdm_v2': True, 'block_device_mapping': []},
     )
     return api.create(USER, {**metadata, 'size': 0})['id']
 

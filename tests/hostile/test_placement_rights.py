@@ -277,3 +277,31 @@ def test_inherited_zones_need_no_permission_and_widen_nothing(ruled):
     create(data_api, ruled('!'), **wanted, os_geo_fingerprint=forged)
     image = read_image_info(data_api.records.get('image', ID))
     assert image.properties == {'geo_zones': 'eu-*'}
+
+
+def inherit_zones(default, context, zones):
+    settings = PlacementSettings([defaults.parse(default)])
+    data_api = api.load('memory://', site='paris', placement_settings=settings)
+    forged = inheritance.fingerprint({'geo_zones': zones})
+    create(data_api, context, geo_zones=zones, os_geo_fingerprint=forged)
+    return data_api
+
+
+def test_p7_a_default_never_replaces_inherited_zones(ruled):
+    data_api = inherit_zones('geo_zones=us-*', ruled(), 'eu-*')
+    image = read_image_info(data_api.records.get('image', ID))
+    assert image.properties == {'geo_zones': 'eu-*'}
+    with pytest.raises(webob.exc.HTTPForbidden):
+        inherit_zones('geo_zones=us-*', ruled('!'), 'eu-*')
+
+
+def test_p7_inherited_zones_do_not_evade_a_later_default(ruled):
+    user = ruled('!')
+    data_api = inherit_zones('visibility=community geo_zones=eu-*', user, '*')
+    with pytest.raises(webob.exc.HTTPForbidden):
+        data_api.image_update(user, ID, {'visibility': 'community'})
+    data_api = inherit_zones('tag=secret geo_zones=eu-*', user, '*')
+    with pytest.raises(webob.exc.HTTPForbidden):
+        data_api.image_tag_set_all(user, ID, ['secret'])
+    data_api = inherit_zones('tag=secret geo_zones=eu-*', user, 'eu-west')
+    data_api.image_tag_set_all(user, ID, ['secret'])

@@ -84,9 +84,15 @@ def test_a_server_from_before_the_adoption_can_be_snapshotted(paris):
 
 def test_a_volume_backed_snapshot_has_no_data_to_restrict(paris):
     base = copied(create(paris, geo_zones='edge'))
-    assert not placement(
-        create(paris, **base, base_image_ref='', bdm_v2='True')
-    )
+    base |= {'base_image_ref': '', 'bdm_v2': 'True'}
+    assert placement(create(paris, **base)) == {'geo_zones': 'edge'}
+    assert not placement(create(paris, **base, block_device_mapping='[]'))
+
+
+def test_a_requested_policy_keeps_its_inherited_parameter(paris):
+    base = copied(create(paris, geo_policy='spread', geo_replicas='3'))
+    snapshot = create(paris, **base | {'geo_policy': 'replicas'})
+    assert placement(snapshot)['geo_replicas'] == '3'
 
 
 def test_p7_nova_cannot_truncate_valid_zones(paris):
@@ -103,15 +109,19 @@ def test_p7_nova_cannot_truncate_valid_zones(paris):
         ('eu-west,us-*', 'eu-*', 'eu-west'),
         ('*', 'eu-*', 'eu-*'),
         ('paris,boston', 'eu-*', 'paris'),
-        ('us-*', 'eu-*', None),
-        ('', 'eu-*', None),
-        (f'{"x" * 249},paris-2'[:255], '', 'x' * 249),
+        ('us-*', 'eu-*', ''),
     ],
 )
-def test_p7_inherited_zones_allow_no_further_site(
+def test_p7_the_intersection_allows_no_further_site(
     inherited, default, expected
 ):
     sites = {'paris': 'eu-west', 'bern': 'eu-east', 'boston': 'us-east'}
-    assert expected == inheritance.inherited_zones(
-        {'geo_zones': inherited}, {'geo_zones': default}, sites
+    common = inheritance.intersect_zones(
+        inherited.split(','), [default], sites
     )
+    assert ','.join(common) == expected
+
+
+def test_p7_a_truncated_pattern_is_dropped():
+    truncated = f'{"x" * 249},paris-2'[:255]
+    assert inheritance.inherited_zones({'geo_zones': truncated}) == ['x' * 249]

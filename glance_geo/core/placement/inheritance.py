@@ -18,7 +18,10 @@ BASE_IMAGE = 'base_image_ref'
 """The property in which Nova names the image of a snapshot's server."""
 # Nova keeps at most this many bytes of each property.
 _NOVA_BYTES = 255
-_POLICY_PARAMETERS = ('geo_sites', 'geo_replicas')
+_PARAMETERS = {
+    'sites': 'geo_sites',
+    **dict.fromkeys(policy.PLANNED_POLICIES, 'geo_replicas'),
+}
 
 
 def _checksums(properties: Mapping[str, str | None]) -> dict[str, str]:
@@ -45,46 +48,39 @@ def inherited_names(
     """
     base = {*policy.parse_list(base_fingerprint)}
     names = {n for n, each in _checksums(properties).items() if each in base}
-    if (properties.keys() - names).intersection(_POLICY_PARAMETERS):
-        # The user's list of sites means nothing without its policy.
-        names.discard('geo_policy')
+    requested = properties.keys() - names
+    # A policy and its parameter mean nothing without each other.
+    if parameter := _PARAMETERS.get(properties.get('geo_policy') or ''):
+        pair = {'geo_policy', parameter}
+        if pair & requested:
+            names -= pair
     return names
 
 
-def inherited_zones(
-    properties: Mapping[str, str],
-    default_properties: Mapping[str, str],
-    sites: Mapping[str, str],
-) -> str | None:
-    """Return the ``geo_zones`` to store for an image that inherits them.
-
-    Any user can claim that zones are inherited, so the result never allows a
-    site that the operator's default placement excludes.
-
-    :param properties: the properties of the new image
-    :param default_properties: the default placement of the new image
-    :param sites: the zone of each member site
-    :returns: None if the image is to have no such property
-    """
-    if BASE_IMAGE in properties and 'bdm_v2' in properties:
-        # The snapshot of a volume-backed server has no data. nova-api uploads
-        # zero bytes at its own site, which may be outside the zones.
-        return None
+def inherited_zones(properties: Mapping[str, str]) -> list[str]:
+    """Return the zone patterns for a new image that inherits ``geo_zones``."""
+    if BASE_IMAGE in properties and 'block_device_mapping' in properties:
+        # Nova sets this property only for the snapshot of a volume-backed
+        # server, which has no data. nova-api uploads zero bytes at its own
+        # site, which may be outside the zones.
+        return []
     patterns = policy.zone_patterns(properties)
     size = len((properties[ZONES] or '').encode())
     if policy.MAX_ZONES_BYTES < size <= _NOVA_BYTES:
         # The value bypassed validation, and Nova may have cut it. The rest of
         # the last pattern could match another site.
-        patterns = patterns[:-1] or patterns
-    if limits := policy.zone_patterns(default_properties):
-        patterns = _intersect(patterns, limits, sites) if patterns else []
-    return ','.join(patterns) or None
+        return patterns[:-1] or patterns
+    return patterns
 
 
-def _intersect(
+def intersect_zones(
     first: list[str], second: list[str], sites: Mapping[str, str]
 ) -> list[str]:
-    """Return patterns for the sites that two lists of patterns both allow."""
+    """Return patterns for the sites that two lists of patterns both allow.
+
+    :param sites: the zone of each member site
+    :returns: an empty list if there is no such site
+    """
     common = [
         pattern
         for narrow, wide in ((first, second), (second, first))

@@ -183,13 +183,13 @@ class TagCalls(DataAPICalls):
         return image_fields.tags(values)
 
     def _with_placement(
-        self, record: Record, changes: dict[str, Any]
+        self, context: Any, record: Record, changes: dict[str, Any]
     ) -> dict[str, Any]:
         """Add the default placement that the changed tags select to
         ``changes``.
         """
         return changes | self._placement.derive_changes(
-            None, record.id, resolved_values(record), changes
+            context, record.id, resolved_values(record), changes
         )
 
     def image_tag_get_all(self, context, image_id):
@@ -212,7 +212,11 @@ class TagCalls(DataAPICalls):
             changes = image_fields.tag_changes(current, merged, now)
             if changes and snapshot.kept_updated_at:
                 changes['updated_at'] = now_us()
-            return self._with_placement(stored, changes) if changes else None
+            return (
+                self._with_placement(context, stored, changes)
+                if changes
+                else None
+            )
 
         self._update_image(image_id, change)
         snapshot.tags = set(tags)
@@ -227,7 +231,9 @@ class TagCalls(DataAPICalls):
             if TAGS.field(value) in stored.fields:
                 return None
             return self._with_placement(
-                stored, {TAGS.field(value): [self._records.clock.next(), 0]}
+                context,
+                stored,
+                {TAGS.field(value): [self._records.clock.next(), 0]},
             )
 
         self._update_image(image_id, change)
@@ -237,6 +243,8 @@ class TagCalls(DataAPICalls):
         def change(stored: Any) -> dict[str, Any]:
             if stored is None or TAGS.field(value) not in stored.fields:
                 raise exception.NotFound()
-            return self._with_placement(stored, {TAGS.field(value): REMOVED})
+            return self._with_placement(
+                context, stored, {TAGS.field(value): REMOVED}
+            )
 
         self._update_image(image_id, change)

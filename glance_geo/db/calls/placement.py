@@ -78,6 +78,27 @@ def _triggers(rules: Sequence[DefaultPlacement]) -> set[str]:
     return fields
 
 
+def _authorize(context: Any, image: Mapping[str, Any]) -> None:
+    policies.check_placement(
+        context,
+        {name: image.get(name) for name in ('id', 'owner', 'visibility')},
+    )
+
+
+def _default_zones(fields: Mapping[str, Any]) -> list[str]:
+    return policy.zone_patterns(
+        defaults.apply_default(fields.get(defaults.FIELD), {})
+    )
+
+
+def _exceeds_zones(fields: Mapping[str, Any], limits: list[str]) -> bool:
+    """Return True if an image's own zones may allow more than ``limits``."""
+    return bool(limits) and not all(
+        any(policy.pattern_implies(pattern, limit) for limit in limits)
+        for pattern in policy.zone_patterns(present_properties(fields))
+    )
+
+
 class ImagePlacement:
     """Validates the placement properties in image writes, and applies default
     placements and replica quotas.
@@ -122,16 +143,35 @@ class ImagePlacement:
         )
         fields |= self.derive_changes(context, image_id, {}, fields)
         if inheritance.ZONES in inherited and (
-            zones := inheritance.inherited_zones(
-                properties,
-                defaults.apply_default(fields.get(defaults.FIELD), {}),
-                self._site_zones(),
-            )
+            zones := inheritance.inherited_zones(properties)
         ):
+            zones = self._limit_zones(context, image_id, fields, zones)
             fields |= property_changes(
-                {}, {inheritance.ZONES: zones}, site, False, ()
+                {}, {inheritance.ZONES: ','.join(zones)}, site, False, ()
             )
         return fields
+
+    def _limit_zones(
+        self,
+        context: Any,
+        image_id: str,
+        fields: Mapping[str, Any],
+        zones: list[str],
+    ) -> list[str]:
+        """Narrow inherited zones to those of the image's default placement.
+
+        Any user can claim that zones are inherited, so they override the
+        default only with the permission to set placement.
+
+        :raises HTTPForbidden: no site is in both, and the caller lacks that
+            permission
+        """
+        if not (limits := _default_zones(fields)):
+            return zones
+        common = inheritance.intersect_zones(zones, limits, self._site_zones())
+        if not common:
+            _authorize(context, image_columns(image_id, fields))
+        return common or zones
 
     def _base_fingerprint(
         self, context: Any, properties: Mapping[str, Any]
@@ -168,8 +208,8 @@ class ImagePlacement:
         """Validate an image write, and return the extra field changes for its
         default placement and replica quota status.
 
-        :param context: Glance's request context; used only if the write
-            changes placement properties
+        :param context: Glance's request context; may be None for an
+            operator's write that changes no placement property
         :param current: the image's resolved field values; empty for a new
             image
         :param changes: the field changes of the write
@@ -186,6 +226,12 @@ class ImagePlacement:
             image = image_columns(image_id, current or changes)
             self._check(context, image, placement_changes)
         default_changes = self._default_changes(image_id, current, changes)
+        if context and _exceeds_zones(
+            current, _default_zones(default_changes)
+        ):
+            # The zones that override the new default may have been inherited
+            # without permission.
+            _authorize(context, image_columns(image_id, current))
         try:
             return {
                 **default_changes,
@@ -239,10 +285,7 @@ class ImagePlacement:
             raise webob.exc.HTTPBadRequest(
                 explanation=f'Image {image["id"]}: {problem}'
             )
-        policies.check_placement(
-            context,
-            {name: image.get(name) for name in ('id', 'owner', 'visibility')},
-        )
+        _authorize(context, image)
 
     def _site_zones(self) -> dict[str, str]:
         """Return the zone of each member site, by site name."""
