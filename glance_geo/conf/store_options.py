@@ -16,10 +16,10 @@ from glance_geo.core.placement.capacity import UPLOAD_RESERVE_FRACTION
 _chunk_opts = [
     cfg.StrOpt(
         'geo_store_datadir',
-        sample_default='/var/lib/glance-geo/chunks',
+        default='/var/lib/glance-geo/chunks',
         help='Directory in which this node stores image data. It must be on '
         'a local file system, must not be used by another store, and must '
-        'be writable by glance-api and the agent. Required.',
+        'be writable by glance-api and the agent.',
     ),
     cfg.StrOpt(
         'geo_dedup_scope',
