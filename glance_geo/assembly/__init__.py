@@ -4,6 +4,7 @@
 This is the only package that selects concrete implementations.
 
 - ``glance``: replaces Glance's data API
+- ``config_check``: lists all problems in a configuration
 - ``sql``: wraps Glance's SQL data API with retries
 - ``metadata``: opens record stores
 - ``scratch_database``: opens a scratch namespace in the real database

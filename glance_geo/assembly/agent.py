@@ -226,7 +226,8 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     registration.register(conf)
     options.check_site(conf)
     settings = _settings(conf)
-    _check_record_keys(conf)
+    if warning := check_record_keys(conf):
+        LOG.warning('%s', warning)
     chunks = local_chunks(conf)
     agent = Agent(
         Runtime.system(),
@@ -250,17 +251,21 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     return agent
 
 
-def _check_record_keys(conf: cfg.ConfigOpts) -> None:
-    """Fail now if this node cannot sign records, not at every later sync."""
+def check_record_keys(conf: cfg.ConfigOpts) -> str | None:
+    """Fail now if this node cannot sign records, not at every later sync.
+
+    :returns: a warning if the certificate's role makes an option ineffective
+    :raises ConfigurationInvalid: the certificate cannot sign records
+    """
     group = conf[options.GROUP]
     credential, _ = record_keys(conf).sign(b'')
     if group.zone and credential.role is Role.EDGE:
-        LOG.warning(
+        return (
             'The option [glance_geo] zone is ignored at an edge site. Remove '
-            'it, and run "glance-geo site set %s --zone %s" at a core site',
-            group.site_name,
-            group.zone,
+            f'it, and run "glance-geo site set {group.site_name} --zone '
+            f'{group.zone}" at a core site'
         )
+    return None
 
 
 def reload(conf: cfg.ConfigOpts, agent: Agent) -> None:

@@ -17,7 +17,8 @@ import inspect
 import logging
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
@@ -238,10 +239,27 @@ def check(conf: cfg.ConfigOpts) -> None:
 
     :raises ConfigurationInvalid: an option is invalid
     """
+    for run_check in option_checks(conf):
+        run_check()
+
+
+def option_checks(conf: cfg.ConfigOpts) -> Iterator[Callable[[], object]]:
+    """Yield the checks that every program runs when it starts.
+
+    Each check raises ``ConfigurationInvalid`` for one problem.
+    """
     registration.register(conf)
-    parsing.check_urls(conf)
-    options.check_site(conf)
-    placement_options.check(conf, sql.supports_agents(conf))
+    yield partial(parsing.check_urls, conf)
+    for name in list(conf[options.GROUP]):
+        if name not in ('driver', 'metadata_backend'):  # checked separately
+            yield partial(parsing.check_value, conf, options.GROUP, name)
+    for name in options.NAME_OPTIONS:
+        yield partial(options.check_name, conf, name)
+    yield lambda: placement_options.check(conf, sql.supports_agents(conf))
+    yield partial(_check_locations_readable, conf)
+
+
+def _check_locations_readable(conf: cfg.ConfigOpts) -> None:
     if (
         conf[options.GROUP].metadata_backend != options.SQL
         and 'metadata_encryption_key' in conf
@@ -321,12 +339,7 @@ def _wrap_get_api(stock: Any) -> Any:
 def _open_or_exit(conf: cfg.ConfigOpts) -> None:
     """Open the data API and install the Glance patches, or exit on failure."""
     try:
-        if not parsing.names_our_driver(conf):
-            raise errors.ConfigurationInvalid(
-                '[DEFAULT] config_source names glance_geo, but [glance_geo] '
-                'driver is not glance_geo: set driver = glance_geo in that '
-                'section'
-            )
+        parsing.check_driver(conf)
         data_api = PROCESS.open(conf)
     except errors.GeoError as error:
         startup.exit_with_error(conf, error)

@@ -10,7 +10,8 @@ formats the result.
   ``output`` (base classes), ``cells`` (value formatting), ``console``
   (errors), ``confirmation``, ``progress_bars``, ``screen`` and
   ``status_summary``
-- Monitoring commands: ``agent_status``, ``check`` and ``links``
+- Monitoring commands: ``agent_status``, ``check``, ``config_check`` and
+  ``links``
 - Image commands: ``images``, ``prefetch``, ``pulls``, ``transfers``,
   ``bundle``, ``conflicts`` and ``trash``
 - Site commands: ``sites``, ``join``, ``drain``, ``revert`` and ``nodes``

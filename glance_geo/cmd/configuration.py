@@ -13,7 +13,7 @@ from glance.i18n import _
 from oslo_config import cfg
 from oslo_log import log
 
-from glance_geo.conf import parsing, registration
+from glance_geo.conf import parsing, registration, startup
 from glance_geo.core import errors
 
 PROJECT = 'glance'
@@ -104,5 +104,6 @@ def read(
         ) from error
     except cfg.Error as error:
         raise errors.ConfigurationInvalid(str(error)) from error
-    parsing.check_urls(conf)
+    if not startup.is_config_check(conf):
+        parsing.check_urls(conf)
     return conf

@@ -108,11 +108,12 @@ class GlanceGeo(app.App):
         elif similar := self.get_fuzzy_matches(argv[0]):
             self.stderr.write(f'Similar commands: {", ".join(similar)}\n')
 
-    def configuration(self, with_glance=True):
+    def configuration(self, with_glance=True, program='glance-geo'):
         """Read this node's configuration files, and return the options.
 
         :param with_glance: also import Glance's modules, which takes two
             seconds. A command that only calls the agent does not need them.
+        :param program: the program name to pass to oslo.config
         :raises ConfigurationInvalid: a file is missing or malformed
         """
         from glance_geo.cmd import configuration
@@ -122,7 +123,7 @@ class GlanceGeo(app.App):
             arguments += ['--config-file', path]
         for path in self.options.config_dir:
             arguments += ['--config-dir', path]
-        return configuration.read(arguments, 'glance-geo', with_glance)
+        return configuration.read(arguments, program, with_glance)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -25,7 +25,14 @@ EVERYDAY_COMMANDS = (
 """The commands that ``--help`` lists first, and again under their topic."""
 
 TOPICS = {
-    'Monitoring': ('status', 'check', 'site list', 'node list', 'link list'),
+    'Monitoring': (
+        'status',
+        'check',
+        'config check',
+        'site list',
+        'node list',
+        'link list',
+    ),
     'Images and replicas': (
         'image list',
         'image show',

@@ -14,6 +14,7 @@ from glance_geo.core.placement import policy
 from glance_geo.core.topology import Address
 
 _NOT_ADVERTISED = 'none'
+_MAX_PORT = 65535
 _PEER = re.compile(r'([a-z0-9-]+)@(\[[0-9a-fA-F:]+\]|[^:/\s]+):(\d+)')
 
 
@@ -204,16 +205,21 @@ def peers(conf: cfg.ConfigOpts) -> list[tuple[str, str, int]]:
 
 
 def _entries(conf: cfg.ConfigOpts) -> list[tuple[str, str, int]]:
-    entries = []
-    for entry in conf[GROUP].peers:
-        match = _PEER.fullmatch(entry.strip())
-        if match is None:
-            raise errors.ConfigurationInvalid(
-                f'[{GROUP}] peers: {entry!r} is not site@host:port; write '
-                'each entry like paris@10.0.1.1:9494'
-            )
-        entries.append((match[1], match[2].strip('[]'), int(match[3])))
-    return entries
+    return [parse_peer(entry) for entry in conf[GROUP].peers]
+
+
+def parse_peer(entry: str) -> tuple[str, str, int]:
+    """Parse one entry of the ``peers`` option as (site, host, port).
+
+    :raises ConfigurationInvalid: the entry is not ``site@host:port``
+    """
+    match = _PEER.fullmatch(entry.strip())
+    if match is None or int(match[3]) > _MAX_PORT:
+        raise errors.ConfigurationInvalid(
+            f'[{GROUP}] peers: {entry!r} is not site@host:port; write '
+            'each entry like paris@10.0.1.1:9494'
+        )
+    return match[1], match[2].strip('[]'), int(match[3])
 
 
 def advertised(
@@ -264,7 +270,7 @@ def address(conf: cfg.ConfigOpts, option: str) -> tuple[str, int]:
     """
     text = conf[GROUP][option]
     host, colon, port = text.rpartition(':')
-    if not colon or not port.isdigit():
+    if not colon or not port.isdecimal() or int(port) > _MAX_PORT:
         raise errors.ConfigurationInvalid(
             f'[{GROUP}] {option} = {text!r} is not address:port'
         )

@@ -12,6 +12,7 @@ from glance_geo.core import errors
 GROUP = 'glance_geo'
 SQL = 'sql'
 """The value of ``metadata_backend`` that selects Glance's SQL database."""
+NAME_OPTIONS = ('site_name', 'node_name', 'zone')
 _NAME = re.compile(r'[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?')
 
 driver_opt = cfg.StrOpt(
@@ -119,20 +120,26 @@ def check_site(conf: cfg.ConfigOpts) -> None:
     :raises ConfigurationInvalid: ``site_name`` is not set, or a name is
         malformed
     """
-    group = conf[GROUP]
-    for name in ('site_name', 'node_name', 'zone'):
-        value = group[name]
-        if name != 'site_name' and not value:
-            continue
-        if not value:
-            raise errors.ConfigurationInvalid(
-                f'[{GROUP}] {name} is not set: give this site a name'
-            )
-        if not is_name(value):
-            raise errors.ConfigurationInvalid(
-                f'[{GROUP}] {name} = {value!r}: use lower-case letters, '
-                f'digits and hyphens (32 at most)'
-            )
+    for option in NAME_OPTIONS:
+        check_name(conf, option)
+
+
+def check_name(conf: cfg.ConfigOpts, option: str) -> None:
+    """Validate one of the ``NAME_OPTIONS``.
+
+    :raises ConfigurationInvalid: the name is malformed, or is required and
+        not set
+    """
+    value = conf[GROUP][option]
+    if not value and option == 'site_name':
+        raise errors.ConfigurationInvalid(
+            f'[{GROUP}] {option} is not set: give this site a name'
+        )
+    if value and not is_name(value):
+        raise errors.ConfigurationInvalid(
+            f'[{GROUP}] {option} = {value!r}: use lower-case letters, '
+            f'digits and hyphens (32 at most)'
+        )
 
 
 def is_name(text: str) -> bool:

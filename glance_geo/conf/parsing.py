@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import glob
 import os
 from collections.abc import Mapping
@@ -25,12 +26,62 @@ def is_parsed(conf: cfg.ConfigOpts) -> bool:
         return False
 
 
-def names_our_driver(conf: cfg.ConfigOpts) -> bool:
-    """Return True if ``[glance_geo] driver`` is set to ``glance_geo``."""
+def check_driver(conf: cfg.ConfigOpts) -> None:
+    """Check that the configuration makes Glance load glance_geo.
+
+    :raises ConfigurationInvalid: ``config_source`` or ``driver`` is wrong
+    """
+    if options.GROUP not in conf.config_source:
+        raise errors.ConfigurationInvalid(
+            '[DEFAULT] config_source does not name glance_geo, so Glance '
+            'uses its SQL database: set config_source = glance_geo, and set '
+            'driver = glance_geo in the section [glance_geo]'
+        )
+    with contextlib.suppress(cfg.Error, ValueError):
+        if conf[options.GROUP].driver == _DRIVER:
+            return
+    raise errors.ConfigurationInvalid(
+        '[DEFAULT] config_source names glance_geo, but [glance_geo] '
+        'driver is not glance_geo: set driver = glance_geo in that section'
+    )
+
+
+def check_value(conf: cfg.ConfigOpts, group: str | None, name: str) -> None:
+    """Check that a registered option has a value of its type and range.
+
+    :param group: the option's section, or None for ``[DEFAULT]``
+    :raises ConfigurationInvalid: oslo.config rejects the value
+    """
+    setting = f'[{group or "DEFAULT"}] {name}'
     try:
-        return bool(conf[options.GROUP].driver == _DRIVER)
-    except (cfg.Error, ValueError):
-        return False
+        _ = (conf[group] if group else conf)[name]
+    except ValueError as error:
+        reason = str(error).rpartition(' is not valid: ')[2]
+        raise errors.ConfigurationInvalid(
+            f'{setting} has an invalid value: {reason}'
+        ) from error
+    except cfg.Error:
+        raise errors.ConfigurationInvalid(
+            f'{setting} has a "$" that does not refer to another option: '
+            'write "$" as "$$"'
+        ) from None
+
+
+def unknown_options(conf: cfg.ConfigOpts, group: str) -> list[str]:
+    """Return the unregistered option names that the files set in a section."""
+    names: set[str] = set()
+    for path in _files(conf):
+        sections: dict[str, Any] = {}
+        cfg.ConfigParser(path, sections).parse()
+        names.update(sections.get(group, ()))
+    return sorted(names - set(conf[group]))
+
+
+def _files(conf: cfg.ConfigOpts) -> list[str]:
+    files = [path for path in conf.config_file or () if os.path.exists(path)]
+    for directory in conf.config_dir or ():
+        files += sorted(glob.glob(os.path.join(directory, '*.conf')))
+    return files
 
 
 def check_urls(conf: cfg.ConfigOpts) -> None:
@@ -75,9 +126,7 @@ def sources(conf: cfg.ConfigOpts) -> str:
     """Return a comma-separated list of the configuration's source files, for
     log messages.
     """
-    files = [path for path in conf.config_file or () if os.path.exists(path)]
-    for directory in conf.config_dir or ():
-        files += sorted(glob.glob(os.path.join(directory, '*.conf')))
+    files = _files(conf)
     registration.register(conf)
     if any(
         _from_environment(conf, opt.dest)

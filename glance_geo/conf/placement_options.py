@@ -61,12 +61,20 @@ def default_placement(conf: cfg.ConfigOpts) -> Sequence[DefaultPlacement]:
 
     :raises ConfigurationInvalid: a rule is malformed
     """
+    return [
+        parse_rule(line)
+        for line in conf[GROUP].default_placement
+        if line.strip()
+    ]
+
+
+def parse_rule(line: str) -> DefaultPlacement:
+    """Parse one value of the ``default_placement`` option.
+
+    :raises ConfigurationInvalid: the rule is malformed
+    """
     try:
-        return [
-            defaults.parse(line)
-            for line in conf[GROUP].default_placement
-            if line.strip()
-        ]
+        return defaults.parse(line)
     except ValueError as error:
         raise errors.ConfigurationInvalid(
             f'[{GROUP}] default_placement: {error}'

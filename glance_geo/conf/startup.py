@@ -17,6 +17,8 @@ LOG = logging.getLogger(__name__)
 _GUNICORN_CODE, _UWSGI_CODE = 3, 22
 _COMMAND = 'glance-geo'
 """The name of the command-line tool, and the prefix of all program names."""
+CONFIG_CHECK = f'{_COMMAND} config check'
+"""The program name under which an invalid configuration can be read."""
 
 
 def _program(conf: cfg.ConfigOpts) -> str:
@@ -31,6 +33,11 @@ def is_geo_program(conf: cfg.ConfigOpts) -> bool:
     agent.
     """
     return _program(conf).startswith(_COMMAND)
+
+
+def is_config_check(conf: cfg.ConfigOpts) -> bool:
+    """Return True if ``conf`` is read only to report its problems."""
+    return _program(conf) == CONFIG_CHECK
 
 
 def is_glance_program(conf: cfg.ConfigOpts) -> bool:

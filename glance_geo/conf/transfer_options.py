@@ -64,13 +64,30 @@ def transfer_rates(
     :raises ConfigurationInvalid: ``transfer_rate`` or ``site_transfer_rate``
         is malformed
     """
-    group = conf[GROUP]
+    return total_rate(conf), site_rates(conf)
+
+
+def total_rate(conf: cfg.ConfigOpts) -> RateSchedule:
+    """Parse the option ``transfer_rate``.
+
+    :raises ConfigurationInvalid: the value is malformed
+    """
     try:
-        name = 'transfer_rate'
-        node = rates.parse(group.transfer_rate)
-        name = 'site_transfer_rate'
-        return node, rates.parse_by_site(group.site_transfer_rate)
+        return rates.parse(conf[GROUP].transfer_rate)
     except ValueError as error:
         raise errors.ConfigurationInvalid(
-            f'[{GROUP}] {name}: {error}'
+            f'[{GROUP}] transfer_rate: {error}'
+        ) from error
+
+
+def site_rates(conf: cfg.ConfigOpts) -> Mapping[str, RateSchedule]:
+    """Parse the option ``site_transfer_rate``, as site name -> schedule.
+
+    :raises ConfigurationInvalid: a value is malformed
+    """
+    try:
+        return rates.parse_by_site(conf[GROUP].site_transfer_rate)
+    except ValueError as error:
+        raise errors.ConfigurationInvalid(
+            f'[{GROUP}] site_transfer_rate: {error}'
         ) from error

@@ -7,6 +7,7 @@ created through this module. SQLite does the same for the auxiliary files of a
 database.
 """
 
+import errno
 import functools
 import os
 import pwd
@@ -133,6 +134,27 @@ def make_directory(path: str | os.PathLike[str], mode: int = 0o750) -> None:
     make_directory(directory.parent, mode)
     directory.mkdir(mode=mode, exist_ok=True)
     inherit_owner(directory)
+
+
+def check_directory(path: str | os.PathLike[str]) -> None:
+    """Check that this process may write to a directory, or may create it.
+
+    Nothing is created. An existing directory on a read-only disk is accepted,
+    because the services start there.
+
+    :raises OSError: a file is in the way, or a permission is missing
+    """
+    directory = Path(path).absolute()
+    existing = next(filter(os.path.lexists, (directory, *directory.parents)))
+    if not existing.is_dir():
+        code = errno.ENOTDIR
+    elif permission_hint(directory):
+        code = errno.EACCES
+    elif existing != directory and os.statvfs(existing).f_flag & os.ST_RDONLY:
+        code = errno.EROFS
+    else:
+        return
+    raise OSError(code, os.strerror(code), str(directory))
 
 
 def make_database(path: str | os.PathLike[str]) -> None:

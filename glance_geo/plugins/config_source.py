@@ -47,6 +47,8 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
     def open_source_from_opt_group(
         self, conf: cfg.ConfigOpts, group_name: str
     ) -> sources.ConfigurationSource:
+        if startup.is_config_check(conf):
+            return _NoValues()
         # oslo.config logs and ignores an Exception from here, and Glance would
         # start on its SQL database. Only SystemExit propagates.
         try:

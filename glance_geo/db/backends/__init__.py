@@ -8,7 +8,8 @@ Each provides ``open_backend(url, **requirements)``. Other packages can add a
 backend by registering such a function, named after its URL scheme, in the
 entry point group ``glance_geo.metadata_backends``. To support ``glance-geo
 backend verify``, the module of that function also provides
-``scratch_url(url, name)``.
+``scratch_url(url, name)``, and for ``glance-geo config check`` it provides
+``check_url(url, node)``.
 """
 
 import functools
@@ -43,6 +44,17 @@ def open_backend(url: str, **requirements: Any) -> MetadataBackend:
         missing, or the backend rejects the URL or the database
     """
     return _opener(url)(url, **requirements)
+
+
+def check_url(url: str, node: str | None) -> None:
+    """Validate a URL without contacting a server or creating a file.
+
+    :param node: the name of the node that will open the backend, if known
+    :raises ConfigurationInvalid: ``open_backend`` would reject the URL
+    """
+    check = getattr(inspect.getmodule(_opener(url)), 'check_url', None)
+    if check is not None:
+        check(url, node)
 
 
 def scratch_url(url: str, name: str) -> AbstractContextManager[str]:

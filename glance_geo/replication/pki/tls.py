@@ -153,11 +153,8 @@ class Credentials:
         self._site = site
         self._files = ca_file, cert_file, key_file
         self._state = self._load()
-        if self._state.fault:
-            LOG.error(
-                'Other sites will reject connections with this node: %s',
-                self._state.fault,
-            )
+        if self.fault:
+            LOG.error('%s', self.fault)
         self._last_content = self._state.content
         self._rejected_content: tuple[bytes, ...] | None = None
         self.server = _ReloadableContext(self._state.server)
@@ -167,6 +164,14 @@ class Credentials:
     def certificate(self) -> Certificate:
         """The certificate that this node currently presents to its peers."""
         return self._state.certificate
+
+    @property
+    def fault(self) -> str | None:
+        """Why peers would reject this node's certificate, or None."""
+        return self._state.fault and (
+            'Other sites will reject connections with this node: '
+            f'{self._state.fault}'
+        )
 
     @property
     def signer(self) -> Signer:

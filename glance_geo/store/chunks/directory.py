@@ -96,18 +96,25 @@ class StoreDirectory:
 
     :param owner: identifies the store and node that may use the directory; ''
         skips the ownership check
+    :param read_only: only validate what exists, and create nothing
     :raises StoreUnusable: the directory is not writable, is on a network file
         system, belongs to another store, or has an unsupported format
     """
 
-    def __init__(self, path: str | os.PathLike[str], owner: str):
+    def __init__(
+        self, path: str | os.PathLike[str], owner: str, read_only: bool = False
+    ):
+        self._read_only = read_only
         self.path = Path(path).absolute()
         self.packs = self.path / 'packs'
         self.sessions = self.path / 'sessions'
         self.index = self.path / 'index.db'
         with disk_errors(f'geo_store_datadir {self.path}'):
             for directory in (self.path, self.packs, self.sessions):
-                ownership.make_directory(directory)
+                if read_only:
+                    ownership.check_directory(directory)
+                else:
+                    ownership.make_directory(directory)
             kind = file_system_type(self.path)
             if kind in _NETWORK:
                 raise errors.StoreUnusable(
@@ -139,6 +146,8 @@ class StoreDirectory:
                     'format marker (the file "format"): check that the '
                     'directory is a chunk store'
                 )
+            if self._read_only:
+                return
             self._write_marker('format', FORMAT)
         stored_format = marker.read_text(errors='replace')
         if stored_format != FORMAT:
@@ -151,6 +160,8 @@ class StoreDirectory:
     def _check_owner(self, owner: str) -> None:
         marker = self.path / 'owner'
         if not marker.exists():
+            if self._read_only:
+                return
             self._write_marker('owner', f'{owner}\n')
         stored_owner = marker.read_text(errors='replace').strip()
         if stored_owner != owner:

@@ -294,6 +294,11 @@ class CockroachDBBackend(MetadataBackend, StateReader):
         self._transactions.close()
 
 
+def check_url(url: str, node: str | None) -> None:
+    """Raise ``ConfigurationInvalid`` if a URL is malformed."""
+    sql_url.parse(url, 'metadata_backend')
+
+
 def open_backend(url: str, **requirements: Any) -> CockroachDBBackend:
     """Open the metadata backend in the CockroachDB database at ``url``.
 

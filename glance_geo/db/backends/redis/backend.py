@@ -331,6 +331,11 @@ class RedisBackend(MetadataBackend, StateReader):
         self._runner.close()
 
 
+def check_url(url: str, node: str | None) -> None:
+    """Raise ``ConfigurationInvalid`` if a URL is malformed."""
+    parse(url)
+
+
 def open_backend(url: str, **requirements: Any) -> RedisBackend:
     """Open a ``redis://``, ``redis+sentinel://`` or ``redis+cluster://`` URL.
 

@@ -403,6 +403,11 @@ class RiakBackend(MetadataBackend):
             cluster.close()
 
 
+def check_url(url: str, node: str | None) -> None:
+    """Raise ``ConfigurationInvalid`` if a URL is malformed."""
+    parse(url)
+
+
 def open_backend(url: str, **requirements: Any) -> RiakBackend:
     """Open
     ``riak://[user[:password]@]host[:8087],host.../[bucket][?options]``.

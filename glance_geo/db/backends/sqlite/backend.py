@@ -27,7 +27,11 @@ from glance_geo.core.interfaces.backend import (
 )
 from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite import rows as sqlite_rows
-from glance_geo.db.backends.sqlite.file import SQLiteFile, is_corruption
+from glance_geo.db.backends.sqlite.file import (
+    SQLiteFile,
+    check_file,
+    is_corruption,
+)
 from glance_geo.disk import ownership
 
 _REST = f'value, stamp, revision, substr(terms, 1, {sqlite_rows.SUM_BYTES})'
@@ -308,6 +312,14 @@ def path_of(url: str) -> str:
             'sqlite:////absolute/path'
         )
     return path[1:]  # sqlite:///path is relative, as in SQLAlchemy
+
+
+def check_url(url: str, node: str | None) -> None:
+    """Check that a node can open or create a database, without creating it.
+
+    :raises ConfigurationInvalid: the URL, directory or file is unusable
+    """
+    check_file(path_of(url), node)
 
 
 def open_backend(url: str, **requirements: Any) -> SQLiteBackend:

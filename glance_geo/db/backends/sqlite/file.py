@@ -51,6 +51,34 @@ def is_corruption(error: BaseException | None) -> bool:
     return (getattr(error, 'sqlite_errorcode', 0) & 0xFF) in _DAMAGED
 
 
+def _open_error(path: str, error: Exception) -> errors.ConfigurationInvalid:
+    return errors.ConfigurationInvalid(
+        f'metadata_backend: cannot open {error}'
+        f'{ownership.permission_hint(path)}'
+    )
+
+
+def check_file(path: str, node: str | None) -> None:
+    """Check that a node can open or create a metadata file. Creates nothing.
+
+    :raises ConfigurationInvalid: the directory is unusable, or the file is
+        not writable, is no metadata database or belongs to another node
+    """
+    try:
+        ownership.check_directory(os.path.dirname(path))
+        if ownership.permission_hint(path):
+            raise OSError(errno.EACCES, os.strerror(errno.EACCES), path)
+    except OSError as error:
+        raise _open_error(path, error) from error
+    if os.path.exists(f'{path}-wal') and not os.path.exists(f'{path}-shm'):
+        return  # Even a reader would create the second file.
+    try:
+        SQLiteFile(path, node, read_only=True).close()
+    except errors.ConfigurationInvalid as error:
+        if not isinstance(error.__cause__, FileNotFoundError):
+            raise
+
+
 class SQLiteFile:
     """Opens the SQLite metadata file and manages its connections.
 
@@ -89,15 +117,14 @@ class SQLiteFile:
                     self._connections.lend() as connection,
                 ):
                     self._check(connection)
+                    if read_only:
+                        self._bind(connection, node)
                 return
             ownership.make_directory(os.path.dirname(path) or '.')
             self._reject_foreign_database()
             self._create(node)
         except (errors.BackendUnavailable, OSError) as error:
-            raise errors.ConfigurationInvalid(
-                f'metadata_backend: cannot open {error}'
-                f'{ownership.permission_hint(path)}'
-            ) from error
+            raise _open_error(path, error) from error
 
     def _connect(self) -> sqlite3.Connection:
         if self._read_only:
@@ -279,7 +306,8 @@ class SQLiteFile:
             return
         (present,) = connection.execute('SELECT node FROM numbers').fetchone()
         if present is None:
-            connection.execute('UPDATE numbers SET node = ?', (node,))
+            if not self._read_only:
+                connection.execute('UPDATE numbers SET node = ?', (node,))
         elif present != node:
             raise errors.ConfigurationInvalid(
                 f'metadata_backend: {self._path} belongs to node '

@@ -1,0 +1,192 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds all problems in a node's configuration, without changing the node.
+
+glance-api and the agent stop at the first error. This module calls the same
+parsers and loaders one by one, and collects their errors. It contacts no
+server, so it works before the first start and beside running services.
+"""
+
+import contextlib
+import dataclasses
+import difflib
+import enum
+from collections.abc import Callable, Iterator
+from importlib import metadata
+
+from oslo_config import cfg
+
+from glance_geo.assembly import agent, glance, ipfs, site_local_stores, sql
+from glance_geo.conf import (
+    agent_options,
+    location_keys,
+    options,
+    parsing,
+    placement_options,
+    store_options,
+    transfer_options,
+)
+from glance_geo.core import errors
+from glance_geo.db import backends
+from glance_geo.store.chunks.directory import StoreDirectory
+
+
+class Severity(enum.StrEnum):
+    """An error prevents a service from working. A warning does not."""
+
+    ERROR = 'error'
+    WARNING = 'warning'
+
+
+@dataclasses.dataclass(frozen=True)
+class Problem:
+    """One problem in a configuration. The message contains no secret."""
+
+    severity: Severity
+    message: str
+
+
+class _Report:
+    def __init__(self) -> None:
+        self.errors: list[str] = []
+        self.warnings: list[str] = []
+
+    @contextlib.contextmanager
+    def collect(self) -> Iterator[None]:
+        """Record the error of a block, and continue after the block."""
+        try:
+            yield
+        except errors.GeoError as error:
+            self.errors.append(str(error))
+        except cfg.Error:
+            # The block needs an option that was already reported as invalid.
+            # oslo.config's own message can quote a password.
+            if not self.errors:
+                raise
+
+    def run(self, check: Callable[..., object], *arguments: object) -> None:
+        with self.collect():
+            check(*arguments)
+
+
+def find_problems(conf: cfg.ConfigOpts) -> list[Problem]:
+    """Return the errors and then the warnings of a parsed configuration.
+
+    File permissions are checked for the user that runs this process.
+    """
+    report = _Report()
+    report.run(parsing.check_driver, conf)
+    for check in glance.option_checks(conf):
+        report.run(check)
+    report.run(parsing.check_value, conf, None, 'enabled_backends')
+    report.run(_check_metadata_backend, conf)
+    for section in (_check_lists, _check_stores, _check_agent):
+        report.run(section, conf, report)
+    report.warnings += _unknown_options(conf, options.GROUP)
+    problems = [
+        *(Problem(Severity.ERROR, text) for text in report.errors),
+        *(Problem(Severity.WARNING, text) for text in report.warnings),
+    ]
+    # Checks that need the same invalid option raise the same error.
+    return list(dict.fromkeys(problems))
+
+
+def _has_valid_name(conf: cfg.ConfigOpts) -> bool:
+    group = conf[options.GROUP]
+    return options.is_name(group.site_name or '') and (
+        not group.node_name or options.is_name(group.node_name)
+    )
+
+
+def _check_metadata_backend(conf: cfg.ConfigOpts) -> None:
+    parsing.check_urls(conf)
+    url = conf[options.GROUP].metadata_backend
+    if url != options.SQL:
+        node = options.node_name(conf) if _has_valid_name(conf) else None
+        backends.check_url(url, node)
+    elif conf.database.connection:
+        sql.configure(conf)
+    else:
+        raise errors.ConfigurationInvalid(
+            '[database] connection is not set, but metadata_backend = sql: '
+            "set it to the URL of Glance's database"
+        )
+
+
+def _check_lists(conf: cfg.ConfigOpts, report: _Report) -> None:
+    group = conf[options.GROUP]
+    for entry in group.peers:
+        report.run(agent_options.parse_peer, entry)
+    for line in filter(str.strip, group.default_placement):
+        report.run(placement_options.parse_rule, line)
+
+
+def _check_stores(conf: cfg.ConfigOpts, report: _Report) -> None:
+    report.run(location_keys.of(conf).all)
+    types = metadata.entry_points(group='glance_store.drivers').names
+    report.errors += [
+        f'[DEFAULT] enabled_backends: store {name} has the unknown type '
+        f'{kind!r}; write each store as name:type, such as geo:geo'
+        for name, kind in (conf.enabled_backends or {}).items()
+        if kind not in types
+    ]
+    report.run(_check_default_store, conf)
+    geo, files = store_options.geo_store(conf), store_options.ipfs_store(conf)
+    for store in filter(None, (geo, files)):
+        for name in conf[store]:
+            report.run(parsing.check_value, conf, store, name)
+        report.warnings += _unknown_options(conf, store)
+    report.run(ipfs.assemble, conf)
+    if geo or not files:
+        name, path = store_options.store_directory(conf)
+        owner = store_options.store_owner(conf, name)
+        directory = StoreDirectory(
+            path, owner if _has_valid_name(conf) else '', read_only=True
+        )
+        if not directory.index.exists():
+            directory.check_no_packs()
+
+
+def _check_default_store(conf: cfg.ConfigOpts) -> None:
+    # Glance's own check needs open stores, which create their directories.
+    with contextlib.suppress(cfg.DuplicateOptError):
+        conf.register_opt(cfg.StrOpt('default_backend'), 'glance_store')
+    parsing.check_value(conf, 'glance_store', 'default_backend')
+    if conf.glance_store.default_backend not in (conf.enabled_backends or {}):
+        raise errors.ConfigurationInvalid(
+            '[glance_store] default_backend does not name a store in '
+            'enabled_backends: set it to the store that receives uploads, '
+            'such as default_backend = geo'
+        )
+
+
+def _check_agent(conf: cfg.ConfigOpts, report: _Report) -> None:
+    with report.collect():
+        if not sql.supports_agents(conf):
+            report.warnings.append(
+                '[database] connection is not a cockroachdb:// URL, so with '
+                'metadata_backend = sql the agent cannot run and no image '
+                'is replicated'
+            )
+            return
+    for name in ('listen', 'metrics_listen', 'status_listen'):
+        with report.collect():
+            if name == 'listen' or conf[options.GROUP][name]:
+                agent_options.address(conf, name)
+    report.run(agent_options.advertised, conf, ())
+    report.run(transfer_options.total_rate, conf)
+    report.run(transfer_options.site_rates, conf)
+    report.run(site_local_stores.default_store, conf)
+    if fault := agent.credentials(conf).fault:
+        report.errors.append(fault)
+    elif warning := agent.check_record_keys(conf):
+        report.warnings.append(warning)
+
+
+def _unknown_options(conf: cfg.ConfigOpts, group: str) -> Iterator[str]:
+    for name in parsing.unknown_options(conf, group):
+        # oslo.config and glance_store register these options themselves.
+        if name in ('driver', 'store_description', 'weight'):
+            continue
+        similar = difflib.get_close_matches(name, list(conf[group]), 1)
+        advice = f'did you mean {similar[0]}?' if similar else 'remove it'
+        yield f'[{group}] {name} is not an option, and is ignored: {advice}'
