@@ -30,6 +30,7 @@ class MetadefLoadResult:
 def read(directory: Path) -> list[dict[str, Any]]:
     """Return the metadata definitions in the ``*.json`` files of a directory.
 
+    :param directory: a directory, or a single file
     :raises ConfigurationInvalid: there are no such files, or one is malformed
     """
     try:
@@ -63,3 +64,14 @@ def load(
     step = make_step_counter('namespaces', len(documents), progress)
     created = metadef_files.load(data_api, documents, lambda name: step())
     return MetadefLoadResult(len(documents), created)
+
+
+def unload(data_api: Any, context: Any) -> None:
+    """Delete all metadata definition namespaces. Resource types are kept.
+
+    :param data_api: Glance's data API
+    :param context: the request context of an administrator
+    :raises PeerRefused: this is an edge site
+    """
+    membership.require_core(data_api.records, 'unload metadata definitions')
+    metadef_files.unload(data_api, context)

@@ -4,7 +4,8 @@ glance_geo.
 
 With ``[DEFAULT] config_source = glance_geo``, every Glance program opens this
 driver while it reads glance-api.conf, before it requests the data API. The
-driver supplies no option values. It only replaces the data API.
+driver supplies no option values. It only replaces the data API and the
+commands of glance-manage.
 """
 
 import contextlib
@@ -13,6 +14,11 @@ from typing import Any
 from oslo_config import cfg, sources
 
 from glance_geo.conf import installation, startup
+
+
+def _has_manage_command(conf: cfg.ConfigOpts) -> bool:
+    # The program name would not identify glance-manage behind a wrapper.
+    return 'command' in conf and hasattr(conf.command, 'action_fn')
 
 
 class _NoValues(sources.ConfigurationSource):
@@ -64,6 +70,10 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
                     f'[{options.GROUP}]'
                 )
             glance.configuration_read(conf)
+            if _has_manage_command(conf):
+                from glance_geo.plugins import glance_manage
+
+                glance_manage.install(conf)
         except Exception as error:
             if conf is not cfg.CONF:
                 raise  # not Glance's configuration: only log it

@@ -17,6 +17,7 @@ from oslo_db import exception
 from oslo_db.sqlalchemy import enginefacade
 from sqlalchemy.engine import make_url
 
+from glance_geo.db import backends
 from glance_geo.db.cockroachdb import call_context, schema
 from tests.support import cockroach, glance_database
 from tests.support.glance_database import through
@@ -32,14 +33,14 @@ on_postgresql = pytest.mark.skipif(
 _COLUMNS = """
 SELECT table_name, column_name, data_type, character_maximum_length,
     is_nullable, column_default FROM information_schema.columns
-WHERE table_schema = 'public' AND table_name <> 'geo_commits'"""
+WHERE table_schema = 'public' AND table_name !~ '^geo_'"""
 _INDEXES = """
 SELECT tablename, indexname, indexdef FROM pg_indexes
-WHERE schemaname = 'public' AND tablename <> 'geo_commits'"""
+WHERE schemaname = 'public' AND tablename !~ '^geo_'"""
 _CONSTRAINTS = """
 SELECT conrelid::regclass::text, conname, pg_get_constraintdef(oid)
 FROM pg_constraint WHERE connamespace = 'public'::regnamespace
-AND conrelid::regclass::text <> 'geo_commits'"""
+AND conrelid::regclass::text !~ '^geo_'"""
 
 
 def described(url):
@@ -253,9 +254,27 @@ def test_outside_of_a_sync_a_table_that_exists_is_an_error(over):
 def test_glance_manage_works_on_it(tmp_path, stock):
     url = cockroach.database()
     conf = configuration(tmp_path, url.partition('?')[0])
-    result = run('glance-manage', conf, 'db_sync')
-    assert not result.returncode, result.stderr
+    result = run('glance-manage', conf, 'db', 'expand')
+    assert result.returncode == 3 and 'glance-geo db sync' in result.stderr
+    (tmp_path / 'in.json').write_text('{"namespace": "OS::Test"}')
+    for line in (
+        'db_sync',
+        'db sync',
+        'db check',
+        'db_unload_metadefs',
+        f'db_load_metadefs {tmp_path}',
+        'db purge',
+        'db purge_images_table',
+    ):
+        result = run('glance-manage', conf, *line.split())
+        assert not result.returncode, (line, result.stderr)
+    database = make_url(url).database
+    with closing(cockroach.server().connect(database)) as connection:
+        cursor = connection.cursor()
+        cursor.execute('SELECT namespace FROM metadef_namespaces')
+        assert cursor.fetchall() == [('OS::Test',)]
     assert described(url) == stock
+    backends.open_backend(url, read_only=True).close()  # the agents' tables
 
 
 def test_the_commands(tmp_path):

@@ -44,6 +44,11 @@ def data_api(run):
         f'{_PYTEST} tests/integration/test_data_api_selection.py -m "not '
         'long"',
     )
+    _passes(
+        run,
+        f'{_PYTEST} tests/integration/test_glance_manage.py '
+        'tests/integration/test_config_check.py -k "not server_urls"',
+    )
 
 
 def _failed(result):

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from glance_geo.core.roles import Role
 from glance_geo.replication.pki import ca
 from tests.support import schema_commands
 
@@ -25,13 +26,13 @@ def readme_settings():
 class ConfiguredSite:
     """The keys and the configuration of a site, all within one directory."""
 
-    def __init__(self, directory, authority, name='paris'):
+    def __init__(self, directory, authority, name='paris', role=Role.CORE):
         self.directory, self.authority = directory, authority
         self.conf = directory / 'glance-api.conf'
         self.url = f'sqlite:///{directory}/data/metadata.db'
         keys = directory / 'keys'
         directory.mkdir()
-        ca.create_node(authority, keys, name, name, ['127.0.0.1'])
+        ca.create_node(authority, keys, name, name, ['127.0.0.1'], role=role)
         self._settings = configparser.RawConfigParser(default_section='')
         self._settings.read_string(readme_settings())
         self.set('geo', geo_store_datadir=directory / 'data/chunks')

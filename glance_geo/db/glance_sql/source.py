@@ -109,7 +109,8 @@ class SQLSource:
                 "cannot read Glance's database: it has schema "
                 f'{", ".join(sorted(revisions))}, but the installed Glance '
                 f'requires {required}; upgrade the database with this '
-                'Glance\'s "glance-manage db_sync", or install the Glance '
+                'Glance\'s "env OS_DEFAULT__CONFIG_SOURCE= glance-manage '
+                'db_sync", or install the Glance '
                 'release that created it'
             )
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Loads metadata definitions from the JSON files that Glance ships.
 
-``glance-manage db_load_metadefs`` writes directly to SQL tables. This module
+Glance's own loader writes directly to SQL tables. This module
 writes records instead, so it works with every metadata backend and the
 definitions replicate to all sites.
 """
@@ -28,11 +28,13 @@ def read(directory: Path) -> list[dict[str, Any]]:
     """Parse the metadata definition files (``*.json``) in a directory, and
     return one document per namespace.
 
+    :param directory: a directory, or a single file
     :raises ValueError: a file is not valid JSON or defines no namespace
     :raises OSError: a file cannot be read
     """
     documents = []
-    for path in sorted(directory.glob('*.json')):
+    paths = [directory] if directory.is_file() else directory.glob('*.json')
+    for path in sorted(paths):
         try:
             document = json.loads(path.read_text())
             document['namespace']
