@@ -5,7 +5,7 @@ import contextlib
 import json
 
 import pytest
-from glance.context import get_admin_context
+from oslo_context.context import RequestContext
 
 from glance_geo.core.roles import Role
 from glance_geo.db import api
@@ -45,7 +45,9 @@ def manage(site, line, status=0):
 def namespaces(site):
     data_api = api.load(site.url, site='paris', fence_dir=str(site.directory))
     with contextlib.closing(data_api):
-        rows = data_api.metadef_namespace_get_all(get_admin_context())
+        rows = data_api.metadef_namespace_get_all(
+            RequestContext(is_admin=True)
+        )
         return sorted(row['namespace'] for row in rows)
 
 
