@@ -9,6 +9,7 @@ from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column, format_count, format_names
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options, store_options
+from glance_geo.core import site_names
 from glance_geo.operations import (
     bundle_import,
     bundles,
@@ -88,6 +89,7 @@ class BundleCreate(_BundleCommand):
             dest='site',
             required=True,
             metavar='SITE',
+            type=site_names.parse,
             help='Site that will import the bundle',
         )
         parser.add_argument(

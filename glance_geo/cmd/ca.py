@@ -4,6 +4,7 @@
 from pathlib import Path
 
 from glance_geo.cmd import confirmation, keys, output
+from glance_geo.core import site_names
 from glance_geo.operations import certificates
 
 
@@ -65,6 +66,7 @@ class SiteInit(confirmation.DestructiveCommand):
         parser.add_argument(
             'site',
             metavar='SITE',
+            type=site_names.parse,
             help='Name of the site that the node belongs to',
         )
         parser.add_argument(

@@ -6,7 +6,7 @@ import json
 from glance_geo.assembly import metadata
 from glance_geo.cmd import arguments, cells, output
 from glance_geo.cmd.output import Column
-from glance_geo.core import errors, units
+from glance_geo.core import errors, site_names, units
 from glance_geo.operations import conflicts
 
 _VALUE_COLUMNS = (
@@ -126,6 +126,7 @@ class ConflictsResolve(_RecordCommand, output.ShowOne):
         choice.add_argument(
             '--keep',
             metavar='SITE',
+            type=site_names.parse,
             help='Keep the value that was written at the given site',
         )
         choice.add_argument(

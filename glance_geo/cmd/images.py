@@ -9,7 +9,7 @@ from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column
 from glance_geo.cmd.screen import Screen
 from glance_geo.conf import options
-from glance_geo.core import errors, units
+from glance_geo.core import errors, site_names, units
 from glance_geo.core.placement.policy import POLICIES
 from glance_geo.core.replicas import progress as replica_progress
 from glance_geo.core.replicas.model import ReplicaState
@@ -353,6 +353,7 @@ class ImageList(output.Lister):
         )
         parser.add_argument(
             '--site',
+            type=site_names.parse,
             help='List only images that are complete at this site, or with '
             '--missing, images that are missing at this site',
         )

@@ -9,6 +9,7 @@ from glance_geo.cmd import keys, output
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.cmd.sites import add_export_argument
 from glance_geo.conf import options
+from glance_geo.core import site_names
 from glance_geo.core.roles import Role
 from glance_geo.operations import join, sites
 
@@ -39,7 +40,10 @@ class SiteInvite(output.ShowOne):
             help='Zone of the new site (default: no zone)',
         )
         parser.add_argument(
-            'site', metavar='SITE', help='Name of the new site'
+            'site',
+            metavar='SITE',
+            type=site_names.parse,
+            help='Name of the new site',
         )
         parser.add_argument(
             '--address',

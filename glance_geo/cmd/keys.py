@@ -6,7 +6,7 @@ from pathlib import Path
 
 from glance_geo.assembly import agent, metadata
 from glance_geo.cmd import confirmation, output
-from glance_geo.core import errors
+from glance_geo.core import errors, site_names
 from glance_geo.core.roles import Role
 from glance_geo.operations import certificates
 
@@ -99,6 +99,7 @@ class KeysRenew(output.Lister):
             'site',
             nargs='*',
             metavar='SITE',
+            type=site_names.parse,
             help='Name of a site whose certificates to renew',
         )
         parser.add_argument(
@@ -174,6 +175,7 @@ class KeysRevoke(confirmation.DestructiveCommand):
         parser.add_argument(
             'site',
             metavar='SITE',
+            type=site_names.parse,
             help='Name of the site whose previous certificates to revoke',
         )
         return parser

@@ -11,7 +11,7 @@ from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
-from glance_geo.core import errors, units
+from glance_geo.core import errors, site_names, units
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.user_messages import shorten
 from glance_geo.operations import prefetch, prefetch_status
@@ -93,7 +93,11 @@ def _parse_days(text):
 
 
 def _parse_sites(text):
-    names = [name.strip() for name in text.split(',') if name.strip()]
+    names = [
+        site_names.parse(name.strip())
+        for name in text.split(',')
+        if name.strip()
+    ]
     if not names:
         raise argparse.ArgumentTypeError(
             'the list of sites is empty: give at least one site name or '

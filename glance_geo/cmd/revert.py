@@ -9,7 +9,7 @@ from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
-from glance_geo.core import units
+from glance_geo.core import site_names, units
 from glance_geo.core.records import limits
 from glance_geo.operations import site_revert
 
@@ -59,7 +59,10 @@ class SiteRevert(output.Lister):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'site', metavar='SITE', help='Name of the compromised site'
+            'site',
+            metavar='SITE',
+            type=site_names.parse,
+            help='Name of the compromised site',
         )
         parser.add_argument(
             '--since',

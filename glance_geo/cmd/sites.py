@@ -8,6 +8,7 @@ from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options
+from glance_geo.core import site_names
 from glance_geo.core.roles import Role
 from glance_geo.operations import sites
 
@@ -84,7 +85,10 @@ class SiteRetire(confirmation.DestructiveCommand):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'site', metavar='SITE', help='Name of the site to retire'
+            'site',
+            metavar='SITE',
+            type=site_names.parse,
+            help='Name of the site to retire',
         )
         parser.add_argument(
             '--force',
@@ -148,7 +152,10 @@ class SiteAdmit(output.ShowOne):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'site', metavar='SITE', help='Name of the site to admit'
+            'site',
+            metavar='SITE',
+            type=site_names.parse,
+            help='Name of the site to admit',
         )
         parser.add_argument(
             '--new',
@@ -184,7 +191,10 @@ class SiteSet(confirmation.DestructiveCommand):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'site', metavar='SITE', help='Name of the site to change'
+            'site',
+            metavar='SITE',
+            type=site_names.parse,
+            help='Name of the site to change',
         )
         parser.add_argument(
             '--zone',
@@ -267,6 +277,7 @@ class SiteBootstrap(confirmation.DestructiveCommand):
             dest='source',
             required=True,
             metavar='SITE',
+            type=site_names.parse,
             help='Site to copy the metadata from; must be listed in the '
             'option [glance_geo] peers. Use a core site if one is reachable. '
             'A readmitted site must use a core site.',

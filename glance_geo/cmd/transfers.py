@@ -7,6 +7,7 @@ from glance_geo.assembly import local, metadata
 from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column
 from glance_geo.conf import options
+from glance_geo.core import site_names
 from glance_geo.operations import images, transfers
 
 _COLUMNS = (
@@ -64,7 +65,9 @@ class _TransferCommand(output.Lister):
         parser = super().get_parser(prog_name)
         selection = parser.add_mutually_exclusive_group()
         selection.add_argument(
-            '--site', help=f'{self.verb} only transfers to and from this site'
+            '--site',
+            type=site_names.parse,
+            help=f'{self.verb} only transfers to and from this site',
         )
         selection.add_argument(
             '--image',

@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from oslo_config import cfg
 
 from glance_geo.conf.options import GROUP
-from glance_geo.core import errors, topology
+from glance_geo.core import errors, site_names, topology
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import Address
 
 _NOT_ADVERTISED = 'none'
 _MAX_PORT = 65535
-_PEER = re.compile(r'([a-z0-9-]+)@(\[[0-9a-fA-F:]+\]|[^:/\s]+):(\d+)')
+_PEER = re.compile(r'(\w[\w .-]*)@(\[[0-9a-fA-F:]+\]|[^:/\s]+):(\d+)')
 
 
 agent_opts = [
@@ -219,7 +219,7 @@ def parse_peer(entry: str) -> tuple[str, str, int]:
             f'[{GROUP}] peers: {entry!r} is not site@host:port; write '
             'each entry like paris@10.0.1.1:9494'
         )
-    return match[1], match[2].strip('[]'), int(match[3])
+    return site_names.parse(match[1]), match[2].strip('[]'), int(match[3])
 
 
 def advertised(

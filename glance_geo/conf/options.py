@@ -5,15 +5,21 @@ from __future__ import annotations
 
 import re
 
-from oslo_config import cfg
+from oslo_config import cfg, types
 
-from glance_geo.core import errors
+from glance_geo.core import errors, site_names
 
 GROUP = 'glance_geo'
 SQL = 'sql'
 """The value of ``metadata_backend`` that selects Glance's SQL database."""
 NAME_OPTIONS = ('site_name', 'node_name', 'zone')
 _NAME = re.compile(r'[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?')
+
+
+class _SiteName(types.String):
+    def __call__(self, value: object) -> str:
+        return site_names.parse(super().__call__(value))
+
 
 driver_opt = cfg.StrOpt(
     'driver',
@@ -23,12 +29,14 @@ driver_opt = cfg.StrOpt(
 )
 
 site_opts = [
-    cfg.StrOpt(
+    cfg.Opt(
         'site_name',
+        type=_SiteName(),
         sample_default='paris',
-        help='Name of the site that this node belongs to. Use up to 32 '
-        'lower-case letters, digits and hyphens. Each site must have a '
-        'different name. Required.',
+        help='Name of the site that this node belongs to. Use the name of '
+        "the site's Keystone region. It is converted to at most 32 "
+        'lower-case letters, digits and hyphens, so ``RegionOne`` names the '
+        'site ``regionone``. Each site must have a different name. Required.',
     ),
     cfg.StrOpt(
         'node_name',
@@ -136,9 +144,13 @@ def check_name(conf: cfg.ConfigOpts, option: str) -> None:
             f'[{GROUP}] {option} is not set: give this site a name'
         )
     if value and not is_name(value):
+        advice = (
+            site_names.advice(value)
+            if option == 'site_name'
+            else 'use lower-case letters, digits and hyphens (32 at most)'
+        )
         raise errors.ConfigurationInvalid(
-            f'[{GROUP}] {option} = {value!r}: use lower-case letters, '
-            f'digits and hyphens (32 at most)'
+            f'[{GROUP}] {option} = {value!r}: {advice}'
         )
 
 

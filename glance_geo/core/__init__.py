@@ -17,6 +17,7 @@ option.
   records
 - ``site_info``: the description that a site publishes about itself
 - ``topology``: names and addresses of sites and nodes
+- ``site_names``: the site name that belongs to a Keystone region
 - ``overlay``: selection of gossip peers
 - ``coordinates``: estimates of round-trip times between sites
 - ``failure_detector``: when an unresponsive site is considered down

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 
 from glance_geo.conf import options
-from glance_geo.core import errors
+from glance_geo.core import errors, site_names
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.roles import Role
 from glance_geo.replication.cluster import membership
@@ -71,12 +71,15 @@ def create_node(
     :param role: None selects ``ca.default_role``
     :raises ConfigurationInvalid: a name is malformed, or keys already exist
     """
-    for name in (site, node):
-        if name is not None and not options.is_name(name):
-            raise errors.ConfigurationInvalid(
-                f'invalid site or node name {name!r}: use lower-case '
-                'letters, digits and hyphens'
-            )
+    if not options.is_name(site):
+        raise errors.ConfigurationInvalid(
+            f'invalid site name {site!r}: {site_names.advice(site)}'
+        )
+    if node is not None and not options.is_name(node):
+        raise errors.ConfigurationInvalid(
+            f'invalid node name {node!r}: use lower-case letters, digits and '
+            'hyphens'
+        )
     role = role or ca.default_role(ca_dir, site)
     ca.create_node(
         ca_dir,

@@ -6,10 +6,10 @@ import os
 import signal
 
 import pytest
-from geolab import processes
+from geolab import accounts, processes
 from geolab.tokens import project_id
 
-from tests.support.labs import wait
+from tests.support.labs import signed_in, wait
 from tests.support.users import LONG_WAIT, User
 
 BOTH = '--os-scope "rennes & nantes" image'
@@ -40,6 +40,41 @@ def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
     assert saved.read_bytes() == file.read_bytes()
     alice.run(f'{BOTH} del {image} {LONG_WAIT}')  # abbreviated
     assert alice.at['nantes'].show(image) is None
+
+
+@pytest.fixture
+def capitalized_region(keystone_lab):
+    """Move the image endpoint of rennes to the region Rennes."""
+    admin = signed_in(keystone_lab, 'paris', 'admin').http
+    url = keystone_lab.sites['paris']['keystone']['public']
+    endpoint = accounts.endpoint_id('image', 'rennes', 'public')
+
+    def move(region):
+        admin.patch(
+            f'{url}/endpoints/{endpoint}',
+            json={'endpoint': {'region_id': region}},
+        ).raise_for_status()
+
+    admin.put(f'{url}/regions/Rennes', json={'region': {}}).raise_for_status()
+    move('Rennes')
+    yield
+    move('rennes')
+    admin.delete(f'{url}/regions/Rennes').raise_for_status()
+
+
+@pytest.mark.long
+def test_a_region_name_selects_its_site(alice, capitalized_region):
+    assert 'Rennes' in alice.run('catalog show image').stdout
+    created = alice.json(
+        f'image create capital {LONG_WAIT}', OS_SCOPE='Rennes & nantes'
+    )
+    placed = alice.json(
+        f'image placement show {created["id"]}', OS_SCOPE='rennes'
+    )
+    assert (placed['home'], placed['sites']) == (
+        'rennes',
+        ['rennes', 'nantes'],
+    )
 
 
 def test_an_unknown_site_is_refused_before_anything_runs(alice):

@@ -152,3 +152,18 @@ def test_a_directory_that_the_user_cannot_create_is_an_error():
                 backends.check_url(f'sqlite:///{parent}/metadata.db', None)
         finally:
             os.setresuid(user, -1, -1)
+
+
+def test_a_site_can_be_set_up_with_region_names(site):
+    keys = site.directory / 'keys'
+    shutil.rmtree(keys)
+    result = site.run(
+        *('glance-geo', 'site', 'init', 'RegionOne', '--address', '127.0.0.1'),
+        *('--ca-dir', site.authority, '--dir', keys),
+    )
+    assert result.returncode == 0, result.stderr
+    for spelling in ('RegionOne', 'regionone'):
+        site.set(site_name=spelling, peers='RegionOne@a:1,EU_West 1@b:1')
+        check(site, status=0)
+    site.set(site_name='Paris (FR)')
+    check(site, 'use paris-fr')

@@ -124,6 +124,29 @@ def test_zones_and_distances_come_from_any_site(requests_mock, capsys):
     assert capsys.readouterr().err.startswith('b: skipped')
 
 
+def test_regions_are_selected_by_either_spelling(requests_mock):
+    regions = 'Paris', 'RegionOne'
+    assert within('paris & RegionOne', regions).chosen == [
+        'paris',
+        'regionone',
+    ]
+    assert not requests_mock.called  # so it works while the sites are down
+    listed = [
+        {'name': name, 'zone': None, 'state': 'alive', 'rtt_ms': 5}
+        for name in ('paris', 'regionone')
+    ]
+    requests_mock.get('/v2/geo/sites', json={'sites': listed})
+    assert within('Region*', regions).chosen == ['regionone']
+    assert within('around(Paris, 5ms)', regions).chosen[1:] == ['regionone']
+    assert 'from=paris' in requests_mock.last_request.url
+
+
+def test_regions_with_the_same_site_name_are_not_confused():
+    selection = within('a_1 & b', ['a_1', 'a-1', 'b'])
+    assert list(selection.run_on_selected(lambda site: None)) == ['b']
+    assert 'a-1, a_1' in str(selection.failed['a-1'])
+
+
 def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
     def fail(site):
         raise errors.RequestRejected('not yours', 403)

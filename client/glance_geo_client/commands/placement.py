@@ -3,12 +3,16 @@
 
 from typing import Any
 
-from glance_geo_client import errors
+from glance_geo_client import errors, site_names
 from glance_geo_client.commands import base
 
 
 def _parse_names(text: str) -> list[str]:
     return [name.strip() for name in text.split(',') if name.strip()]
+
+
+def _parse_sites(text: str) -> list[str]:
+    return [site_names.from_region(name) for name in _parse_names(text)]
 
 
 # The server validates the values, because it may support more of them than
@@ -21,7 +25,7 @@ _SETTINGS: dict[str, tuple[Any, str, str]] = {
         'spread',
     ),
     'sites': (
-        _parse_names,
+        _parse_sites,
         '<site,...>',
         'Sites that must hold a replica of the image',
     ),

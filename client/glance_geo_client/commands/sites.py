@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commands that list and show the sites of the cloud."""
 
-from glance_geo_client import api
+from glance_geo_client import api, site_names
 from glance_geo_client.commands import base
 
 _COLUMNS = (
@@ -29,7 +29,12 @@ class ShowSite(base.ShowOne):
     examples = ('image site show rennes',)
 
     def add_arguments(self, parser):
-        parser.add_argument('site', metavar='<site>', help='Name of the site')
+        parser.add_argument(
+            'site',
+            metavar='<site>',
+            type=site_names.from_region,
+            help='Name of the site',
+        )
 
     def take_action(self, parsed_args):
         return self.fields(

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commands that list, pause and resume image data transfers between sites."""
 
-from glance_geo_client import cells
+from glance_geo_client import cells, site_names
 from glance_geo_client.commands import base
 
 _COLUMNS = (
@@ -32,6 +32,7 @@ class _TransferControl(base.Command):
         filters.add_argument(
             '--site',
             metavar='<site>',
+            type=site_names.from_region,
             help='Apply only to transfers to and from this site',
         )
         filters.add_argument(

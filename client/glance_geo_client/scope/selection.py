@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Resolves a scope expression to sites, taking failed sites into account.
 
-All other functions take a scope that ``resolve`` has returned.
+The functions after ``resolve`` take a scope that it has returned.
 """
 
 from collections.abc import Callable, Collection, Iterable
 
-from glance_geo_client import errors
+from glance_geo_client import errors, site_names
 from glance_geo_client.scope.grammar import (
     ALL,
     FIRST,
@@ -15,6 +15,20 @@ from glance_geo_client.scope.grammar import (
     Group,
     Scope,
 )
+
+
+def with_site_names(scope: Scope) -> Scope:
+    """Replace the region names in a parsed scope with site names.
+
+    Zone names are unchanged. Patterns are converted to lower case.
+    """
+    if isinstance(scope, Group):
+        return Group(scope.operator, tuple(map(with_site_names, scope.parts)))
+    if isinstance(scope, Around):
+        return Around(site_names.from_region(scope.centre), scope.rtt_ms)
+    if set(scope) & set('*?[]!'):
+        return scope.lower()
+    return site_names.from_region(scope)
 
 
 def resolve(

@@ -16,7 +16,7 @@ from keystoneauth1 import exceptions, session
 from openstack import connection
 from tqdm.utils import CallbackIOWrapper
 
-from glance_geo_client import errors, terminal
+from glance_geo_client import errors, site_names, terminal
 from glance_geo_client.api import Api, Document, error_from_response
 from glance_geo_client.scope import selection
 from glance_geo_client.scope.changes import Changes
@@ -167,16 +167,17 @@ class Site:
             ) from error
 
 
-def _endpoints(manager: Any) -> dict[str, str]:
-    """Map each region to its image service URL, with the user's region
-    first.
+def _endpoints(manager: Any) -> dict[str, dict[str, str]]:
+    """Return site name -> region -> image service URL, the user's site first.
+
+    A site has several regions only if their names differ just in spelling.
     """
     listed = manager.auth_ref and (
         manager.auth_ref.service_catalog.get_endpoint_data_list(
             service_type='image', interface=manager.interface or 'public'
         )
     )
-    endpoints: dict[str, str] = {}
+    endpoints: dict[str, dict[str, str]] = {}
     for endpoint in sorted(
         (endpoint for endpoint in listed or () if endpoint.region_name),
         key=lambda endpoint: (
@@ -184,7 +185,9 @@ def _endpoints(manager: Any) -> dict[str, str]:
             endpoint.region_name,
         ),
     ):
-        endpoints.setdefault(endpoint.region_name, endpoint.url)
+        region = endpoint.region_name
+        regions = endpoints.setdefault(site_names.from_region(region), {})
+        regions.setdefault(region, endpoint.url)
     if not endpoints:
         raise errors.UsageInvalid(
             '--os-scope selects regions of the service catalogue, but yours '
@@ -215,17 +218,24 @@ class Sites:
         self._lists: dict[str | None, list[Document]] = {}
         self._unmeasured: dict[str, str] = {}
         self.failed: dict[str, Exception] = {}
-        self.scope = selection.resolve(scope, self._endpoints, self._expand)
+        self.scope = selection.resolve(
+            selection.with_site_names(scope), self._endpoints, self._expand
+        )
 
     def __getitem__(self, name: str) -> Site:
         if name not in self._endpoints:
             raise errors.ClientError(
                 'the service catalogue has no image endpoint in this region'
             )
-        if name not in self._sites:
-            self._sites[name] = Site(
-                self._manager, self._endpoints[name], self._timeout
+        url, *others = set(self._endpoints[name].values())
+        if others:
+            raise errors.ClientError(
+                f'the regions {", ".join(self._endpoints[name])} have the '
+                'same site name but different image endpoints: choose one '
+                "with --os-region-name and --os-scope ''"
             )
+        if name not in self._sites:
+            self._sites[name] = Site(self._manager, url, self._timeout)
         return self._sites[name]
 
     def _list_sites(self, centre: str | None) -> list[Document]:
@@ -271,9 +281,8 @@ class Sites:
         ]
         if not matches:
             raise self._unknown(term, {site['zone'] or '' for site in listed})
-        return sorted(
-            matches, key=lambda name: name != self._manager.region_name
-        )
+        own = site_names.from_region(self._manager.region_name or '')
+        return sorted(matches, key=lambda name: name != own)
 
     def _around(self, term: Around) -> list[str]:
         if term.centre not in self._endpoints:

@@ -5,6 +5,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
+from glance_geo.core import site_names
+
 _UNITS = {'': 1, 'K': 10**3, 'M': 10**6, 'G': 10**9}
 _RATE = re.compile(r'(\d+(?:\.\d+)?)([KMG]?)', re.IGNORECASE)
 _WINDOW = re.compile(r'([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-4]):([0-5]\d)')
@@ -129,7 +131,7 @@ def parse_by_site(entries: Iterable[str]) -> Mapping[str, RateSchedule]:
     entries_by_site: dict[str, list[str]] = {}
     for entry in entries:
         site, _, rest = entry.strip().partition(' ')
-        entries_by_site.setdefault(site, []).append(rest)
+        entries_by_site.setdefault(site_names.parse(site), []).append(rest)
     schedules = {}
     for site, site_entries in entries_by_site.items():
         try:
