@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from oslo_config import cfg
 
 from glance_geo.conf.options import GROUP
-from glance_geo.core import errors, topology
+from glance_geo.core import errors, site_names, topology
 from glance_geo.core.placement import policy
 from glance_geo.core.topology import Address
 
 _NOT_ADVERTISED = 'none'
-_PEER = re.compile(r'([a-z0-9-]+)@(\[[0-9a-fA-F:]+\]|[^:/\s]+):(\d+)')
+_MAX_PORT = 65535
+_PEER = re.compile(r'(\w[\w .-]*)@(\[[0-9a-fA-F:]+\]|[^:/\s]+):(\d+)')
 
 
 agent_opts = [
@@ -215,16 +216,21 @@ def peers(conf: cfg.ConfigOpts) -> list[tuple[str, str, int]]:
 
 
 def _entries(conf: cfg.ConfigOpts) -> list[tuple[str, str, int]]:
-    entries = []
-    for entry in conf[GROUP].peers:
-        match = _PEER.fullmatch(entry.strip())
-        if match is None:
-            raise errors.ConfigurationInvalid(
-                f'[{GROUP}] peers: {entry!r} is not site@host:port; write '
-                'each entry like paris@10.0.1.1:9494'
-            )
-        entries.append((match[1], match[2].strip('[]'), int(match[3])))
-    return entries
+    return [parse_peer(entry) for entry in conf[GROUP].peers]
+
+
+def parse_peer(entry: str) -> tuple[str, str, int]:
+    """Parse one entry of the ``peers`` option as (site, host, port).
+
+    :raises ConfigurationInvalid: the entry is not ``site@host:port``
+    """
+    match = _PEER.fullmatch(entry.strip())
+    if match is None or int(match[3]) > _MAX_PORT:
+        raise errors.ConfigurationInvalid(
+            f'[{GROUP}] peers: {entry!r} is not site@host:port; write '
+            'each entry like paris@10.0.1.1:9494'
+        )
+    return site_names.parse(match[1]), match[2].strip('[]'), int(match[3])
 
 
 def advertised(
@@ -275,7 +281,7 @@ def address(conf: cfg.ConfigOpts, option: str) -> tuple[str, int]:
     """
     text = conf[GROUP][option]
     host, colon, port = text.rpartition(':')
-    if not colon or not port.isdigit():
+    if not colon or not port.isdecimal() or int(port) > _MAX_PORT:
         raise errors.ConfigurationInvalid(
             f'[{GROUP}] {option} = {text!r} is not address:port'
         )
