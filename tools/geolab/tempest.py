@@ -71,6 +71,11 @@ def _parser():
         help='comma-separated site names (default: %(default)s)',
     )
     parser.add_argument(
+        '--at',
+        metavar='SITE',
+        help='run the tests only at this one of the sites',
+    )
+    parser.add_argument(
         '--regex',
         default=r'^tempest\.api\.image',
         help='regular expression that selects the tests (default: '
@@ -180,6 +185,8 @@ def _passes(lab, site, program, regex, web_port):
 
 
 def _run(arguments):
+    if arguments.at and arguments.at not in arguments.sites.split(','):
+        raise LabError(f'--at {arguments.at}: use a name from --sites')
     program = (
         environments.installed(arguments.env.absolute(), _REQUIREMENTS)
         / 'tempest'
@@ -192,7 +199,7 @@ def _run(arguments):
         _load_definitions(lab, sites[0])
         failed = [
             site
-            for site in sites
+            for site in ([arguments.at] if arguments.at else sites)
             if not _passes(lab, site, program, arguments.regex, web_port)
         ]
     finally:
