@@ -27,6 +27,8 @@ class OnGeo:
             file.write(f'k1 {"5a" * 32}\n')
         for name, value in (
             ('site_name', 'test'),
+            # The store's zone checks would open the machine's real database.
+            ('metadata_backend', 'memory://'),
             ('agent_socket', ''),
             ('location_keys_file', keys),
         ):
