@@ -3,6 +3,7 @@
 
 import collections
 import dataclasses
+import sys
 import textwrap
 
 from glance_geo.assembly import metadata
@@ -60,7 +61,9 @@ class StoreAdopt(output.Lister):
             '--database',
             metavar='URL',
             help='First migrate the metadata from this SQL database of a '
-            'stopped Glance. The database is not modified.',
+            'stopped Glance. The database is not modified. With "-", the URL '
+            'is read from standard input, which hides its password from '
+            'other users.',
         )
         parser.add_argument(
             '--image',
@@ -70,6 +73,7 @@ class StoreAdopt(output.Lister):
             'given more than once',
         )
         for flag, text in (
+            ('--metadata-only', 'With --database, copy no image data'),
             ('--include-deactivated', 'Also copy deactivated images'),
             (
                 '--delete-old',
@@ -94,8 +98,13 @@ class StoreAdopt(output.Lister):
                 '--database writes metadata, so it cannot be combined with '
                 '--dry-run or --delete-old: omit --database'
             )
+        if parsed_args.metadata_only and not parsed_args.database:
+            raise errors.ConfigurationInvalid(
+                '--metadata-only needs the database to migrate: add --database'
+            )
         outcomes = list(self._adopt(self.app.configuration(), parsed_args))
-        self.report(_format_summary(parsed_args.store, outcomes))
+        if not parsed_args.metadata_only:
+            self.report(_format_summary(parsed_args.store, outcomes))
         problems = [outcome for outcome in outcomes if outcome.is_problem]
         self.exit_code = 2 if problems else 0
         return _COLUMNS, map(
@@ -113,6 +122,8 @@ class StoreAdopt(output.Lister):
         ):
             if parsed_args.database:
                 yield from self._migrate(conf, parsed_args.database)
+            if parsed_args.metadata_only:
+                return
             # Names can be resolved only after the metadata has been migrated.
             records = copier.records
             ids = [
@@ -130,6 +141,8 @@ class StoreAdopt(output.Lister):
         """Migrate a Glance database, and return the outcomes of failures."""
         from glance_geo.operations.adoption import copier
 
+        if url == '-':
+            url = sys.stdin.readline().strip()
         backend_url = conf[options.GROUP].metadata_backend
         with (
             metadata.metadata_source(conf, url) as source,

@@ -134,6 +134,7 @@ def test_p1_adoption_of_a_stock_glance_resumes_after_a_kill(lab, rng):
 
     source = '--database', f'sqlite:///{database}'
     kill_at(lab, ids['middle'], *source)
+    assert adopt(lab, *source, '--metadata-only') == (0, {})
     wait(lambda: rennes.listed().keys() == listed.keys(), 120)
     for image, now in rennes.listed().items():
         assert {name: now[name] for name in listed[image]} == listed[image]
