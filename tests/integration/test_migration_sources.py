@@ -16,6 +16,7 @@ from glance_geo.core.records import codec
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.riak import startup
+from glance_geo.db.calls.namespace_rows import namespace_row
 from glance_geo.db.migration import copy as migration_copy
 from glance_geo.db.migration import sources
 from glance_geo.db.records.record_store import RecordStore
@@ -68,6 +69,18 @@ def test_a_glance_database_is_recognized_by_its_tables(
     assert not list(source.find_differences(target, lambda: None))
     source.close()
     assert file_digests(glance.parent) == before
+
+
+def test_namespaces_that_two_sites_migrated_have_different_ids(sql):
+    """The ID is the page marker, so equal IDs made the list endless."""
+    ids = []
+    for site in ('paris', 'rennes'):
+        source = sources.open_source(sql, site)
+        target = RecordStore(open_backend('memory://'), site)
+        source.copy_to(target, lambda: None)
+        source.close()
+        ids += (namespace_row(r)['id'] for r in target.list('namespace'))
+    assert len(set(ids)) == len(ids) == 2
 
 
 def test_a_geo_database_is_recognized_by_its_tables(tmp_path):

@@ -152,12 +152,17 @@ def resource_type(row: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def namespace(row: Mapping[str, Any]) -> dict[str, Any]:
+def namespace(row: Mapping[str, Any], site: str) -> dict[str, Any]:
     """Convert the SQL row of a metadata definition namespace to record fields,
     excluding the namespace's contents.
+
+    :param site: the site that migrates the row. The databases of two sites
+        can have the same row, and pagination needs unique namespace IDs.
     """
     return {
-        'id': image_fields.stable_id('namespace', row['namespace'], row['id']),
+        'id': image_fields.stable_id(
+            'namespace', row['namespace'], row['id'], site
+        ),
         'deleted': False,
         **_times(row),
         **{

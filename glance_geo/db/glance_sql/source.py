@@ -295,7 +295,7 @@ class SQLSource:
         """
         yield from self._images(site)
         yield from self._tasks()
-        yield from self._metadefs()
+        yield from self._metadefs(site)
 
     # -- images -----------------------------------------------------------
     def _images(self, site: str) -> Iterator[RecordFields]:
@@ -352,7 +352,7 @@ class SQLSource:
         return self._convert_rows('task', models.Task, convert)
 
     # -- metadata definitions ---------------------------------------------
-    def _metadefs(self) -> Iterator[RecordFields]:
+    def _metadefs(self, site: str) -> Iterator[RecordFields]:
         types: dict[int, str] = {}
 
         def convert_types(
@@ -378,7 +378,7 @@ class SQLSource:
                 )
             }
             for row in page:
-                fields = row_fields.namespace(row)
+                fields = row_fields.namespace(row, site)
                 for kind, child_rows in children.items():
                     for position, item in enumerate(
                         child_rows.get(row['id'], [])
