@@ -113,6 +113,11 @@ SHARDS = (
             'functional/test_real_images.py',
         ),
     ),
+    Shard(
+        'deployment-tools',
+        'the Ansible role on fresh machines, and the files for kolla',
+        ('functional/test_ansible_role.py', 'functional/test_kolla.py'),
+    ),
     *map(_series, ('2025.1', '2025.2', '2026.1', '2026.2')),
     Shard(
         'release-debian',
