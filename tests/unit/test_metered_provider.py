@@ -10,9 +10,8 @@ from glance_geo.core.transfer.requests import PositionedNames
 from glance_geo.replication.transfer.throttle import Traffic
 
 
-def limit(runtime, provider, rate=None):
-    """Wrap a provider at paris, as an agent at rennes does."""
-    traffic = Traffic(
+def traffic_at_rennes(runtime, rate):
+    return Traffic(
         runtime.clock,
         'rennes',
         None,
@@ -20,7 +19,11 @@ def limit(runtime, provider, rate=None):
         RateSchedule(),
         {'paris': RateSchedule(rate)},
     )
-    return traffic.limited(provider, 'paris')
+
+
+def limit(runtime, provider, rate=None):
+    """Wrap a provider at paris, as an agent at rennes does."""
+    return traffic_at_rennes(runtime, rate).limited(provider, 'paris')
 
 
 def test_empty_frames_are_yielded_before_the_redirects(runtime):
@@ -82,3 +85,23 @@ def test_the_provider_learns_the_limit_for_its_encoding(runtime, rate):
     with limited.chunks('image', b'manifest', names) as frames:
         list(frames)
     assert limits == [rate]
+
+
+@pytest.mark.parametrize('rate', [None, 2_000_000])
+def test_p9_received_bytes_are_counted_before_the_response_ends(runtime, rate):
+    """Otherwise monitoring would show no traffic during a long response."""
+
+    class Provider:
+        label = 'site paris'
+
+        def chunks(self, image, manifest, names, priority=None):
+            return contextlib.nullcontext(iter([b'one', b'three']))
+
+    def received():
+        return traffic.state().received.total_bytes('paris')
+
+    traffic = traffic_at_rennes(runtime, rate)
+    limited = traffic.limited(Provider(), 'paris')
+    with limited.chunks('image', b'manifest', [bytes(32)] * 2) as frames:
+        assert [received() for _ in frames] == [3, 8]
+    assert received() == 8

@@ -690,25 +690,30 @@ class MeteredProvider:
         exceed the grant.
         """
         size = 0
+
+        def count(data_bytes: int) -> None:
+            nonlocal size
+            # Count the compressed size, if the provider reports it.
+            added = getattr(frames, 'received', size + data_bytes) - size
+            size += added
+            on_received(added, data_bytes, getattr(frames, 'encoding', None))
+            # A response can outlast the window in which monitoring computes
+            # rates, so the link's counter cannot wait for its end.
+            if exchange.ticket is not None:
+                self._limiter.record_bytes(exchange.ticket, added, added)
+
         try:
             for batch in batches_of(frames):
-                # Count the compressed size, if the provider reports it.
-                counted, data_bytes = size, sum(map(len, batch))
-                size = getattr(frames, 'received', size + data_bytes)
-                on_received(
-                    size - counted,
-                    data_bytes,
-                    getattr(frames, 'encoding', None),
-                )
+                count(sum(map(len, batch)))
                 self._check_paused(exchange)
                 while size > granted:
                     granted += self._acquire(exchange, size - granted)
                 yield batch
-            counted, size = size, getattr(frames, 'received', size)
-            on_received(size - counted, 0, None)
+            count(0)
         finally:
             if exchange.ticket is not None:
-                self._limiter.record_bytes(exchange.ticket, size, granted)
+                # Refund the unused part of the grant, or charge the excess.
+                self._limiter.record_bytes(exchange.ticket, 0, granted - size)
 
     def _check_paused(self, exchange: _Exchange) -> None:
         if self._site is not None:
