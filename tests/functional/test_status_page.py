@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9: the status page in a real browser."""
 
+import json
 import shlex
 
 import pytest
@@ -23,7 +24,10 @@ def browser():
 
 
 def fits(page):
-    return page.evaluate('document.documentElement.scrollWidth <= innerWidth')
+    """Return True if neither the page nor a table scrolls sideways."""
+    return page.locator('html, .scroll:has(table)').evaluate_all(
+        'boxes => boxes.every(box => box.scrollWidth <= box.clientWidth)'
+    )
 
 
 def test_p9_a_transfer_is_followed_to_its_end(browser, site):
@@ -46,6 +50,28 @@ def test_p9_a_transfer_is_followed_to_its_end(browser, site):
         uploads.delete(site.records, image)
         site.follow()
         expect(page.locator('summary')).to_have_count(0)
+
+
+def test_p9_a_rate_is_not_shown_before_it_is_measured(browser, site):
+    overview = site.event('overview')
+
+    def send_overview(route):
+        # The stream ends after one event, and the page then reconnects.
+        route.fulfill(
+            content_type='text/event-stream',
+            body=f'event: overview\ndata: {json.dumps(overview)}\n\n',
+        )
+
+    with browsers.opened(browser, site.url) as page:
+        page.route(lambda url: '/events' in url, send_overview)
+        page.reload()
+        rates = page.locator('#figures > div:has(svg) .value')
+        expect(rates).to_have_count(2)
+        assert rates.all_text_contents() == ['measuring…'] * 2
+        overview['at'] += 4
+        overview['links'][0]['received_bytes'] += 8 << 20
+        expect(rates).to_have_text(['2.0 MiB/s', '0 B/s'])
+        page.unroute_all(behavior='ignoreErrors')
 
 
 def test_hostile_markup_is_escaped_and_fits_a_phone_screen(browser, site):

@@ -83,6 +83,8 @@ export class Feed {
       link.out = Math.max(0, link.sent_bytes - old.sent_bytes) / seconds;
     }
     this.#recentOverviews.push(overview);
+    // A single reading of the counters gives no rate.
+    if (overview.at === before.at) return;
     const sum = direction => d3.sum(overview.links, link => link[direction]);
     this.history = [...this.history, {in: sum('in'), out: sum('out')}].slice(-HISTORY);
   }

@@ -38,7 +38,7 @@ function figures({overview, history}) {
   const counts = states.map(state => links.filter(link => link.state === state).length);
   const traffic = (title, direction) => ({
     title,
-    value: `${formatSize(history.at(-1)[direction])}/s`,
+    value: history.length ? `${formatSize(history.at(-1)[direction])}/s` : 'measuring…',
     note: overview.rate_limit == null
       ? 'no total rate limit'
       : `rate limit ${formatRateLimit(overview.rate_limit)}`,
