@@ -3,6 +3,7 @@
 # make test                lint, types and the fast tests; needs no root
 # make test-system         the manual, and the slower tests with real processes
 # make test-long SHARD=x   one shard of the long suite; lists them without SHARD
+# make docs                the manual, in .cache/docs
 # make bench [QUICK=1]     metadata against Glance's SQL, the geo store against
 #                          its file store; results in .cache/bench
 # make evaluation          engines beside stock Glance over a WAN, as root; twenty
@@ -20,7 +21,7 @@ KUBO_VERSION := 0.40
 CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v $(program))))
 
 .PHONY: needs demo bench evaluation venv images config kubo clean
-.PHONY: test test-system test-long test-env lint
+.PHONY: test test-system test-long test-env lint docs
 
 # Names at once all that is missing, before minutes go into installing.
 needs:
@@ -77,8 +78,12 @@ test: $(TOX)
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-env lint
 	$(PYTEST) --suite fast $(PARALLEL)
 
-test-system: test-env
-	$(TOX) run -q -e docs
+# The references import the package, so Sphinx runs in the tests' environment.
+# A syntax error or a broken reference fails the build.
+docs: test-env
+	PYTHONWARNINGS=ignore .tox/py3/bin/sphinx-build -q -E -W --keep-going doc/source .cache/docs
+
+test-system: docs
 	$(PYTEST) --suite system $(PARALLEL)
 
 # A shard runs in one process on all cores, so that the threads of a test can

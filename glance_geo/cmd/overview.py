@@ -124,8 +124,7 @@ usage: glance-geo [OPTIONS] COMMAND [ARGUMENTS]
 Operate geo-distributed Glance sites.
 
 """
-_FOOTER = """\
-Options:
+GLOBAL_OPTIONS = """\
   --config-file PATH   Read this glance-api.conf instead of the files that
                        glance-api reads; can be given more than once
   --config-dir DIR     Also read the *.conf files in this directory
@@ -135,7 +134,10 @@ Options:
   --debug              Show tracebacks and the log messages of libraries
   --version            Show the version of glance-geo
   -h, --help           Show this list, or the help of the given command
-
+"""
+_FOOTER = f"""\
+Options:
+{GLOBAL_OPTIONS}
 Run "glance-geo COMMAND --help" for the arguments and examples of a command.
 Add "-f json" to a command for complete, machine-readable output.
 """

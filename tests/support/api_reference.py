@@ -131,13 +131,6 @@ def pages():
         title: [part for route in group for part in _operation(route)]
         for title, group in routes.GROUPS.items()
     }
-    rules = (
-        (f'``{rule.name}``', f'``{rule.check_str}``', rule.description)
-        for rule in routes.list_rules()
-    )
-    sections['Policy rules'] = [
-        _table('Defaults', ('Rule', 'Default', 'Allows to'), rules)
-    ]
     return {
         FOLDER / (re.sub(r'\W+', '-', title.lower()) + '.rst'): '\n\n'.join(
             [

@@ -24,13 +24,6 @@ LABELS = {
 }
 
 
-def test_every_metric_is_documented_as_it_is():
-    text = (DOCS / 'metrics.rst').read_text()
-    assert re.findall(r'^``glance_geo_(\S+)``\n  (.*)', text, re.M) == [
-        (family.form, family.text) for family in metrics.FAMILIES
-    ]
-
-
 def test_only_metrics_and_labels_that_exist_are_named():
     files = [
         *DOCS.rglob('*.rst'),

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Exports the agent's status as Prometheus metrics.
 
-A test checks that doc/source/metrics.rst documents ``FAMILIES`` as they are.
+The manual's list of metrics is generated from ``TOPICS``.
 """
 
 from collections import Counter
@@ -177,8 +177,7 @@ _HEALTH = MetricFamily(
     '1 for the current health state (ready, degraded or failing), 0 for '
     'the others.',
 )
-FAMILIES = (
-    # -- the node -----------------------------------------------------------
+_NODE_METRICS = (
     _HEALTH,
     MetricFamily(
         'build_info{node,release}',
@@ -234,7 +233,8 @@ FAMILIES = (
         _rejections,
         'Connections and requests that the server rejected or aborted.',
     ),
-    # -- other sites --------------------------------------------------------
+)
+_SITE_METRICS = (
     MetricFamily(
         'peer_gossip{peer}',
         _by_peer(lambda peer: peer.gossip_peer),
@@ -300,7 +300,8 @@ FAMILIES = (
         _by_peer(lambda peer: peer.audit_repaired),
         'Records repaired by audits with the peer site.',
     ),
-    # -- metadata -----------------------------------------------------------
+)
+_METADATA_METRICS = (
     MetricFamily(
         'conflicts',
         lambda status: status.conflicts,
@@ -357,7 +358,8 @@ FAMILIES = (
         'Commits whose response was lost, by outcome: committed, aborted or '
         'unknown.',
     ),
-    # -- replicas and transfers ---------------------------------------------
+)
+_REPLICA_METRICS = (
     MetricFamily(
         'under_replicated_images',
         lambda status: status.under_replicated.images,
@@ -468,7 +470,8 @@ FAMILIES = (
         'Chunks requested by image reads, by result: local (already stored) '
         'or missing.',
     ),
-    # -- stores -------------------------------------------------------------
+)
+_STORE_METRICS = (
     MetricFamily(
         'store_used_bytes',
         lambda status: status.store.used_bytes,
@@ -611,6 +614,14 @@ FAMILIES = (
         'Number of images that are not yet pinned in IPFS or published to it.',
     ),
 )
+TOPICS = {
+    'The node': _NODE_METRICS,
+    'Other sites': _SITE_METRICS,
+    'Metadata': _METADATA_METRICS,
+    'Replicas and transfers': _REPLICA_METRICS,
+    'Stores': _STORE_METRICS,
+}
+FAMILIES = tuple(family for topic in TOPICS.values() for family in topic)
 
 
 class StatusCollector:
