@@ -73,6 +73,7 @@ def entry_points(program):
             f'openstack.{entry}'
             for entry in (
                 'cli',
+                'compute.v2',
                 'extension',
                 'identity.v3',
                 'image.v2',
