@@ -26,7 +26,8 @@ LABELS = {
 
 def test_only_metrics_and_labels_that_exist_are_named():
     files = [
-        *DOCS.rglob('*.rst'),
+        # The Ansible role's variables have the same prefix as the metrics.
+        *(page for page in DOCS.rglob('*.rst') if page.stem != 'ansible'),
         *RULES.iterdir(),
         *ROOT.glob('etc/grafana/*'),
     ]
@@ -38,7 +39,7 @@ def test_only_metrics_and_labels_that_exist_are_named():
             r'\b(glance_geo_(?!client)[a-z_]+)(\{.*?\})?', file.read_text()
         )
     ]
-    assert len(named) > 200
+    assert len(named) > 150
     for name, selector in named:
         assert name in LABELS
         assert set(re.findall(r'(\w+)[=!]', selector)) <= LABELS[name], name
