@@ -229,6 +229,8 @@ def test_import_glance_direct_and_copy_image(lab, sites, store):
     paris.wait_active(image)
     rennes.wait_active(image)
     assert rennes.read(image).content == data
+    # The import releases its lock after the image has become active.
+    wait(lambda: 'os_glance_import_task' not in paris.show(image))
     admin = Client(lab, 'paris', 'root:demo:admin')
     answer = admin.http.post(
         f'/v2/images/{image}/import',
