@@ -142,7 +142,7 @@ def _format_encoding(progress):
 def _format_next_event(progress, now):
     """Return the time until a replica is complete or its pull is retried."""
     if progress.seconds_left is not None:
-        return f'complete in {cells.duration(progress.seconds_left)}'
+        return f'{cells.duration(progress.seconds_left)} left'
     if progress.next_attempt is not None and progress.next_attempt >= now:
         seconds = (progress.next_attempt - now) / _MICROSECONDS
         return f'retry in {cells.duration(seconds)}'

@@ -195,7 +195,12 @@ def test_p9_every_site_shows_a_running_transfer(slow, monkeypatch):
         assert row['missing_bytes'] == 12_000_000 - row['present_bytes']
     paris, rennes, _ = slow
     table = answer(images.ImageShow, rennes, monkeypatch, IMAGE)
-    assert 'iB/s' in table and 'complete in' in table
+    assert 'iB/s' in table and ' left ' in table
+    assert max(map(len, table.splitlines())) <= 120
+    with monkeypatch.context() as widest:  # as on a slow link
+        widest.setattr(images.cells, 'rate', lambda _: '1023.9 KiB/s')
+        widest.setattr(Progress, 'seconds_left', 59 * 60)
+        table = answer(images.ImageShow, rennes, monkeypatch, IMAGE)
     assert max(map(len, table.splitlines())) <= 120
     for site in slow:
         wait(
@@ -239,7 +244,7 @@ def test_a_terminal_keeps_only_the_last_frame(slow, monkeypatch):
     parsed = command.get_parser('x').parse_args([IMAGE, '--watch'])
     assert command.run(parsed) == 0
     *frames, last = re.split('\x1b\\[[0-9]+F\x1b\\[J', app.stdout.getvalue())
-    assert len(frames) > 5 and any('complete in' in item for item in frames)
+    assert len(frames) > 5 and any(' left ' in item for item in frames)
     assert '\x1b' not in last and last.count('complete') == 2
 
 
