@@ -127,8 +127,9 @@ class ImagePlacement:
         """Return all fields of an image that a user creates.
 
         Placement properties that were copied from a base image are dropped,
-        except for the zones. They are not validated and need no permission,
-        because the user of Nova or Cinder cannot omit them.
+        except for the zones. Inherited values are not validated, because the
+        user of Nova or Cinder cannot omit them. The zones need the permission
+        to set placement only if they share no site with the default's zones.
 
         :param columns: the fields other than properties
         :param properties: the properties in the request, by name
