@@ -282,6 +282,7 @@ def test_p3_bench_cutoff_compares_a_site_with_and_without_links():
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
 @pytest.mark.skipif(not shutil.which('qemu-img'), reason='needs qemu-img')
+@pytest.mark.skipif(not shutil.which('curl'), reason='needs curl')
 def test_bench_formats_quick():
     results = bench('formats', '--quick', '--links', '100mbit')
     reads = results['remote']['100mbit']
@@ -293,3 +294,8 @@ def test_bench_formats_quick():
     assert reads['compressed']['first_bytes'] > 0.8
     for read in reads.values():
         assert read['cpu_per_gb'] > 0 and read['minimal_cpu_per_gb'] > 0
+        # The baseline uses the shaped link, not the lab's management network.
+        assert read['stock_bytes'] > 1
+    geo, file = (results['local']['raw'][store] for store in ('geo', 'file'))
+    assert file['stored_bytes'] == results['sizes']['raw']
+    assert 0 < geo['updated_stored_bytes'] < geo['stored_bytes']

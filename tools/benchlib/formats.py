@@ -7,11 +7,10 @@ only within a project, so the reading site starts without any of the data.
 
 import argparse
 import dataclasses
+import os
 import shutil
 import statistics
 import tempfile
-import time
-import urllib.request
 import uuid
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -31,16 +30,16 @@ from benchlib import (
     wanimages,
     wansites,
 )
-from benchlib.wanbaselines import WebDownload
+from benchlib.storebaselines import disk_bytes
 from glance_geo.core.transfer.encoding import EncodingMode
 
 _DESCRIPTION = """\
 Upload an image and its updated version to one site as raw, qcow2 and
 compressed qcow2. Download both through the glance-api of a second site, and
-compare the first download with a plain HTTP download on the same link. Then
-compare local downloads with Glance's file store.
+compare the first download with a download from Glance's file store over the
+same link. Also compare local downloads and disk usage with the file store.
 
-Needs root and qemu-img. Example, with your own raw images:
+Needs root, curl and qemu-img. Example, with your own raw images:
 
   tools/bench formats --pair old.raw new.raw --links 100mbit,unshaped
 """
@@ -51,9 +50,9 @@ _FORMATS = {
 }
 """The output format and options of ``qemu-img convert`` for each format."""
 _SITES = _ORIGIN, _READER = 'paris', 'rennes'
+_STORE_DIRECTORIES = {'geo': 'chunks', 'file': 'files'}
 _UNSHAPED = 'unshaped'
 _LOCAL_ROUNDS = 5
-_BLOCK = 1 << 20
 _TIMEOUT_SECONDS = 600
 
 
@@ -62,18 +61,21 @@ class RemoteRead:
     """The first download of an image and of its update at another site.
 
     :ivar seconds: duration of the first download
-    :ivar plain_seconds: duration of a plain HTTP download of the same file
+    :ivar stock_seconds: duration of a download of the same file over the link,
+        from the origin's file store
     :ivar updated_seconds: duration of the download of the update
     :ivar first_bytes: bytes on the link, as a fraction of the file size
+    :ivar stock_bytes: the same for the download from the file store
     :ivar updated_bytes: the same for the update
     :ivar cpu_per_gb: CPU seconds of both agents per GB of the first file
     :ivar minimal_cpu_per_gb: the same for ``minimal_loop``
     """
 
     seconds: float
-    plain_seconds: float
+    stock_seconds: float
     updated_seconds: float
     first_bytes: float
+    stock_bytes: float
     updated_bytes: float
     cpu_per_gb: float
     minimal_cpu_per_gb: float
@@ -81,14 +83,18 @@ class RemoteRead:
 
 @dataclasses.dataclass(frozen=True)
 class LocalRead:
-    """Repeated downloads of an image from one store of its own site.
+    """The download speed and disk usage of one store at an image's own site.
 
     :ivar seconds: median duration
     :ivar cpu_per_gb: CPU seconds of glance-api per GB
+    :ivar stored_bytes: growth of the store after the upload of the image
+    :ivar updated_stored_bytes: further growth after the upload of the update
     """
 
     seconds: float
     cpu_per_gb: float
+    stored_bytes: int
+    updated_stored_bytes: int
 
 
 class Project:
@@ -131,21 +137,28 @@ class Project:
         response = self._http.get(f'{self._images(_READER)}/{image}')
         return response.is_success and response.json()['status'] == 'active'
 
-    def download(self, site: str, image: str) -> float:
-        """Download an image and discard the data; return the seconds taken."""
-        # httpx would be slower than the file store that it measures.
-        request = urllib.request.Request(
-            f'{self._images(site)}/{image}/file',
-            headers={'X-Auth-Token': self._http.headers['X-Auth-Token']},
-        )
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        buffer, started_at = bytearray(_BLOCK), time.monotonic()
-        with opener.open(request, timeout=_TIMEOUT_SECONDS) as response:
-            while response.readinto(buffer):
-                pass
-            if response.status != 200 or response.length:
-                raise LabError(f'the download of {image} is incomplete')
-        return time.monotonic() - started_at
+    def download(self, site: str, image: str, source: str = '') -> float:
+        """Download an image and discard the data; return the seconds taken.
+
+        :param site: the site at which the client runs
+        :param source: the site whose glance-api is asked; by default ``site``
+        """
+        token = self._http.headers['X-Auth-Token']
+        command = [
+            *('curl', '--silent', '--show-error', '--fail', '--noproxy', '*'),
+            *('--header', f'X-Auth-Token: {token}', '--output', os.devnull),
+            *('--write-out', '%{http_code} %{time_total}'),
+            f'{self._images(source or site)}/{image}/file',
+        ]
+        output = processes.check(*self._lab.command(site, command))
+        status, seconds = output.split()
+        if status != '200':
+            raise LabError(f'the download of {image} returned HTTP {status}')
+        return float(seconds)
+
+    def delete(self, image: str) -> None:
+        url = f'{self._images(_ORIGIN)}/{image}'
+        self._http.delete(url).raise_for_status()
 
 
 def _convert(source: Path, stem: Path, name: str) -> Path:
@@ -163,35 +176,48 @@ def _read_remotely(
     first_id = project.upload(first)
     cpu_before = processes.cpu_seconds(lab.folder, 'agent')
     with measuring.measured(lab) as first_read:
-        project.download(_READER, first_id)
+        seconds = project.download(_READER, first_id)
     cpu = processes.cpu_seconds(lab.folder, 'agent') - cpu_before
-    plain = WebDownload(lab, _ORIGIN, first.parent)
-    with measuring.measured(lab) as plain_read:
-        processes.check(*lab.command(_READER, plain.command(first)))
+    stock_id = project.upload(first, 'file')
+    with measuring.measured(lab) as stock_read:
+        stock_seconds = project.download(_READER, stock_id, source=_ORIGIN)
+    project.delete(stock_id)
     updated_id = project.upload(updated)
     with measuring.measured(lab) as updated_read:
-        project.download(_READER, updated_id)
+        updated_seconds = project.download(_READER, updated_id)
     size = first.stat().st_size
     return RemoteRead(
-        first_read.seconds,
-        plain_read.seconds,
-        updated_read.seconds,
+        seconds,
+        stock_seconds,
+        updated_seconds,
         sum(first_read.bytes.values()) / size,
+        sum(stock_read.bytes.values()) / size,
         sum(updated_read.bytes.values()) / updated.stat().st_size,
         cpu / size * 1e9,
         minimal_cpu / size * 1e9,
     )
 
 
-def _read_locally(lab: Lab, path: Path, store: str) -> LocalRead:
+def _read_locally(
+    lab: Lab, path: Path, updated: Path, store: str
+) -> LocalRead:
     project = Project(lab)
+    directory = lab.folder / _ORIGIN / _STORE_DIRECTORIES[store]
+    bytes_before = disk_bytes(directory)
     image = project.upload(path, store)
+    bytes_with_image = disk_bytes(directory)
     project.download(_ORIGIN, image)  # fills the page cache
     cpu_before = processes.cpu_seconds(lab.folder, 'glance-api')
     seconds = [project.download(_ORIGIN, image) for _ in range(_LOCAL_ROUNDS)]
     cpu = processes.cpu_seconds(lab.folder, 'glance-api') - cpu_before
     gigabytes = _LOCAL_ROUNDS * path.stat().st_size / 1e9
-    return LocalRead(statistics.median(seconds), cpu / gigabytes)
+    project.upload(updated, store)
+    return LocalRead(
+        statistics.median(seconds),
+        cpu / gigabytes,
+        bytes_with_image - bytes_before,
+        disk_bytes(directory) - bytes_with_image,
+    )
 
 
 def _shape(link: str) -> str:
@@ -209,12 +235,14 @@ def _measure(
 ) -> dict[str, Any]:
     results: dict[str, Any] = {'sizes': {}, 'local': {}, 'remote': {}}
     minimal_cpu = {}
-    for name, (first, _) in files.items():
+    for name, (first, updated) in files.items():
         progress(f'{name}, local')
         results['sizes'][name] = first.stat().st_size
         results['local'][name] = {
-            store: dataclasses.asdict(_read_locally(lab, first, store))
-            for store in ('geo', 'file')
+            store: dataclasses.asdict(
+                _read_locally(lab, first, updated, store)
+            )
+            for store in _STORE_DIRECTORIES
         }
         minimal_cpu[name] = minimal_loop.cpu_seconds(
             first, lab.folder / _ORIGIN / 'etc' / 'keys'
@@ -255,6 +283,8 @@ def run(
     """
     if not shutil.which('qemu-img'):
         raise Unavailable('qemu-img is not installed (qemu-utils)')
+    if not shutil.which('curl'):
+        raise Unavailable('curl is not installed')
     links = list(filter(None, options.links.split(',')))
     with tempfile.TemporaryDirectory(prefix='geo-bench-') as folder:
         work = Path(folder)
@@ -281,6 +311,7 @@ def run(
                 ),
             )
             try:
+                lab.links.route_to(_ORIGIN)
                 return _measure(lab, files, links, progress)
             finally:
                 lab.down()
@@ -293,9 +324,9 @@ def table(results: dict[str, Any]) -> str:
     lines = [
         'First download at another site',
         '',
-        f'{"":26}{"seconds":>27}{"bytes / file":>18}{"CPU s / GB":>18}',
-        f'{"link":14}{"format":12}{"geo":>9}{"plain":>9}{"update":>9}'
-        f'{"first":>9}{"update":>9}{"agents":>9}{"minimal":>9}',
+        f'{"":26}{"seconds":>27}{"bytes / file":>27}{"CPU s / GB":>18}',
+        f'{"link":14}{"format":12}{"geo":>9}{"stock":>9}{"update":>9}'
+        f'{"geo":>9}{"stock":>9}{"update":>9}{"agents":>9}{"minimal":>9}',
     ]
     for link, reads in results['remote'].items():
         for name, read in reads.items():
@@ -305,9 +336,9 @@ def table(results: dict[str, Any]) -> str:
         '',
         'Local download',
         '',
-        f'{"":22}{"MB/s":>27}{"CPU s / GB":>18}',
+        f'{"":22}{"MB/s":>27}{"CPU s / GB":>18}{"MB in geo store":>18}',
         f'{"format":12}{"MB":>10}{"geo":>9}{"file":>9}{"ratio":>9}{"geo":>9}'
-        f'{"file":>9}',
+        f'{"file":>9}{"first":>9}{"update":>9}',
     ]
     for name, stores in results['local'].items():
         geo, file = LocalRead(**stores['geo']), LocalRead(**stores['file'])
@@ -316,6 +347,8 @@ def table(results: dict[str, Any]) -> str:
             f'{name:12}{megabytes:10.0f}{megabytes / geo.seconds:9.0f}'
             f'{megabytes / file.seconds:9.0f}{file.seconds / geo.seconds:9.2f}'
             f'{geo.cpu_per_gb:9.2f}{file.cpu_per_gb:9.2f}'
+            f'{geo.stored_bytes / 1e6:9.0f}'
+            f'{geo.updated_stored_bytes / 1e6:9.0f}'
         )
     return '\n'.join(lines)
 
