@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study wan``, ``report`` and ``compare``."""
+"""``tools/study wan``, ``report``, ``plots`` and ``compare``."""
 
 import argparse
 import datetime
@@ -165,6 +165,16 @@ def add(which):
             help='directory for the cells and the report (default: '
             '%(default)s)',
         )
+    plots = which.add_parser(
+        'plots', help="draw the plots of the manual's results page"
+    )
+    plots.add_argument(
+        'directory',
+        type=Path,
+        metavar='DIR',
+        help='directory with the measurements of "make results"',
+    )
+    plots.set_defaults(run=_plots)
     compare = which.add_parser(
         'compare',
         help='compare the request latencies of two commits',
@@ -191,7 +201,7 @@ def add(which):
             default=1,
             help='random seed for the order of measurements',
         )
-    return wan, report, compare
+    return wan, report, plots, compare
 
 
 def _this_run():
@@ -279,6 +289,14 @@ def _report(options):
         print(json.dumps(document))
     else:
         print(f'{report.verdicts(document)}\n{options.out}/report.html')
+    return 0
+
+
+def _plots(options):
+    from studylib.evaluation import release_plots
+
+    paths = [str(path) for path in release_plots.write(options.directory)]
+    print(json.dumps(paths) if options.format == 'json' else '\n'.join(paths))
     return 0
 
 

@@ -13,8 +13,8 @@ from studylib.evaluation.matrix import ENGINES
 # The colour-blind-safe palette of Okabe and Ito. Stock Glance has warm
 # colours.
 _PALETTE = '#0072b2 #009e73 #56b4e9 #777777 #000000 #d55e00 #e69f00 #cc79a7'
-_COLOURS = dict(zip(ENGINES, _PALETTE.split(), strict=True))
-_STYLE = {
+COLOURS = dict(zip(ENGINES, _PALETTE.split(), strict=True))
+STYLE = {
     'svg.fonttype': 'none',
     'svg.hashsalt': 'the same cells give the same file',
     'font.sans-serif': ['DejaVu Sans', 'Arial'],
@@ -25,7 +25,7 @@ _STYLE = {
 
 def _lines(axes, table):
     for engine in table.engines:
-        colour = _COLOURS[engine]
+        colour = COLOURS[engine]
         points = [
             (x, *table.rows[label][engine])
             for label, x in table.x.items()
@@ -54,7 +54,7 @@ def _bars(axes, table):
     for label, row in rows.items():
         ticks.append(place + (len(row) - 1) / 2)
         for engine, (value, is_void) in row.items():
-            colour = _COLOURS[engine]
+            colour = COLOURS[engine]
             bar = axes.barh(
                 place, value or 0, ec=colour, fc='w' if is_void else colour
             )
@@ -72,11 +72,11 @@ def _bars(axes, table):
 def svg(table: Table) -> str:
     """Return the plot of a table that has one."""
     text = io.StringIO()
-    with matplotlib.rc_context(_STYLE):  # type: ignore[arg-type]
+    with matplotlib.rc_context(STYLE):  # type: ignore[arg-type]
         figure = Figure((4.8, 3.6), layout='constrained')
         (_lines if table.plot == 'lines' else _bars)(figure.subplots(), table)
         keys = [
-            Patch(color=_COLOURS[name], label=ENGINES[name].title)
+            Patch(color=COLOURS[name], label=ENGINES[name].title)
             for name in table.engines
         ]
         figure.legend(
