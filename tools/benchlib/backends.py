@@ -349,5 +349,8 @@ def start(folder, kinds):
     if not set(names) & set(SQL) or not set(names) & set(GEO):
         for backend in running:
             backend.stop()
-        raise Unavailable('nothing to compare with: ' + '; '.join(missing))
+        raise Unavailable(
+            'a comparison needs a glance_geo backend and an SQL '
+            'database: ' + '; '.join(missing)
+        )
     return running

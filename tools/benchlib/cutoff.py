@@ -125,7 +125,7 @@ def table(results):
     """Return the results as text."""
     lines = [
         'Milliseconds: median (minimum)',
-        f'{"":8}{"linked":>16}{"cut off":>16}{"ratio":>8}',
+        f'{"":8}{"connected":>16}{"disconnected":>16}{"ratio":>8}',
     ]
     for kind, states in results['kinds'].items():
         cells = ''.join(
@@ -133,5 +133,5 @@ def table(results):
             for stats in states.values()
         )
         lines.append(f'{kind:8}{cells}{results["summary"][kind]:8.2f}')
-    void = ': void' if results['void'] else ''
-    return '\n'.join([*lines, f'Processors busy: {results["cpu"]:.0%}{void}'])
+    void = ': invalid measurement' if results['void'] else ''
+    return '\n'.join([*lines, f'CPU usage: {results["cpu"]:.0%}{void}'])

@@ -29,7 +29,7 @@ def parse(text):
     """Parse a size such as 1TiB; return it in bytes."""
     match = re.fullmatch(r'(\d+)(GiB|TiB)', text)
     if match is None:
-        raise ValueError(f'{text!r} is no size such as 1TiB')
+        raise ValueError(f'invalid size {text!r}: use a value such as 1TiB')
     return int(match[1]) * _UNITS[match[2]]
 
 

@@ -40,7 +40,9 @@ _SITES = ('paris', 'rennes')
 def needed():
     """Raise ``Unavailable`` if Kubo is not installed."""
     if kubo.binary() is None:
-        raise Unavailable('no Kubo: run "make kubo", or set GLANCE_GEO_IPFS')
+        raise Unavailable(
+            'Kubo is not installed: run "make kubo", or set GLANCE_GEO_IPFS'
+        )
 
 
 class Site:
@@ -370,13 +372,13 @@ def table(results):
         rows('crowd: seconds', dict(list(by.items())[:1]), 1)
         rows('crowd: MiB', dict(list(by.items())[1:]), 1 / (1 << 20))
     lines += [
-        f'{name}: {file}, {size / 2**20:.0f} MiB, {data / 2**20:.0f} '
-        f'of them not zero'
+        f'{name}: {file}, {size / 2**20:.0f} MiB ({data / 2**20:.0f} MiB '
+        'non-zero)'
         for name, (file, size, data) in results['files'].items()
     ]
     lines += [
         f'links: {results["wan"] or "not shaped"}; {results["rounds"]} '
-        f'rounds; median (least–most); {results["cpus"]} CPUs, '
+        f'rounds; median (min–max); {results["cpus"]} CPUs, '
         f'{results["machine"]}'
     ]
     return '\n'.join(lines)

@@ -81,7 +81,7 @@ def _configure(lab, limit):
     while not node.peers():
         node.reconnect()
         if time.monotonic() > deadline:
-            raise LabError('the nodes do not find each other')
+            raise LabError('the IPFS nodes did not connect to each other')
         time.sleep(0.1)
 
 
@@ -177,6 +177,6 @@ def table(results):
             '',
             f'{results["bytes"] / _MIB:.0f} MiB of random bytes; '
             f'link: {results["wan"] or "not shaped"}; {results["rounds"]} '
-            f'rounds; median (least–most); {results["cpus"]} CPUs',
+            f'rounds; median (min–max); {results["cpus"]} CPUs',
         ]
     )

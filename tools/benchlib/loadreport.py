@@ -2,9 +2,9 @@
 """Format the results of ``tools/bench load`` as a table."""
 
 _LOADS = {
-    'create': 'the metadata of an image',
-    'update': 'one of those images',
-    'delete': 'all of those images',
+    'create': 'image metadata only',
+    'update': 'one of the created images',
+    'delete': 'all created images',
     'show': 'one of 1,000 images',
     'list': '25 images',
     'mixed': '4 shows, 2 lists, a create, an update, a delete; right: '
@@ -30,7 +30,7 @@ def _row(count, name, stats):
 def _head(by_backend):
     kinds = next(iter(by_backend.values()))['kinds']
     return (
-        f'{"clients":18}{"a second":>9}'
+        f'{"clients":18}{"req/s":>9}'
         + ''.join(f'{metric:>7}' for metric in _TIMES)
         + f'{"slowest":>8}'
         + ''.join(f'{kind:>7}' for kind in kinds if len(kinds) > 1)
@@ -56,6 +56,6 @@ def table(results):
                 for number, (name, stats) in enumerate(by_backend.items()):
                     lines.append(_row('' if number else count, name, stats))
     share = results['clients_share_of_processors']
-    lines += ['', f'The clients took at most {share:.0%} of the processors.']
+    lines += ['', f'The clients used at most {share:.0%} of the CPU time.']
     lines += [f'{name}: {value}' for name, value in results['summary'].items()]
     return '\n'.join(lines).lstrip('\n')

@@ -342,7 +342,7 @@ def _speed(copies: int, filled: float, seed: int) -> dict[str, float]:
 def table(results: dict[str, Any]) -> str:
     """Return the results as text."""
     names = [*MEANINGS, 'one_vs_random']
-    lines = [f'{"":24}{"median":>10}{"9 of 10":>10}{"worst":>10}']
+    lines = [f'{"":24}{"median":>10}{"p90":>10}{"worst":>10}']
     for name in names:
         values = sorted(_all(results['networks'], name))
         nine = values[int(0.9 * (len(values) - 1))]
@@ -351,8 +351,8 @@ def table(results: dict[str, Any]) -> str:
             f'{values[-1]:10.2f}'
         )
     lines.append(
-        f'{len(results["networks"])} networks, {results["copies"]} copies, '
-        f'{results["filled"]:.0%} of the room taken'
+        f'{len(results["networks"])} networks, {results["copies"]} replicas '
+        f'per image, {results["filled"]:.0%} of the capacity used'
     )
     lines += [
         f'{name:28}{value:>10}'

@@ -43,7 +43,11 @@ def table(results):
                     by_backend[n]['p50'] for n in names if n.startswith('sql')
                 )
                 lines.append(f'{kind:28}{cells}{geo_p50 / sql_p50:8.2f}')
-    lines += ['', 'ratio: the slower of ours to the faster of SQL, at p50']
+    lines += [
+        '',
+        'ratio: p50 of the slowest glance_geo backend / p50 of the '
+        'fastest SQL database',
+    ]
     lines += [f'{name}: {value}' for name, value in results['summary'].items()]
     return '\n'.join(lines)
 

@@ -63,8 +63,8 @@ class Serving:
         match = re.fullmatch(r'(uwsgi|gunicorn):([1-9]\d*)x([1-9]\d*)', text)
         if match is None:
             raise ValueError(
-                f'{text}: not uwsgi:PROCESSESxTHREADS or '
-                f'gunicorn:PROCESSESxTHREADS'
+                f'invalid server {text}: use uwsgi:PROCESSESxTHREADS or '
+                'gunicorn:PROCESSESxTHREADS'
             )
         program, processes, threads = match.groups()
         stands_in = program == 'uwsgi' and _uwsgi() is None

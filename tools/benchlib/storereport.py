@@ -28,7 +28,7 @@ def table(results):
         '',
     ]
     head = (
-        f'{"":16}{"median":>8}{"least":>8}{"most":>8}{"goal":>6}'
+        f'{"":16}{"median":>8}{"min":>8}{"max":>8}{"goal":>6}'
         f'{"file s":>9}{"geo s":>9}'
     )
     lines += [head, '-' * len(head)]
@@ -43,7 +43,7 @@ def table(results):
             f'{ratio["max"]:8.2f}{GOALS.get(operation, ""):>6}'
             f'{middle["file"]:9.3f}{middle["geo"]:9.3f}'
         )
-    lines += ['', 'Stored bytes of the set', '']
+    lines += ['', 'Stored size of all images', '']
     lines += [
         f'{name:10}{_mib(size)}'
         for name, size in results['stored']['bytes'].items()
@@ -88,8 +88,8 @@ def plot(results, folder):
     speed.set_yticks(range(len(names)), names)
     speed.invert_yaxis()
     speed.set_xlabel(
-        'times as fast as the file store: median, least to '
-        'most; upright: the goal'
+        'speed relative to the file store: median and range; vertical mark: '
+        'goal'
     )
     stored_mib = {
         name: value / 1048576

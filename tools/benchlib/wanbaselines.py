@@ -122,7 +122,7 @@ class TransferBaseline:
             except OSError:
                 return False
 
-        processes.wait_for(listens, f'{self.name} does not start', log=log)
+        processes.wait_for(listens, f'{self.name} did not start', log=log)
 
     def command(self, path: Path) -> list[str]:
         """Return the command that downloads an image."""

@@ -54,7 +54,8 @@ def _readings(rows: list[Row]) -> list[str]:
 
 def _crowd(crowd: dict[str, Any]) -> list[str]:
     return [
-        f'A crowd of {crowd["sites"]} sites on links of {crowd["link"]}:',
+        f'Concurrent downloads, {crowd["sites"]} sites, links of '
+        f'{crowd["link"]}:',
         *(
             f'{what:8}{crowd[what]["seconds"]:8.2f}'
             f'{"*" if crowd[what]["void"] else " "}s; the origin sent '
@@ -69,7 +70,8 @@ def _crowd(crowd: dict[str, Any]) -> list[str]:
 
 def _series(series: dict[str, Any]) -> list[str]:
     return [
-        'One image after the other: seconds, MiB, and of what is not zero',
+        'Series of images: seconds, MiB transferred, fraction of non-zero '
+        'bytes',
         *(
             f'{name:20}{_cell({**info, "whole": True})}'
             f'{info["bytes"] / info["not_zero"]:8.3f}'
@@ -85,8 +87,8 @@ def _memory(memory: dict[str, Any]) -> list[str]:
         for name, size in sorted(memory['above_idle'].items())
     )
     return [
-        f'{memory["size"] / 1e9:g} GB came in {memory["seconds"]:.0f} s. '
-        f'Memory above idle: {agents}.',
+        f'Transferred {memory["size"] / 1e9:g} GB in {memory["seconds"]:.0f} '
+        f's. Memory above idle: {agents}.',
         '',
     ]
 
@@ -122,26 +124,24 @@ def _failures(results: dict[str, Any]) -> list[str]:
 def _notes(results: dict[str, Any]) -> list[str]:
     images = ', '.join(
         f'{what} {info["size"] / _MIB:.0f} MiB ({info["not_zero"] / _MIB:.0f} '
-        f'not zero)'
+        f'non-zero)'
         for what, info in results['images'].items()
     )
     notes = [
         f'Images: {images}.',
-        'Sites are agents with the reader that glance-api has, without '
-        'glance-api;',
-        'web-download is one GET into a file, as its import does. Delays are '
-        'each way.',
-        f'>: given up after {results["limit"]:g} s. *: void, the '
-        f"machine's {results['cpus']} processors were busy.",
+        'Each site runs an agent and the image reader, but no glance-api.',
+        'web-download is one HTTP GET into a file. Delays are one-way.',
+        f'>: timed out after {results["limit"]:g} s. *: invalid, the '
+        f"machine's {results['cpus']} CPUs were overloaded.",
     ]
     if results['not_installed']:
-        notes.append(f'Not here: {", ".join(results["not_installed"])}.')
+        notes.append(f'Not installed: {", ".join(results["not_installed"])}.')
     notes += [f'Failed: {text}' for text in dict.fromkeys(_failures(results))]
     return notes
 
 
 def plot(results: dict[str, Any], folder: Path) -> None:
-    """Draw the time of a first image over each link, and what crosses it."""
+    """Plot the first download's duration per link, and the bytes sent."""
     import matplotlib
 
     matplotlib.use('Agg')
@@ -172,9 +172,9 @@ def plot(results: dict[str, Any], folder: Path) -> None:
         getattr(times.yaxis, f'set_{axis}_formatter')(
             ticker.StrMethodFormatter('{x:g}')
         )
-    times.set_xlabel('delay each way, ms')
+    times.set_xlabel('one-way delay, ms')
     times.set_ylabel(f'seconds, up to {results["limit"]:g}')
-    times.set_title('A first image over 100 Mbit/s')
+    times.set_title('First download at 100 Mbit/s')
     times.legend()
     systems = list(dict.fromkeys(r['system'] for r in rows))
     for place, system in enumerate(systems):
@@ -190,7 +190,7 @@ def plot(results: dict[str, Any], folder: Path) -> None:
             label=system,
         )
     sizes.set_xticks(range(len(IMAGES)), IMAGES)
-    sizes.set_title('Bytes over the link / bytes that are not zero')
+    sizes.set_title('Bytes transferred / non-zero bytes')
     sizes.legend()
     figure.tight_layout()
     figure.savefig(folder / 'wan.png')

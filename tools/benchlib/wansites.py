@@ -112,7 +112,7 @@ class _Node:
         """Wait until the site has the image's record."""
         wait_for(
             lambda: self.data.records.get('image', image) is not None,
-            f'{image} is not known',
+            f'the record of image {image} was not replicated',
             _SECONDS,
         )
 
@@ -208,7 +208,7 @@ class Site:
         try:
             result, error = self._answers.recv()
         except EOFError:
-            raise LabError(f'the reader at {self.name} ended') from None
+            raise LabError(f'the reader at {self.name} exited') from None
         if error:
             raise LabError(error)
         return result

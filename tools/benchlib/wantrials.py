@@ -166,8 +166,8 @@ def memory(work: Path, size: int) -> dict[str, Any]:
     """Read ``size`` random bytes; measure the agents' memory above idle."""
     if shutil.disk_usage(work).free < 2.5 * size:
         raise LabError(
-            f'{work} has no room for {size / 1e9:g} GB at two sites: set '
-            f'TMPDIR, or --gigabytes'
+            f'{work} lacks free space for {size / 1e9:g} GB at two sites: set '
+            'TMPDIR, or reduce --gigabytes'
         )
     with connected(work / 'memory', _ENDS, _WIDE) as (lab, sites):
         agents = {

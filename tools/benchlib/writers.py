@@ -116,7 +116,7 @@ def run(counts, seconds, rounds, progress):
 def table(results):
     """Return the results as text; times are in ms."""
     lines = [
-        f'{"processes":18}{"a second":>9}'
+        f'{"processes":18}{"req/s":>9}'
         + ''.join(f'{metric:>8}' for metric in _TIMES)
         + f'{"slowest":>9}'
     ]

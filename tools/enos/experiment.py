@@ -70,7 +70,7 @@ class Experiment:
         )
         if len(machines) < len(names):
             raise ValueError(
-                f'{len(machines)} machines have the role "sites": too few'
+                f'too few machines have the role "sites": {len(machines)}'
             )
         # A machine that is named after a site hosts that site.
         named = {host.alias: host for host in machines}

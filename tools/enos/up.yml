@@ -6,7 +6,7 @@
     - role: glance_geo_install
       when: not geo_shares_files
 
-- name: Start the core, which has the database if that is central
+- name: Start the core site, which hosts any central database
   hosts: core
   gather_facts: false
   roles: [glance_geo_site]

@@ -171,10 +171,10 @@ def _parser():
         ('exec', "run a command with a site's client environment"),
         (
             'measure',
-            'run a command like exec, with its output on standard error, '
-            'and print its duration, the link traffic and the CPU load of '
-            f'this machine as JSON. Above {BUSY:.0%}% CPU load, the '
-            'measurement is invalid ("void")',
+            'run a command like exec, with its output on standard error, and '
+            'print its duration, the link traffic and the CPU load of this '
+            f'machine as JSON. Above {BUSY:.0%}% CPU load, the measurement is '
+            'invalid and the JSON field "void" is true',
         ),
     ):
         subparser = add(name, text)

@@ -34,11 +34,11 @@ use_stderr = true
 connection = sqlite:///{folder}/keystone.db
 sqlite_synchronous = false
 [cache]
-# There is one process, so that its own memory is never out of date.
+# With a single process, an in-memory cache is never stale.
 enabled = true
 backend = oslo_cache.dict
 [identity]
-# The fewest that bcrypt takes: a lab's passwords are no secrets.
+# The minimum for bcrypt, because the lab's passwords are not secret.
 password_hash_rounds = 4
 [token]
 expiration = 86400

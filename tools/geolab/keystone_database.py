@@ -88,7 +88,7 @@ def _add_region(region, services):
 
 
 def main(config_file, catalogue):
-    # Keystone reads the arguments of whatever program it runs in.
+    # Keystone parses the command line of the program that imports it.
     del sys.argv[1:]
     server.configure(config_files=[config_file])
     upgrades.offline_sync_database_to_version()

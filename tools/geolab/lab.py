@@ -174,11 +174,11 @@ class Lab:
         if stores.uses_ipfs:
             ipfs.needed()
         if len(set(names)) != len(names):
-            raise LabError('--sites: names must differ')
+            raise LabError('--sites: site names must be unique')
         if self._state_file.exists() or processes.running(self.folder):
             raise LabError(
-                f'a lab is in {self.folder} already; '
-                f'"tools/lab down --dir {self.folder}" first'
+                f'a lab already exists in {self.folder}; run "tools/lab down '
+                f'--dir {self.folder}" first'
             )
 
     def _start_services(self, names, apis):
@@ -204,7 +204,9 @@ class Lab:
                 'sites cannot join a lab that was started with --wan or --ipfs'
             )
         if keystones.hosts(self.sites):
-            raise LabError('sites join labs without --keystone only')
+            raise LabError(
+                'sites cannot join a lab that was started with --keystone'
+            )
         if name in self.sites:
             raise LabError(f'site {name} already exists')
         self._site(by)
@@ -376,7 +378,10 @@ class Lab:
             return ready()
 
         processes.wait_for(
-            condition, f'{role} of {name} does not answer', _START_TIMEOUT, log
+            condition,
+            f'{role} of {name} does not respond',
+            _START_TIMEOUT,
+            log,
         )
 
     def kill(self, name, role):
@@ -411,7 +416,7 @@ class Lab:
         if b is None:
             return [(a, other) for other in names if other != a]
         if a == self._site(b):
-            raise LabError('a link has two different ends')
+            raise LabError('a link needs two different sites')
         return [(a, b)]
 
     def cut(self, a, b, one_way=False):

@@ -127,7 +127,7 @@ class RelayLinks:
             log,
             {'PYTHONPATH': str(Path(__file__).resolve().parent.parent)},
         )
-        processes.wait_for(self._answers, 'the relay does not start', log=log)
+        processes.wait_for(self._answers, 'the relay did not start', log=log)
 
     def _answers(self):
         try:

@@ -117,7 +117,7 @@ class WanLinks:
             raise LabError(f'--wan needs {forwarder.TUN}: modprobe tun')
         mark = hashlib.sha256(str(folder).encode()).hexdigest()[:5]
         if len(names) > MOST_SITES:
-            raise LabError(f'--wan has addresses for {MOST_SITES} sites')
+            raise LabError(f'--wan supports at most {MOST_SITES} sites')
         third = _free_network(int(mark[:2], 16))
         links = {
             link_name(a, b): {
@@ -235,7 +235,9 @@ class WanLinks:
             ],
             log,
         )
-        processes.wait_for(self._answers, 'the links do not start', log=log)
+        processes.wait_for(
+            self._answers, 'the link emulator did not start', log=log
+        )
 
     def _answers(self):
         try:
@@ -257,8 +259,8 @@ class WanLinks:
                 )
             except (OSError, zlib.error) as error:
                 raise LabError(
-                    f'the links do not answer ({error}); '
-                    f'see {self._folder}/run/links.log'
+                    f'the link emulator does not respond ({error}); see '
+                    f'{self._folder}/run/links.log'
                 ) from error
 
     def _change(self, links, change, one_way):

@@ -95,7 +95,7 @@ class Agents:
         self._sockets: dict[int, str] = {}
         self._pids: dict[str, int] = {}
         self._read: dict[str, int] = {}
-        # Each site has an address of its own, as sites do.
+        # Give each site its own IP address, as in a real cloud.
         hosts = {
             name: f'127.77.{number // 250}.{1 + number % 250}'
             for number, name in enumerate(named)
@@ -152,7 +152,7 @@ class Agents:
         self._pids[site] = process.pid
         processes.wait_for(
             self._local(site).runs,
-            f'the agent of {site} does not start',
+            f'the agent of {site} did not start',
             _START_SECONDS,
             own / 'agent.log',
         )

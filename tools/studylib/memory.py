@@ -134,7 +134,9 @@ class _Running:
     def has_begun(self) -> bool:
         """Return whether the agent has processed all images and records."""
         if self.process.poll() is not None:
-            raise RuntimeError(f'the agent ended: see {self.folder}/agent.log')
+            raise RuntimeError(
+                f'the agent exited: see {self.folder}/agent.log'
+            )
         try:
             workers = self.local.call('/status', {})['workers']
         except errors.GeoError:

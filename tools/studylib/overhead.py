@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What HTTP, TLS and TCP/IP add to a body, as measured between two agents by
-``tools/study link`` (IPv4, TLS 1.3, keys of both ends)."""
+"""The bytes that HTTP, TLS and TCP/IP add to a message body.
+
+``tools/study link`` measured them between two agents, with IPv4 and mutual TLS
+1.3.
+"""
 
 HANDSHAKE = (1936, 3116)
 _ADDED = {'/v1/hint': (291, 138)}

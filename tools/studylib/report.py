@@ -12,12 +12,12 @@ from studylib.scenarios import Outcome
 SIZES = (20, 50, 100, 200)
 """Sizes of the smaller clouds that a plot includes."""
 _ROWS = {
-    'idle: bytes a second, each way': 'idle_bytes_per_s',
+    'idle: bytes/s per direction': 'idle_bytes_per_s',
     'a change: hops': 'spread_hops',
     'a change: seconds': 'spread_seconds',
-    'a change: records sent, by sites': 'spread_sends_per_site',
-    'a change: questions to a site': 'spread_questions',
-    'audit, one differs: bytes': 'audit_bytes',
+    'a change: record sends per site': 'spread_sends_per_site',
+    'a change: verification requests': 'spread_questions',
+    'audit of one difference: bytes': 'audit_bytes',
 }
 
 
@@ -50,22 +50,22 @@ def memory(usage: dict[str, Any]) -> list[str]:
     """Return the lines of a table of an agent's memory usage."""
     title = f'an agent with {usage["images"]:,} images, MB'
     return [
-        f'{title:38}{"resident":>9}{"own":>7}',
-        '-' * 54,
+        f'{title:38}{"resident":>9}{"private":>9}',
+        '-' * 56,
         *(
-            f'{name:38}{sizes["resident"]:9}{sizes["own"]:7}'
+            f'{name:38}{sizes["resident"]:9}{sizes["own"]:9}'
             for name, sizes in usage['steps'].items()
         ),
-        f'{"at most":38}{usage["most"]:9}',
+        f'{"peak":38}{usage["most"]:9}',
     ]
 
 
 _COMPARED = {
-    'idle: bytes a second, each way': 'idle_bytes_per_s',
+    'idle: bytes/s per direction': 'idle_bytes_per_s',
     'a change: hops': 'spread_hops',
     'a change: seconds': 'spread_seconds',
-    'a change: records sent, by sites': 'spread_sends_per_site',
-    'a change: messages, by sites': 'spread_messages_per_site',
+    'a change: record sends per site': 'spread_sends_per_site',
+    'a change: messages per site': 'spread_messages_per_site',
 }
 
 
@@ -81,12 +81,12 @@ def comparison(results: dict[str, Any]) -> str:
         lines.append(
             f'{text:34}{real[name]:>11}{simulated[name]:>11}{more:+8.0%}'
         )
-    lines += ['', f'an agent takes {results["memory_mb"]} MB']
+    lines += ['', f'memory per agent: {results["memory_mb"]} MB']
     for what, share in results['cpu'].items():
         is_void = what in results['summary']['void']
         lines.append(
-            f'processors, {what}: {share:.0%}'
-            + ': void, this measures the machine' * is_void
+            f'CPU usage, {what}: {share:.0%}'
+            + ': invalid, the CPUs were overloaded' * is_void
         )
     return '\n'.join(lines)
 
@@ -94,7 +94,7 @@ def comparison(results: dict[str, Any]) -> str:
 def outcomes(results: Sequence[Outcome]) -> tuple[dict[str, Any], str]:
     """Return the outcomes of fault scenarios as a document and as text."""
     lines = [
-        f'{"":24}{"writes":>8}{"agree after":>13}{"differ":>8}{"lost":>6}'
+        f'{"":24}{"writes":>8}{"converged in":>13}{"differ":>8}{"lost":>6}'
     ]
     lines += [
         f'{outcome.scenario:24}{outcome.writes:8}{outcome.seconds:11.0f} s'
@@ -132,8 +132,8 @@ def plot(clouds: Sequence[dict[str, Any]], path: Path) -> None:
         panel.fill_between(sizes, below, top, color=colour, label=part)
         below = top
     panel.set_xlabel('sites')
-    panel.set_ylabel('bytes a second, each way')
-    panel.set_title('What an idle site sends')
+    panel.set_ylabel('bytes per second and direction')
+    panel.set_title('Traffic of an idle site')
     panel.set_ylim(bottom=0)
     panel.grid(color='#dddddd')
     panel.legend(loc='upper left')

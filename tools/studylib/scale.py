@@ -91,7 +91,7 @@ def _count_received(cloud: Cloud) -> int:
 
 
 def _rates(cloud: Cloud, seconds: float) -> dict[str, float]:
-    """Return the bytes a second of the mean site, and of the busiest."""
+    """Return the mean and the highest rate of the sites, in bytes/s."""
 
     def most(way: str) -> float:
         return max(getattr(each, way) for each in traffic) / seconds

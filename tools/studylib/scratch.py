@@ -53,11 +53,13 @@ def of(out: Path) -> Iterator[Path]:
         handle = os.open(folder, os.O_DIRECTORY | os.O_NOFOLLOW)
         stack.callback(os.close, handle)
         if os.fstat(handle).st_uid != os.geteuid():
-            raise processes.LabError(f"{folder} is another user's: remove it")
+            raise processes.LabError(
+                f'{folder} belongs to another user: remove it'
+            )
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise processes.LabError(f'another study works on {out}') from None
+            raise processes.LabError(f'another study is using {out}') from None
         before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
         stack.callback(signal.signal, signal.SIGTERM, before)
         stack.callback(folder.rmdir)

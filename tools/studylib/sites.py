@@ -222,7 +222,7 @@ class Node:
         self.serve()
 
     def stop(self) -> None:
-        """End at once, as when a machine is switched off."""
+        """Stop the node immediately, as in a power failure."""
         self._network.servers.pop(self._host, None)
         self.process.end()
 
@@ -299,7 +299,7 @@ class Site:
             node.start()
 
     def stop(self) -> None:
-        """End at once, as when a whole site has no power."""
+        """Stop all nodes immediately, as in a power failure."""
         for node in self.nodes:
             node.stop()
 

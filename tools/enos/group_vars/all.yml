@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-# A testbed's "variables" take the place of these.
+# A testbed's "variables" override these defaults.
 geo_prefix: /opt/glance-geo-study
-# false: geo_python has everything already.
+# Set to false if geo_python already has all required packages.
 geo_install: true
 geo_python: "{{ geo_prefix }}/venv/bin/python"
 geo_packages: [python3-venv, redis-server, postgresql, mariadb-server, socat]

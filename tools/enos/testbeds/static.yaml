@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Machines that are there: Debian 12 or later, root by SSH, a private network.
+# Existing machines with Debian 12 or later, root SSH access and a private network.
 provider: Static
 configuration:
   resources:

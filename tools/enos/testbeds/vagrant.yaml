@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# Three virtual machines on this one, by Vagrant and libvirt.
+# Three local virtual machines, managed by Vagrant and libvirt.
 provider: Vagrant
 configuration:
   backend: libvirt

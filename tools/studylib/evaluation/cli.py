@@ -174,7 +174,10 @@ def add(which):
     compare.add_argument('old', metavar='OLD')
     compare.add_argument('new', metavar='NEW')
     compare.add_argument(
-        '--engine', choices=('sqlite', 'redis'), default='sqlite'
+        '--engine',
+        choices=('sqlite', 'redis'),
+        default='sqlite',
+        help='metadata backend (default: %(default)s)',
     )
     compare.add_argument(
         '--rounds',

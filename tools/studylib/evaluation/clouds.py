@@ -175,7 +175,8 @@ class Cloud(abc.ABC):
         user, rng = self.user(CORE), random.Random(0)
         for number in range(IMAGES):
             image = population.image_id(number)
-            if user.show(image):  # An external server outlives our clouds.
+            # An external server keeps the images of earlier clouds.
+            if user.show(image):
                 continue
             user.create(
                 rng.randbytes(1000 + number),

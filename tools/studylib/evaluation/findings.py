@@ -12,7 +12,7 @@ from studylib.evaluation.figures import Grid, Measured
 from studylib.evaluation.matrix import ENGINES, Cell
 
 VOID = '†'
-_ALL_VOID = 'No verdict: the machine was too busy in all of these cells.'
+_ALL_VOID = 'No verdict: the CPUs were overloaded in all of these cells.'
 _LAN_GOAL, _FAR_MS = 80, 100
 
 
@@ -55,7 +55,7 @@ class Finding:
 def format_value(value: float | None, unit: str) -> str:
     """Format a value with its unit and only its significant digits."""
     if value is None:
-        return 'gave up'
+        return 'timed out'
     if unit == 'ms' and value >= 1000:
         value, unit = value / 1000, 's'
     return f'{value:{".0f" if value >= 10 else ".2g"}}\N{NO-BREAK SPACE}{unit}'
@@ -123,7 +123,7 @@ def _working(measured):
 
 
 def _choice(grid: Grid) -> Finding:
-    verdict = _sentence('The median request', 'ms', grid, _ms)
+    verdict = _sentence('The median latency', 'ms', grid, _ms)
     if good := figures.valid(grid):
         row = good[figures.typical(good)]
         times = {
@@ -137,14 +137,17 @@ def _choice(grid: Grid) -> Finding:
         if len(times) > 1:
             verdict = f'{" or ".join(best)}. {verdict}'
     return Finding(
-        'Which engine for my links?',
+        'Which backend has the lowest latency?',
         verdict,
-        'One user at an edge site asks each kind of request in turn: images, '
-        'lists, tags, members, definitions. A central database is one link '
-        'away. Engines within a quarter of the fastest are named with it.',
+        'One user at an edge site sends each kind of request in turn: '
+        'images, lists, tags, members and metadata definitions. A central '
+        'database is one link away. The verdict names the fastest backend '
+        'and any backend within 25 % of it.',
         [
-            _table('The median kind of request', 'ms', grid, _ms, 'lines'),
-            *_by_kind('Each kind', grid, True),
+            _table(
+                'Median latency over request kinds', 'ms', grid, _ms, 'lines'
+            ),
+            *_by_kind('Latency by request kind', grid, True),
         ],
     )
 
@@ -172,9 +175,10 @@ def _beside_stock(grid: Grid) -> Finding:
         'How many kinds of request are faster than on stock Glance?',
         f'{_goal("On a LAN", _LAN_GOAL, near)} '
         f'{_goal(f"At {_FAR_MS} ms and more", 100, far)}',
-        'Medians of each kind, against the stock Glance that is fastest at '
-        'it. The goals are for engines per site; the worst cell counts.',
-        [_table('Kinds that are faster', '%', grid, _faster, 'bars')],
+        'The median latency of each kind is compared with the stock Glance '
+        'configuration that is fastest for that kind. The goals apply to '
+        'per-site backends, and the verdict uses the worst cell.',
+        [_table('Request kinds that are faster', '%', grid, _faster, 'bars')],
     )
 
 
@@ -183,20 +187,23 @@ def _partition(grid: Grid) -> Finding:
         return measured.get('heal_seconds')
 
     sentences = (
-        _sentence('Requests that work', '%', grid, _working),
-        _sentence('All sites agree after', 's', grid, healed),
+        _sentence('Successful requests', '%', grid, _working),
+        _sentence('Time to converge', 's', grid, healed),
     )
     return Finding(
-        'What works at a site that is cut off?',
+        'What works at a disconnected site?',
         ' '.join(dict.fromkeys(sentences)),
-        'Its links lose everything for five seconds, in which a user lists, '
-        'shows, downloads, creates, updates and deletes, and another writes '
-        'at the core. Then all sites are asked until they list the same. '
-        'Sites with one database have nothing to exchange: their time is '
-        'that of asking.',
+        "The site's links drop all packets for five seconds. During that "
+        'time, a user at the site lists, shows, downloads, creates, updates '
+        'and deletes images, and another user writes at the core site. All '
+        'sites are then polled until their image lists match. Sites that '
+        'share a database have nothing to replicate, so their time to '
+        'converge is only the polling time.',
         [
-            _table('Requests that work in the cut', '%', grid, _working),
-            _table('Until all agree again', 's', grid, healed, 'bars'),
+            _table(
+                'Successful requests while disconnected', '%', grid, _working
+            ),
+            _table('Time to converge', 's', grid, healed, 'bars'),
         ],
     )
 
@@ -212,8 +219,8 @@ def _distribution(grid: Grid) -> Finding:
         of('first', 'seconds'),
     )
     sentences = (
-        _sentence('Its origin sends', 'MiB', grid, origin),
-        _sentence('The last site has it after', 's', grid, seconds),
+        _sentence('Data sent by the origin', 'MiB', grid, origin),
+        _sentence('Time until all downloads finish', 's', grid, seconds),
     )
     firsts = (
         measured.get('first')
@@ -221,27 +228,34 @@ def _distribution(grid: Grid) -> Finding:
         for measured in row.values()
     )
     method = (
-        'All other sites read a new image of the core at once, then its next '
-        'version. Stock Glance has the bits at the core: users ask '
-        'there. Agents send by BBR where the kernel has it. A reader gives '
-        'up after 20 s.'
+        'An image is uploaded at the core site. All other sites download it '
+        'concurrently, and then download an updated version. Stock Glance '
+        'stores image data only at the core site, so its users download from '
+        'there. Agents use BBR congestion control if the kernel provides it. '
+        'A download times out after 20 s.'
     )
     if image := next(filter(None, firsts), None):
         method += (
-            f' The image is raw ext4 of {image["size"] / 2**20:.0f} MiB, of '
-            f'which {image["not_zero"] / 2**20:.0f} are not zero: a '
-            f'compressed one would save less.'
+            ' The image is a raw ext4 file system of '
+            f'{image["size"] / 2**20:.0f} MiB, of which '
+            f'{image["not_zero"] / 2**20:.0f} MiB are non-zero. The savings '
+            'would be smaller for a compressed image.'
         )
     return Finding(
-        'What does an image cost that all sites want?',
+        'What does it cost to distribute an image to all sites?',
         ' '.join(dict.fromkeys(sentences)),
         method,
         [
-            _table('Sent by the origin', 'MiB', grid, origin, 'bars'),
-            _table('Over all links', 'MiB', grid, of('first', 'bytes', 2**20)),
-            _table('Until the last has it', 's', grid, seconds),
+            _table('Data sent by the origin', 'MiB', grid, origin, 'bars'),
             _table(
-                'The next version, over all links',
+                'Traffic on all links',
+                'MiB',
+                grid,
+                of('first', 'bytes', 2**20),
+            ),
+            _table('Time until all downloads finish', 's', grid, seconds),
+            _table(
+                'Traffic on all links, updated image',
                 'MiB',
                 grid,
                 of('updated', 'bytes', 2**20),
@@ -263,16 +277,17 @@ def _burst(grid: Grid) -> Finding:
         return measured.get('spread_seconds')
 
     return Finding(
-        'And when all sites work at once?',
-        _sentence('The median request', 'ms', grid, _ms, largest),
-        'The burst of juice: a user at every site creates, shows, updates, '
-        'lists and deletes, a quarter of a second apart. Times are of the '
-        'edge sites; the verdict is of the largest cloud in which two '
-        'engines are not void.',
+        'What is the latency when all sites are active?',
+        _sentence('The median latency', 'ms', grid, _ms, largest),
+        'As in the burst scenario of the juice benchmark, a user at every '
+        'site creates, shows, updates, lists and deletes images, with 0.25 s '
+        'between requests. Latencies are measured at the edge sites. The '
+        'verdict uses the largest cloud in which at least two backends have '
+        'valid results.',
         [
-            _table('The median kind of request', 'ms', grid, _ms),
+            _table('Median latency over request kinds', 'ms', grid, _ms),
             _table(
-                'From a creation until all sites show it',
+                'Time until all sites list a new image',
                 's',
                 grid,
                 spread,
@@ -289,13 +304,14 @@ def _rally(grid: Grid) -> Finding:
         for measured in row.values()
     )
     return Finding(
-        'What does Rally say?',
-        f'{_sentence("The median scenario", "ms", grid, _ms)} '
-        f'Iterations that failed: {failed}.',
-        "Rally's Glance scenarios at an edge site with a Keystone of its own, "
-        "on images of 1 MiB, without Rally's pauses: five iterations, or one "
-        'where links take most of the time.',
-        _by_kind('Each scenario', grid, False),
+        "How long do Rally's scenarios take?",
+        f'{_sentence("The median duration", "ms", grid, _ms)} Failed '
+        f'iterations: {failed}.',
+        'Rally runs its Glance scenarios at an edge site with a local '
+        "Keystone. Images have 1 MiB, and Rally's pauses are disabled. Each "
+        'scenario runs five iterations, or one if link delay dominates its '
+        'duration.',
+        _by_kind('Duration by scenario', grid, False),
     )
 
 

@@ -83,8 +83,8 @@ class Deployment(NamedTuple):
 class Cell:
     """One measurement.
 
-    :ivar rtt: ms there and back between any two sites; 0: a LAN
-    :ivar loss: per cent of the packets, in each direction
+    :ivar rtt: round-trip time in ms between any two sites; 0 means a LAN
+    :ivar loss: packet loss in per cent, in each direction
     """
 
     scenario: str
@@ -118,7 +118,7 @@ class Cell:
 
     @property
     def seconds(self) -> float:
-        """An estimate of how long it takes, on two cores."""
+        """Estimated duration on two cores."""
         least, requests = _COSTS[self.scenario]
         if self.scenario == 'distribution' and self.loss:
             least *= 3
@@ -148,7 +148,7 @@ def _rank(cell: Cell) -> tuple[int, Cell]:
 
 
 def seconds(some: Sequence[Cell]) -> float:
-    """Return an estimate of running some cells, with their clouds."""
+    """Estimate the duration of some cells, including cloud startup."""
     deployments = {cell.deployment for cell in some}
     return sum(cell.seconds for cell in some) + sum(
         each.seconds for each in deployments

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Rally's own Glance scenarios, all that need no Nova, run by Rally."""
+"""Run Rally's Glance scenarios, except those that need Nova."""
 
 import json
 import os
@@ -22,8 +22,8 @@ SCENARIOS = (
 )
 _IMAGE_BYTES = 1 << 20
 _ITERATIONS = 5
-# Rally sleeps two seconds in each creation, and one between polls, which
-# would be all that is measured.
+# By default, Rally sleeps 2 s in each creation and 1 s between polls, which
+# would dominate the measurement.
 _CONF = """\
 [database]
 connection = sqlite:///{folder}/rally.db
@@ -139,7 +139,7 @@ def rally(cloud, cell, wan):
     folder = cloud.folder / 'rally'
     if not folder.exists():
         _set_up(folder, cloud.sites[EDGE])
-    # Where links take most of the time, one iteration is like the next.
+    # Iterations hardly vary when link delay dominates their duration.
     times = 1 if cell.waiting > 0.3 else _ITERATIONS
     task, report = folder / 'task.json', folder / 'report.json'
     task.write_text(json.dumps(_task(folder / 'image', times)))

@@ -28,15 +28,17 @@ def _setting(conditions: dict) -> str:
     where = (
         f'Sites are machines of the testbed {conditions["testbed"]}.'
         if conditions['testbed']
-        else 'Sites are network namespaces of one machine, each with a real '
-        'glance-api of one worker; a process between them delays and drops '
-        'packets, also on the LAN.'
+        else 'Sites are network namespaces on one machine. Each runs a real '
+        'glance-api with one worker. All traffic between sites, '
+        'including LAN traffic, passes through a process that emulates '
+        'delay and packet loss.'
     )
     return (
-        f'{where} Each two have a link of {conditions["rate"]:g} Mbit/s (a '
-        f'LAN has no limit); the congestion control is {conditions["cc"]}. '
-        'Every engine syncs each write to its disk. Agents run with '
-        'sync_interval = 2 and peer_timeout = 5. Cells ran in a random order.'
+        f'{where} Each pair of sites has a link of {conditions["rate"]:g} '
+        'Mbit/s (unlimited on a LAN). The TCP congestion control is '
+        f'{conditions["cc"]}. Every backend syncs each write to disk. Agents '
+        'run with sync_interval = 2 and peer_timeout = 5. Cells ran in a '
+        'random order.'
     )
 
 
@@ -94,6 +96,6 @@ def verdicts(document: dict) -> str:
         lines += [finding['question'], textwrap.indent(verdict, '  '), '']
     void, failed = len(document['void']), len(document['failed'])
     lines.append(
-        f'{document["cells"]} cells: {void} void, {failed} with failures'
+        f'{document["cells"]} cells: {void} invalid, {failed} with failures'
     )
     return '\n'.join(lines)

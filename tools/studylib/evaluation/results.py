@@ -61,7 +61,7 @@ class Results:
             if conditions.get(name) != value:
                 raise LabError(
                     f'the study in {self.folder} has {name} {value}, not '
-                    f'{conditions.get(name)}: name another folder with --out'
+                    f'{conditions.get(name)}: use another directory with --out'
                 )
         _write(self._about, {**about, 'runs': [*about['runs'], run]})
 

@@ -54,7 +54,7 @@ class Runner:
                 is_up = cell.deployment in self._clouds
                 needed = cell.seconds if is_up else matrix.seconds([cell])
                 if time.monotonic() + needed > end:
-                    tqdm.write(f'{cell}: left for the next run', sys.stderr)
+                    tqdm.write(f'{cell}: skipped, not enough time', sys.stderr)
                 else:
                     failed += not self._run(cell)
                 if cell == last[cell.deployment]:

@@ -53,7 +53,10 @@ def add(which):
         help='random seed of the first run (default: a random one)',
     )
     partitions.add_argument(
-        '--engine', choices=('sqlite', 'redis'), default='sqlite'
+        '--engine',
+        choices=('sqlite', 'redis'),
+        default='sqlite',
+        help='metadata backend (default: %(default)s)',
     )
     partitions.add_argument(
         '--out',

@@ -7,8 +7,10 @@ import math
 from pathlib import Path
 
 OK, REFUSED, UNKNOWN = 'ok', 'refused', 'unknown'
-"""Success; an answer 4xx; an answer 5xx or none, which may have an effect at
-any later time, or never."""
+"""Success, HTTP 4xx, or an unknown outcome (HTTP 5xx or no response).
+
+A request with an unknown outcome may take effect at any later time, or never.
+"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -62,4 +64,4 @@ def read(path: Path) -> list[Event]:
             Event(**json.loads(line)) for line in path.read_text().splitlines()
         ]
     except (OSError, TypeError, ValueError) as error:
-        raise ValueError(f'{path} is no history: {error}') from None
+        raise ValueError(f'{path} is not a valid history: {error}') from None

@@ -105,8 +105,10 @@ def bit_flip(lab, rng, recorder):
 
 
 def membership(lab, rng, recorder):
-    """A site joins, and the one that joined before is lost and retired, while
-    a link between two others is cut."""
+    """Add a site, and kill and retire the previously added site.
+
+    A link between two other sites is cut meanwhile.
+    """
     by, other = rng.sample(SITES, 2)
     lab.cut(by, other)
     if (last := list(lab.sites)[-1]) not in SITES:

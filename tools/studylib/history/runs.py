@@ -71,6 +71,6 @@ def violations(history: list[Event]) -> list[checker.Violation]:
         event.kind == 'create' and event.outcome == OK for event in history
     ):
         problems.append(
-            checker.Violation('no progress', '', 'none was created')
+            checker.Violation('no progress', '', 'no image was created')
         )
     return problems

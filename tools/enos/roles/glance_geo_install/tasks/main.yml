@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-- name: Make the folder
+- name: Create the directory
   ansible.builtin.file:
     path: "{{ geo_prefix }}/source"
     state: directory
@@ -14,7 +14,7 @@
   ansible.builtin.apt:
     name: "{{ geo_packages }}"
     cache_valid_time: 86400
-    policy_rc_d: 101  # Sites start their own.
+    policy_rc_d: 101  # Each site starts its own servers.
   when: geo_install and geo_packages
 
 - name: Install glance_geo, Glance and Keystone

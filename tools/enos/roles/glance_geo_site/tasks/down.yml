@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-- name: End the site's processes
+- name: Stop the site's processes
   ansible.builtin.command:
     argv: ["{{ geo_python }}", "{{ geo_prefix }}/source/tools/lab", down, --dir, "{{ geo_folder }}"]
     removes: "{{ geo_folder }}/lab.json"

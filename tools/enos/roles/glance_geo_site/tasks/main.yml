@@ -1,25 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
 - ansible.builtin.import_tasks: down.yml
 
-- name: Remove the data and the logs of the cloud before
+- name: Remove the data and the logs of the previous deployment
   ansible.builtin.file:
     path: "{{ geo_folder }}"
     state: absent
 
-- name: Copy the authority, which lives as long as this cloud
+- name: Copy the certificate authority of this deployment
   ansible.builtin.copy:
     src: "{{ geo_files }}/ca"
     dest: "{{ geo_folder }}/"
     mode: "0600"
     directory_mode: "0755"
 
-- name: Say what the site is
+- name: Write the site's settings
   ansible.builtin.copy:
     content: "{{ geo_up | combine({'names': [geo_site]}) | to_json }}"
     dest: "{{ geo_folder }}/up.json"
     mode: "0600"
 
-- name: Start it, and wait until it answers
+- name: Start the site, and wait until it responds
   ansible.builtin.command:
     argv: ["{{ geo_python }}", -m, geolab.host, "{{ geo_folder }}"]
     chdir: "{{ geo_prefix }}/source/tools"
