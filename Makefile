@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-# make demo [IMAGE=path]   three sites on this machine, the main job
+# make demo [IMAGE=path]   replicate images between three sites on this machine
 # make test                lint, types and the fast tests; needs no root
 # make test-system         the manual, and the slower tests with real processes
 # make test-long SHARD=x   one shard of the long suite; lists them without SHARD
 # make docs                the manual, in .cache/docs
-# make bench [QUICK=1]     metadata against Glance's SQL, the geo store against
-#                          its file store; results in .cache/bench
-# make evaluation          engines beside stock Glance over a WAN, as root; twenty
-#                          minutes; a report in .cache/evaluation
+# make bench [QUICK=1]     compare with Glance's SQL database and file store;
+#                          writes the results to .cache/bench
+# make evaluation          compare the backends with stock Glance over a WAN (needs
+#                          root, 20 minutes); writes a report to .cache/evaluation
 # make kubo                install Kubo (IPFS) from conda-forge in .cache/kubo,
 #                          for the tests and the lab
 # make venv                the environment that the demo uses, in .venv-lab
@@ -23,7 +23,7 @@ CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v
 .PHONY: needs demo bench evaluation venv images config kubo clean
 .PHONY: test test-system test-long test-env lint docs
 
-# Names at once all that is missing, before minutes go into installing.
+# Reports all missing prerequisites before the slow installation starts.
 needs:
 	@$(PYTHON) -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' \
 	  2>/dev/null || lacks=' python3-venv'; \

@@ -7,8 +7,8 @@ x-container: &container
     context: ..
     dockerfile: deploy/container/Containerfile
   init: true
-  # Debian reserves this number for glance. A mode would not do: runc gives the
-  # mount that of the directory in the image.
+  # Debian reserves this ID for glance. A mode option would have no effect,
+  # because runc copies the mode of the directory in the image.
   tmpfs: /run/glance-geo:uid=64062,gid=64062
   restart: on-failure
 

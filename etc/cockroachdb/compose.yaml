@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-# A CockroachDB over three regions on one host, to try things on. TLS is on;
-# "certs" makes the authority and the certificates once. Needs Docker Compose.
+# A trial CockroachDB cluster with three regions on one host, with TLS. The
+# "certs" service creates the CA and the certificates once. Needs Docker Compose.
 #
 #   COCKROACH_IMAGE=cockroachdb/cockroach:v24.3.5 docker compose up -d
 #   docker compose exec paris ./cockroach sql --certs-dir=/certs --host=paris \

@@ -1,7 +1,7 @@
 -- SPDX-License-Identifier: Apache-2.0
--- Two users: the owner, who changes the schema ("glance-geo db sync"), and the
--- one that glance-api and the agent use, who reads and writes rows. They log in
--- with client certificates.
+-- The user glance_owner changes the schema ("glance-geo db sync"). glance-api
+-- and the agent read and write rows as the user glance. Both users log in with
+-- client certificates.
 CREATE USER IF NOT EXISTS glance_owner;
 CREATE USER IF NOT EXISTS glance;
 CREATE DATABASE IF NOT EXISTS glance OWNER glance_owner;
