@@ -32,4 +32,4 @@ def test_trial_row_has_every_summary_figure():
         **{'networks': [row], 'copies': 3, 'filled': 0.25},
     }
     text = placement.table(results)
-    assert '1 networks, 3 copies, 25% of the room taken' in text
+    assert '1 networks, 3 replicas per image, 25% of the capacity used' in text
