@@ -221,7 +221,7 @@ class PostgreSQL:
 
 
 def _with_more(view):
-    """Return the view of columns with those that CockroachDB adds."""
+    """Return the columns view, extended with CockroachDB's columns."""
     return (
         f"SELECT its.*, 'NO'::text AS is_hidden, its.udt_name::text AS "
         f'crdb_sql_type, NULL::text AS column_comment FROM '

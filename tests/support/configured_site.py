@@ -54,7 +54,7 @@ class ConfiguredSite:
             self._settings.write(file)
 
     def run(self, program, *arguments):
-        """Run a program with the configuration; return the ended process."""
+        """Run a program with the configuration; return its result."""
         return schema_commands.run(program, self.conf, *map(str, arguments))
 
 

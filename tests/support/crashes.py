@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes a real glance-api crash between two writes to its metadata."""
+"""Crash a real glance-api between two metadata writes."""
 
 import os
 import signal

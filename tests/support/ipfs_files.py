@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writing and reading files of IPFS, as the driver does, for tests."""
+"""Write and read IPFS files in the same way as the store driver."""
 
 import io
 import random
@@ -42,6 +42,6 @@ def read(node, cid, start=0, length=None):
 
 
 def remove(node, cid, root):
-    """Lose a block, as a bad disk would."""
+    """Delete a block to simulate a disk fault."""
     node.unpin(cids.parse(root))
     assert 'Error' not in node._call('/block/rm', str(cid))[0]

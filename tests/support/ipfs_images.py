@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Images in a lab's nodes of IPFS."""
+"""Helpers for images that are stored in a lab's IPFS nodes."""
 
 import json
 import random

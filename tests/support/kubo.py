@@ -21,15 +21,15 @@ from geolab import ipfs, lab, planning  # noqa: E402
 
 
 def needed():
-    """Skip the test where there is no Kubo."""
+    """Skip the test if Kubo is not installed."""
     if ipfs.binary() is None:
         pytest.skip('needs Kubo: run "make kubo", or set GLANCE_GEO_IPFS')
 
 
 class Kubo:
-    """One node, started; a context manager.
+    """A context manager that runs one IPFS node.
 
-    :param first: another node, whose network this one joins
+    :param first: an existing node whose network the new node joins
     """
 
     def __init__(self, folder, first=None):

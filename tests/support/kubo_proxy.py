@@ -51,9 +51,11 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 class Proxy:
-    """
-    :param change: (path, pieces of the answer) -> what is passed on
-    :ivar calls: the paths that were asked for
+    """Forwards requests to Kubo's RPC API.
+
+    :param change: takes the path and the parts of the response, and returns
+        the parts to send to the client
+    :ivar calls: the requested paths
     """
 
     def __init__(self, kubo, change=None, tls=None):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fresh Debian 13 machines: systemd-nspawn on overlays, in a closed network.
+"""Debian 13 machines under systemd-nspawn, on an isolated network.
 
-Layers that only downloads made are kept in ``.cache/roots``; remove that
-folder to get Debian's current packages.
+Overlay layers that contain only downloaded packages are cached in
+``.cache/roots``. Remove that directory to get Debian's current packages.
 """
 
 import contextlib
@@ -195,16 +195,16 @@ class Machine:
         return None
 
     def path(self, inside: str) -> Path:
-        """Return where the host sees a file of the machine."""
+        """Return the host's path to a file of the machine."""
         return Path(f'/proc/{self._pid}/root{inside}')
 
     def run(
         self, script: str, online=False, seconds=600
     ) -> subprocess.CompletedProcess:
-        """Run commands in root's bash, until one fails.
+        """Run commands in bash as root, and stop at the first failure.
 
-        :param online: in the host's network; services that they start stay
-            in the machine's
+        :param online: use the host's network; services that the commands start
+            still use the machine's network
         """
         return subprocess.run(
             [

@@ -33,7 +33,7 @@ main(sys.argv[1:])
 
 
 class Files:
-    """An old store; the functional test has Glance's own driver."""
+    """A fake source store. The functional test uses Glance's driver."""
 
     name = 'file'
 
@@ -96,7 +96,7 @@ def fill(url):
 
 @pytest.fixture
 def sql(tmp_path):
-    """A Glance database with one of everything."""
+    """A Glance database that contains every kind of object."""
     url = f'sqlite:///{tmp_path}/glance.db'
     engine = sa.create_engine(url)
     models.BASE.metadata.create_all(engine)

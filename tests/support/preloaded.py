@@ -248,7 +248,7 @@ def _take_over(request, files):
     for number, file in enumerate(files):
         os.dup2(file, number)
     os.closerange(3, os.sysconf('SC_OPEN_MAX'))
-    # Tests that a shell runs in the background inherit that Ctrl-C is ignored.
+    # Background jobs of a shell inherit an ignored SIGINT.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if request['session']:
         os.setsid()
@@ -284,13 +284,13 @@ def _main():
         with contextlib.suppress(ImportError):
             importlib.import_module(name)
     if program == 'openstack':
-        # To run one command the client loads all.
+        # The client imports all commands, even to run only one.
         client = metadata.distribution('python-openstackclient')
         for entry in client.entry_points:
             entry.load()
     if program == 'glance-geo':
-        # oslo.log adds one when Glance is imported and there is none yet; our
-        # commands have their own by then, and our agent asks for one again.
+        # Importing Glance makes oslo.log add a log handler if there is none.
+        # Our commands and the agent set up their own handlers.
         logging.getLogger().handlers.clear()
     # cliff caches which packages provide its commands.
     help.HelpCommand(None, None).get_epilog()

@@ -57,8 +57,10 @@ class Reader:
         self.layers.insert(0, machines.cached(recipe, make))
 
     def template(self) -> machines.Machine:
-        """Return a machine that has the source. Once it is stopped, sites
-        start as copies of it."""
+        """Return a machine with the source code, as a template for sites.
+
+        Stop the machine before starting sites from it.
+        """
         machine = self._machine(
             self._network, 101, 'template', self._folder / 'template'
         )
@@ -74,7 +76,7 @@ class Reader:
         )
 
     def follow(self, steps, everywhere=FIRST) -> None:
-        """Type each step where its caption says.
+        """Run each step at the sites that its caption names.
 
         :param everywhere: the sites that "At every site" means
         """
@@ -92,7 +94,7 @@ class Reader:
                 future.result()
 
     def type(self, step: documents.Block, machine: machines.Machine) -> None:
-        """Type a step; again only if the guide says "Soon it prints"."""
+        """Run a step. Retry only if its output caption is "Soon it prints"."""
         began = time.monotonic()
         may_retry = step.prints and step.prints.caption.startswith('Soon')
         while True:

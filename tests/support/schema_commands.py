@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands on the schema of CockroachDB."""
+"""Helpers for the CockroachDB schema commands."""
 
 import os
 

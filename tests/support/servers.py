@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real servers for tests: Redis alone, watched by Sentinels, as a Cluster."""
+"""Real Redis servers: standalone, under Sentinel, or as a cluster."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ from geolab import planning  # noqa: E402
 
 
 def free_port():
-    """Return a port that is free, and whose cluster bus port is."""
+    """Return a free port whose Redis cluster bus port is also free."""
     for port in planning.free_ports():
         with socket.socket() as bus:
             try:
@@ -33,9 +33,9 @@ def free_port():
 
 
 def until(true, seconds=30, what='condition'):
-    """Return when a condition holds.
+    """Wait until a condition is true.
 
-    :raises TimeoutError: it did not in time
+    :raises TimeoutError: the condition is still false at the deadline
     """
     value = poll(true, seconds, 0.02)
     if not value:

@@ -44,7 +44,7 @@ class SQLProxy:
         ).start()
 
     def kill(self):
-        """Die, as a node does: connections break, new ones are refused."""
+        """Simulate a node crash: break connections and refuse new ones."""
         with suppress(OSError):
             self._listening.shutdown(socket.SHUT_RDWR)
         self._listening.close()

@@ -8,12 +8,12 @@ import threading
 
 
 class StaleProxy:
-    """Forwards bytes, TLS or not, to a server.
+    """Forwards plain or TLS connections to a server.
 
     :param server: (host, port), or the path of a Unix socket
-    :param path: of the Unix socket to listen on, in place of a port
-    :ivar connections: how many there were
-    :ivar broken: every connection breaks when it is used first
+    :param path: a Unix socket to listen on instead of a port
+    :ivar connections: number of connections accepted so far
+    :ivar broken: if true, every connection is reset on first use
     """
 
     def __init__(self, server, path=None):
@@ -71,7 +71,7 @@ class StaleProxy:
                 with self._lock:
                     stale = self.broken or client in self._stale
                 if stale and source is client:
-                    # A reset: unread bytes are not waited for.
+                    # Reset the connection, and discard unread data.
                     client.setsockopt(
                         socket.SOL_SOCKET,
                         socket.SO_LINGER,

@@ -66,7 +66,7 @@ class WatchedSite(agents.Site):
         raise AssertionError(f'no such {kind}')
 
     def image(self, name, **properties):
-        """Make an image that is newer than all before; return its id."""
+        """Create an image that is newer than all others; return its ID."""
         self._count += 1
         image = str(uuid.UUID(int=self._count << 96))
         uploads.record(

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study``, as a shell runs it."""
+"""Run ``tools/study`` as a subprocess."""
 
 import json
 import os

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A program on a terminal of its own."""
+"""Run a program on a pseudo-terminal."""
 
 import contextlib
 import os
@@ -59,7 +59,7 @@ class Terminal(contextlib.AbstractContextManager):
             assert self._read(deadline), self.text
 
     def wait(self):
-        """Return the exit code, once all is read."""
+        """Read the remaining output; return the exit status."""
         deadline = time.monotonic() + _TIMEOUT_SECONDS
         while self._read(deadline):
             pass

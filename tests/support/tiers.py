@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which variants of a test run each time, and which are long."""
+"""Assign some variants of a test to the long suite."""
 
 from collections.abc import Collection, Iterable
 from typing import Any

@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Users of a lab who never pause."""
+"""Continuous client traffic for a lab."""
 
 import random
 import threading
 
 
 class Traffic:
-    """A user of one site who uploads, reads what others have uploaded,
-    changes and deletes, without a pause."""
+    """A client that continuously uploads, updates and deletes images.
+
+    It also downloads the images that other clients have uploaded.
+    """
 
     def __init__(self, client, shared):
         self.client = client

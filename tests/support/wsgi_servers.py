@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A lab's glance-api under each server, as the samples in ``etc`` have it.
+"""Run a lab's glance-api under each server, with the samples in ``etc``.
 
-Only the address, the user and paths of a sample are replaced.
+Only the address, the user and the paths in a sample are replaced.
 """
 
 import os
@@ -69,7 +69,7 @@ def uwsgi(folder, address):
 
 
 def debians_uwsgi(folder, address):
-    """With the file of Debian's package, to which its unit adds a socket."""
+    """Use Debian's uWSGI configuration, and add a socket as its unit does."""
     if not _DEBIANS.exists():
         pytest.skip("needs Debian's glance-api")
     lines = [
@@ -122,7 +122,7 @@ ALL = (gunicorn, uwsgi, debians_uwsgi, mod_wsgi, eventlet)
 
 
 class Server:
-    """One of ``ALL`` at a site of a lab that has no glance-api there."""
+    """A server from ``ALL``, at a lab site that runs no other glance-api."""
 
     def __init__(self, kind, lab, site):
         self.kind, self._lab, self._site = kind, lab, site
@@ -131,7 +131,7 @@ class Server:
         self._argv = kind(lab.folder / site, address)
 
     def spawn(self):
-        """Start it, and return at once."""
+        """Start the server without waiting for it."""
         environment = self._lab.environment(self._site)
         self.process = self._lab.spawn(
             self._site, 'glance-api', self._argv, environment
