@@ -32,7 +32,6 @@ sites = st.lists(
         st.sampled_from(NAMES),
         st.sampled_from(ZONES),
         st.integers(0, 40),
-        st.none() | st.integers(0, 40),
         st.sampled_from([False, False, False, True]),
     ),
     unique_by=lambda site: site.name,
@@ -112,9 +111,7 @@ def test_p9_no_plan_breaks_a_rule(found, on_map, image):
         name
         for name in allowed
         if image.fits(
-            name,
-            plan.bytes_per_site,
-            {name: sites_by_name[name].available_bytes},
+            name, plan.bytes_per_site, {name: sites_by_name[name].free}
         )
     }
     if rule.policy in ('local', 'on-demand'):
@@ -152,7 +149,7 @@ def test_p9_plans_never_fill_a_site(found, on_map, many):
         for site in {*plan.sites} - image.complete_at - {*image.decided}:
             if image.rule.policy not in ('local', 'on-demand'):
                 taken[site] += plan.bytes_per_site
-    assert all(taken[site.name] <= site.available_bytes for site in found)
+    assert all(taken[site.name] <= site.free for site in found)
 
 
 @given(sites, maps, st.lists(images, max_size=5), st.randoms())

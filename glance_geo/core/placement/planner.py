@@ -30,8 +30,6 @@ class PlannerSite:
 
     :ivar free: bytes available for new replicas, after deducting the replicas
         that are already planned
-    :ivar transfer_limit: bytes that the site's links can receive within a time
-        that an operator would accept, or None for no limit
     :ivar draining: the site accepts no new replicas, and its existing replicas
         are not counted
     """
@@ -39,16 +37,7 @@ class PlannerSite:
     name: str
     zone: str = ''
     free: int = 0
-    transfer_limit: int | None = None
     draining: bool = False
-
-    @property
-    def available_bytes(self) -> int:
-        """Bytes of new replicas that the site can both store and receive."""
-        return min(
-            self.free,
-            self.free if self.transfer_limit is None else self.transfer_limit,
-        )
 
 
 @dataclasses.dataclass(frozen=True)
@@ -185,9 +174,7 @@ class Planner:
             yield image, plan
 
     def _run(self) -> _Run:
-        return _Run(
-            {site.name: site.available_bytes for site in self._sites.values()}
-        )
+        return _Run({site.name: site.free for site in self._sites.values()})
 
     def _plan(self, image: PlannerImage, run: _Run) -> Plan:
         rule, region = image.rule, self._region(image.rule)

@@ -10,6 +10,9 @@ import threading
 from collections.abc import Callable
 
 _LOGICAL_BITS = 16
+# Remote readings that are further ahead of the wall clock are ignored, so that
+# one site with a wrong clock cannot advance the clocks of all others.
+_MAX_AHEAD_MS = 60_000
 
 
 def pack(milliseconds: int, logical: int = 0) -> int:
@@ -31,14 +34,10 @@ class HybridClock:
     increase.
 
     :param wall: returns the wall-clock time in ms since 1970
-    :param max_ahead_ms: remote readings that are further ahead of the wall
-        clock are ignored, so that one site with a wrong clock cannot advance
-        the clocks of all others
     """
 
-    def __init__(self, wall: Callable[[], int], max_ahead_ms: int = 60_000):
+    def __init__(self, wall: Callable[[], int]):
         self._wall = wall
-        self._max_ahead_ms = max_ahead_ms
         self._last = 0
         self._lock = threading.Lock()
 
@@ -61,6 +60,6 @@ class HybridClock:
         with self._lock:
             wall = self._wall()
             ahead = milliseconds(reading) - wall
-            if ahead <= self._max_ahead_ms:
+            if ahead <= _MAX_AHEAD_MS:
                 self._last = max(self._last, reading)
             return ahead

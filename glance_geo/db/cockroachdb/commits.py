@@ -103,9 +103,7 @@ def prepare(execute: Callable[[str], Any]) -> bool:
         return False
 
 
-def was_committed(
-    dsn: str, marker: str, deadline: float, connect: Any = psycopg2.connect
-) -> bool | None:
+def was_committed(dsn: str, marker: str, deadline: float) -> bool | None:
     """Determine whether a transaction committed, after a lost response.
 
     An uncommitted transaction is prevented from committing later, so the
@@ -114,13 +112,12 @@ def was_committed(
     :param marker: UUID of the marker row that the transaction inserted with
         its COMMIT
     :param deadline: ``time.monotonic()`` value at which to stop retrying
-    :param connect: opens a new database connection to ``dsn``
     :returns: None if no database node responded before the deadline
     """
     while True:
         try:
             with forks.FORK_GUARD:
-                connection = connect(dsn)
+                connection = psycopg2.connect(dsn)
             try:
                 connection.autocommit = True
                 with connection.cursor() as cursor:

@@ -7,7 +7,6 @@ interrupted run has applied.
 """
 
 import dataclasses
-import logging
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -17,8 +16,6 @@ from glance.db import migration
 from glance.db.sqlalchemy import alembic_migrations, models, models_metadef
 
 from glance_geo.db.cockroachdb import call_context, commits, plugin
-
-LOG = logging.getLogger(__name__)
 
 # The equivalent of the Ocata data migration. Glance runs its own only when
 # upgrading from the previous release, and does not commit it.

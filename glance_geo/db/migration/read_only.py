@@ -6,7 +6,6 @@ not merged back. Unreadable records are collected so that the caller can report
 them.
 """
 
-import logging
 from typing import Any
 
 from glance_geo.core import errors, urls
@@ -15,8 +14,6 @@ from glance_geo.core.records.record import Context, Dot
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.replication_log import ReplicationLog
-
-LOG = logging.getLogger(__name__)
 
 
 class _NoWriter:

@@ -135,17 +135,14 @@ class WriteSession:
             )
         return _SPACE_CHECK_BYTES
 
-    def put_blob(self, data: bytes, kind: int = packs.PART) -> bytes:
-        """Store a byte string as one chunk, and return its hash.
+    def put_blob(self, data: bytes) -> bytes:
+        """Store a part of a manifest as one chunk, and return its hash.
 
         Nothing is written if the chunk already exists.
-
-        :param kind: type of the pack entry; by default, one of the blocks in
-            which a manifest is stored
         """
         name = manifest.name_of(data)
         if self.unknown([name]):
-            self.put(name, *compression.compress(data), len(data), kind)
+            self.put(name, *compression.compress(data), len(data), packs.PART)
         return name
 
     def flush(self) -> None:
