@@ -11,6 +11,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import DigestCache
 from tests.property.sync import Peer, pull
 from tests.support import audits, metadata_backends
+from tests.support.stored_records import digest_of
 
 
 @pytest.mark.parametrize('name', metadata_backends.NAMES)
@@ -42,5 +43,5 @@ def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
     assert maintenance.audit() and maintenance.last.merged == 2
     assert all(paris.get('image', f'{number}') for number in range(30))
     pull(rennes, paris)
-    assert rennes.digests() == paris.digests()
+    assert digest_of(rennes) == digest_of(paris)
     assert not maintenance.audit() and maintenance.last.compared == 31

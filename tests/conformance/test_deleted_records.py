@@ -22,6 +22,7 @@ from glance_geo.replication.sync import gc
 from tests.riak import RiakCluster
 from tests.support import metadata_backends
 from tests.support.callers import ADMIN
+from tests.support.stored_records import markers_of
 
 SHARED = ('riak', 'cockroachdb', 'redis')
 SITES = ('paris', 'rennes')
@@ -160,7 +161,7 @@ def test_tombstones_become_markers_after_the_trash(name, tmp_path, open_api):
     assert not collect(rennes, 8)  # paris is responsible
     assert collect(rennes, 8, unreachable=['paris']) == 1
     assert len(paris.records.backend.get(f'image/{IDS[0]}').values[0]) < 200
-    assert [marker.id for marker in paris.records.gc.markers()] == IDS[:1]
+    assert [marker.id for marker in markers_of(paris.records)] == IDS[:1]
     for calls in (paris, rennes):
         with pytest.raises(exception.Duplicate):
             create(calls, IDS[0])

@@ -19,6 +19,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import anti_entropy, gc
 from tests.property.sync import Peer, pull
 from tests.support.redis_states import running
+from tests.support.stored_records import digest_of
 
 IDS = [f'i{number:02}' for number in range(40)]
 DAMAGED_ID = 'i17'
@@ -345,7 +346,7 @@ def test_p4_unindexed_record_is_kept_and_replicated(store, path):
         resolved_values(other.get('image', DAMAGED_ID))['name']
         == f'name of {DAMAGED_ID}'
     )
-    assert other.digests() == store.digests()
+    assert digest_of(other) == digest_of(store)
     check_lists(store, hidden=False)
 
 

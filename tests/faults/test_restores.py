@@ -30,6 +30,7 @@ from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.convergence import Wire
 from tests.support.peers import peer_table, sync_context
+from tests.support.stored_records import digest_of
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -525,7 +526,7 @@ def test_p4_write_after_a_rollback_resurrects_no_image(tmp_path):
     assert [saved.key for saved in stores['paris'].quarantine.pending()] == [
         'image/i'
     ]
-    assert stores['paris'].digests() == stores['rennes'].digests()
+    assert digest_of(stores['paris']) == digest_of(stores['rennes'])
 
 
 def test_p3_operator_can_force_writes_at_an_isolated_site(tmp_path):

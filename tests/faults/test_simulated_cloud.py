@@ -23,6 +23,7 @@ from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.rpc.local_messages import EvictRequest
 from tests.faults import simulated_cloud
 from tests.faults.simulated_cloud import ZONES
+from tests.support.stored_records import digest_of
 from tests.support.tiers import variants
 
 _INITIAL_IMAGES, _MAX_IMAGES = 4, 10
@@ -332,7 +333,7 @@ def discrepancies(cloud):
     """Yield the ways in which the cloud has not settled yet."""
     first, *others = cloud.sites
     for site in others:
-        if site.records.digests() != first.records.digests():
+        if digest_of(site.records) != digest_of(first.records):
             yield f'P4: {site} and {first} have different records'
     for site in cloud.sites:
         for image in cloud.images:

@@ -10,6 +10,7 @@ from webob import exc
 from glance_geo.core.records import codec, limits
 from glance_geo.db.records.limits import WriteLimiter
 from tests.histories.world import World, user
+from tests.support.stored_records import digest_of
 
 GREEDY, MODEST = 'greedy', 'modest'
 NAMESPACE = 'N'
@@ -70,7 +71,7 @@ def size(site, kind, id):
 
 def equal(world):
     """Return whether all sites have the same records."""
-    return len({site.records.digests() for site in world.sites.values()}) == 1
+    return len({digest_of(site.records) for site in world.sites.values()}) == 1
 
 
 def settle(world, rounds=4):

@@ -37,6 +37,7 @@ from tests.hostile.greedy import (
     unbounded,
 )
 from tests.support.large_records import import_lock, member
+from tests.support.stored_records import digest_of
 from tests.support.tiers import variants
 
 MIB = limits.MIB
@@ -353,12 +354,12 @@ def test_p4_sites_with_unsendable_records_converge(rng, scaled):
             world.meet(2)
             for site in sites:
                 # Computing digests makes the agent notice oversized records.
-                assert site.records.digests()
+                assert digest_of(site.records)
                 gc.prune_siblings(site.records, site.site, SITES, rng)
             held = [size(site, 'image', id) for site in sites]
             if (
                 max(held) <= framing.RECORD_MAXIMUM
-                and len({site.records.digests() for site in sites}) == 1
+                and len({digest_of(site.records) for site in sites}) == 1
             ):
                 break
         else:
@@ -376,7 +377,7 @@ def test_p4_pruning_a_deleted_image_is_not_a_conflict(scaled):
             user(GREEDY), id, {'status': 'deleted'}, purge_props=True
         )
         site.api.image_destroy(user(GREEDY), id)
-        assert site.records.digests()
+        assert digest_of(site.records)
         assert (
             gc.prune_siblings(site.records, 'paris', SITES, random.Random())
             == 1

@@ -25,6 +25,7 @@ from tests.support.backups import Paris
 from tests.support.chunks import IMAGE, OTHER, data_of
 from tests.support.migrations import command, killed
 from tests.support.packs import THIRD, flip, flip_data
+from tests.support.stored_records import digest_of
 
 
 @pytest.fixture
@@ -36,7 +37,7 @@ def paris(tmp_path):
 
 def left(paris):
     """Return a node's record digests and the image data that clients read."""
-    return paris.records.digests(), paris.read()
+    return digest_of(paris.records), paris.read()
 
 
 # -- create and restore ------------------------------------------------------

@@ -25,6 +25,7 @@ from tests.support.damage import damage
 from tests.support.manual_sync import client, create, sync_sites
 from tests.support.rebootstrap import Nantes
 from tests.support.retirement import readmit
+from tests.support.stored_records import digest_of
 
 sites = manual_sync.sites  # a fixture
 
@@ -123,7 +124,7 @@ def test_p1_metadata_is_reset_only_after_the_download_succeeds(
     assert begun == [['alone']]
     assert not membership.retired(paris.records.get('site', 'nantes'))
     assert nantes.get('image', 'alone') is None
-    assert nantes.digests() == paris.records.digests()
+    assert digest_of(nantes) == digest_of(paris.records)
 
 
 def test_p1_a_link_failure_after_the_download_loses_nothing(sites):
@@ -153,7 +154,7 @@ def test_p1_a_link_failure_after_the_download_loses_nothing(sites):
     assert resolved_values(nantes.get('image', 'i'))['name'] == 'x'
     undo()
     bootstrap.run(SystemClock(), *run)
-    assert nantes.digests() == paris.records.digests()
+    assert digest_of(nantes) == digest_of(paris.records)
 
 
 # -- other commands -----------------------------------------------------------

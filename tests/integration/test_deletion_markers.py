@@ -15,12 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
-from glance_geo.core.records import (
-    codec,
-    collisions,
-    deletion_markers,
-    digests,
-)
+from glance_geo.core.records import codec, collisions, deletion_markers
 from glance_geo.core.records.record import GONE, Creation, Record, write
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
@@ -44,6 +39,7 @@ from tests.support.manual_sync import (
     sync_sites,
 )
 from tests.support.markers import ID
+from tests.support.stored_records import digest_of, markers_of
 
 sites = manual_sync.sites  # a fixture
 
@@ -92,7 +88,7 @@ def test_p7_a_deleted_images_id_is_taken_at_every_site(sites, forgetful):
         for name in sites:
             compare(sites, name, *(other for other in sites if other != name))
         collect_tombstones(sites)
-    assert len({site.records.digests() for site in sites.values()}) == 1
+    assert len({digest_of(site.records) for site in sites.values()}) == 1
     for site in sites.values():
         with pytest.raises(exception.ImageNotFound):
             data_api(site).image_get(ADMIN, ID)
@@ -139,7 +135,7 @@ def test_p7_an_image_that_reuses_a_deleted_id_is_displaced(sites, tmp_path):
         assert moved.extra['moved_from'] == ID
     marker = next(
         candidate
-        for candidate in sites['paris'].records.gc.markers()
+        for candidate in markers_of(sites['paris'].records)
         if candidate.id == ID
     )
     new.records.merge(marker)
@@ -177,7 +173,7 @@ def test_p4_a_marker_removes_a_stale_live_record(sites):
     assert rennes.get('image', ID) is None
     (quarantined,) = rennes.quarantine.pending()
     assert (quarantined.kind, quarantined.key) == ('dropped', f'image/{ID}')
-    assert len({site.records.digests() for site in sites.values()}) == 1
+    assert len({digest_of(site.records) for site in sites.values()}) == 1
     # An audit never drops a marker.
     for name in sites:
         assert compare(
@@ -271,7 +267,7 @@ def test_exports_and_migrations_carry_markers(tmp_path):
     for store in (imported, migrated):
         with pytest.raises(errors.IdTaken):
             store.create('image', ID, lambda present: {'name': 'again'})
-        assert [m.key for m in store.gc.markers()] == [f'image/{ID}']
+        assert [m.key for m in markers_of(store)] == [f'image/{ID}']
 
 
 @pytest.mark.parametrize('name', metadata_backends.NAMES)
@@ -449,5 +445,5 @@ def test_tombstone_gc_turns_image_tombstones_into_markers():
     assert stats.collected == 1
     gc.collect_tombstones(store, ['paris'], 0, stats)
     assert stats.collected == 1  # a marker is no tombstone
-    assert [m.id for m in store.gc.markers()] == [ID]
-    assert digests.summarize(store.everything()) == store.digests()
+    assert [m.id for m in markers_of(store)] == [ID]
+    assert list(store.everything()) == list(store.all_states())

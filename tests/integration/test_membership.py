@@ -5,11 +5,9 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from glance_geo.core import errors
-from glance_geo.core.records import codec, digests
-from glance_geo.core.records.record import REMOVED, includes
+from glance_geo.core.records import codec
+from glance_geo.core.records.record import includes
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
@@ -28,6 +26,7 @@ from tests.support.manual_sync import (
     sync,
     sync_sites,
 )
+from tests.support.stored_records import digest_of
 
 each_way = audits.each_way  # a fixture, of every test
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures('each_way')]
@@ -55,8 +54,8 @@ def test_p4_an_audit_repairs_a_damaged_database(sites):
     assert sync(sites, 'rennes', 'paris') == 0  # vectors agree
     assert compare(sites, 'paris', 'rennes', 'nantes') == (0, 0)
     assert compare(sites, 'rennes', 'paris', 'nantes') == (2, 0)
-    assert (
-        sites['rennes'].records.digests() == sites['paris'].records.digests()
+    assert digest_of(sites['rennes'].records) == digest_of(
+        sites['paris'].records
     )
 
 
@@ -276,7 +275,7 @@ def test_a_new_site_can_bootstrap_from_any_member(sites, tmp_path):
     sites['nantes'].agent.contacts.admission.named.add('lyon')
     result = bootstrap.run(SystemClock(), lyon.records, peer)
     assert (result.merged, result.dropped) == (0, 0)
-    assert lyon.records.digests() == sites['nantes'].records.digests()
+    assert digest_of(lyon.records) == digest_of(sites['nantes'].records)
     peer.close()
     lyon.store.close()
 
@@ -302,18 +301,6 @@ def test_agents_audit_and_collect_tombstones_automatically(sites):
     finally:
         for site in sites.values():
             site.agent.stop()
-
-
-def test_bucket_digests_do_not_depend_on_order():
-    store = RecordStore(MemoryBackend(), 'paris')
-    for number in range(40):
-        store.create('image', f'i{number}', lambda present: {'name': 'x'})
-    records = list(store.list('image'))
-    assert digests.summarize(records) == digests.summarize(records[::-1])
-    store.update('image', 'i3', lambda present: {'name': REMOVED})
-    assert digests.summarize(records).differing(
-        digests.summarize(store.list('image'))
-    ) == [digests.bucket('image/i3')]
 
 
 def test_p4_a_damaged_record_is_reported_and_repaired_from_a_peer(sites):

@@ -32,6 +32,7 @@ from tests.property.sync import Peer
 from tests.support import audits, metadata_backends
 from tests.support.damage import DAMAGES, damage
 from tests.support.record_histories import histories
+from tests.support.stored_records import digest_of
 
 each_way = audits.each_way  # a fixture, of every test
 pytestmark = pytest.mark.usefixtures('each_way')
@@ -68,7 +69,7 @@ def test_p4_a_damaged_row_is_repaired_and_removed_nowhere(
             pull(to, Peer(stores[0]))
             anti_entropy.audit(to, Peer(stores[0]))
             assert to.get('image', 'i') == good
-    stores[0].digests()
+    digest_of(stores[0])
     assert list(stores[0].unreadable) == ['image/i']
     pairs = list(itertools.permutations(stores, 2))
     rng.shuffle(pairs)
@@ -76,7 +77,7 @@ def test_p4_a_damaged_row_is_repaired_and_removed_nowhere(
         anti_entropy.audit(to, Peer(source))
     assert all(store.get('image', 'i') == good for store in stores)
     assert not stores[0].unreadable
-    assert len({store.digests() for store in stores}) == 1
+    assert len({digest_of(store) for store in stores}) == 1
     (entry,) = stores[0].quarantine.pending()
     assert (entry.kind, entry.key) == ('damaged', 'image/i')
     for store in stores:

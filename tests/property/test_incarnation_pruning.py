@@ -28,6 +28,7 @@ from tests.support.sealing import (
     sync_stores,
     write,
 )
+from tests.support.stored_records import digest_of
 
 
 def identity(record):
@@ -140,7 +141,7 @@ def test_p4_vectors_do_not_grow_with_boots(rng, restores):
         if restores:
             boot_past_abandoned_incarnations(stores)
         assert not pending_transfers(stores)
-        assert len({repr(store.digests()) for store in stores.values()}) == 1
+        assert len({repr(digest_of(store)) for store in stores.values()}) == 1
         for store in stores.values():
             per_site = [
                 incarnation_site(name) for name in store.replication.vector()

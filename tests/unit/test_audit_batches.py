@@ -17,6 +17,7 @@ from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_sync as sync_upkeep
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import BATCH, Link, sites, sync_all
+from tests.support.stored_records import digest_of
 
 each_way = audits.each_way  # a fixture
 
@@ -40,7 +41,7 @@ def disturb(rng, stores, times):
 
 
 def alike(stores):
-    return len({store.digests() for store in stores}) == 1 and not any(
+    return len({digest_of(store) for store in stores}) == 1 and not any(
         store.unreadable for store in stores
     )
 
@@ -142,7 +143,7 @@ def test_p4_writes_between_batches_are_not_differences(rng):
 @pytest.mark.parametrize('order', ['counts', 'each', 'digest'])
 def test_p7_invalid_cursor_from_a_peer_is_rejected(order, rng):
     paris, rennes = sites(rng, 2)
-    before = rennes.digests()
+    before = digest_of(rennes)
 
     class Wrong(Link):
         def digest(self, request):
@@ -169,7 +170,7 @@ def test_p7_invalid_cursor_from_a_peer_is_rejected(order, rng):
             anti_entropy.total(Wrong(paris), ['kind/image'])
         else:
             anti_entropy.audit(rennes, Wrong(paris))
-    assert rennes.digests() == before
+    assert digest_of(rennes) == before
 
 
 # -- lost index entries -----------------------------------------------------

@@ -22,6 +22,7 @@ from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
 from tests.property.sync import pull
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import Counting, Link, sites, sync_all
+from tests.support.stored_records import digest_of
 
 small = batched_audits.small  # an autouse fixture
 
@@ -254,13 +255,13 @@ WRONG = {
 @pytest.mark.parametrize('what', WRONG)
 def test_p7_invalid_range_response_is_rejected(what, rng):
     paris, rennes = sites(rng, 2)
-    before = rennes.digests()
+    before = digest_of(rennes)
     link = Ranged(paris)
     link.ranges = lambda sums: WRONG[what]
     maintenance = audits.maintenance(rennes, link, digests=DigestCache(rennes))
     with pytest.raises(errors.PeerMisbehaved):
         maintenance.audit()
-    assert rennes.digests() == before and not maintenance.unfinished
+    assert digest_of(rennes) == before and not maintenance.unfinished
 
 
 @pytest.mark.parametrize('how', ['all', 'one at a time', 'records'])

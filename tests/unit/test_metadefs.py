@@ -7,6 +7,7 @@ from glance_geo.db.migration import metadef_files
 from tests.support import metadef_documents
 from tests.support.callers import ADMIN
 from tests.support.conflicts import merge_all
+from tests.support.stored_records import digest_of
 
 documents = metadef_documents.documents  # a fixture
 
@@ -27,7 +28,7 @@ def test_p4_independent_loads_produce_the_same_records(documents):
             r.key: resolved_values(r) for r in paris.records.list('namespace')
         }
     merge_all(paris, rennes)
-    assert paris.records.digests() == rennes.records.digests()
+    assert digest_of(paris.records) == digest_of(rennes.records)
     spaces = list(paris.records.list('namespace'))
     assert len(spaces) == len(documents)  # none was renamed
     assert not any(conflicts(record) for record in spaces)

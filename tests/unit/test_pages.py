@@ -27,6 +27,7 @@ from tests.property.sync import pull
 from tests.support import batched_audits, metadata_backends
 from tests.support.batched_audits import BATCH, Counting, Link, sites
 from tests.support.marked_pages import Marked
+from tests.support.stored_records import digest_of, markers_of
 
 small = batched_audits.small  # a fixture
 
@@ -71,7 +72,7 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     # may be sent twice.
     assert link.came - link.again <= 2 * len(all_keys)
     assert link.again <= link.cuts * (BATCH + 1)
-    assert new.digests() == stores[0].digests()
+    assert digest_of(new) == digest_of(stores[0])
     assert (result.merged, result.dropped, result.lacking) == (0, 0, [])
     for phase in ('fetch', 'load'):
         steps = [step[1:] for step in progress_steps if step[0] == phase]
@@ -89,7 +90,7 @@ def test_p1_failed_fetch_changes_nothing(rng):
     stores = sites(rng, 2)
     new = RecordStore(MemoryBackend(), 'lyon')
     new.create('image', 'mine', lambda present: {'name': 'x'})
-    before, begun = (new.digests(), new.replication.vector()), []
+    before, begun = (digest_of(new), new.replication.vector()), []
     probe = Marked(stores[0])
     with tempfile.TemporaryFile() as file:
         bootstrap.fetch(SystemClock(), probe, file)
@@ -98,7 +99,7 @@ def test_p1_failed_fetch_changes_nothing(rng):
         with pytest.raises(errors.Unreachable):
             bootstrap.run(SystemClock(), new, link, begun.append)
         assert (
-            not begun and (new.digests(), new.replication.vector()) == before
+            not begun and (digest_of(new), new.replication.vector()) == before
         )
         assert link.calls <= left + 1 + len(bootstrap._RETRY_DELAYS)
 
@@ -152,7 +153,7 @@ def test_p4_both_kinds_of_marker_are_paged(ends, rng):
         for record, token in list(paris.gc.tombstones(10)):
             assert paris.gc.compact_tombstone(record, token)
         assert paris.backend.scan(index_terms.MARKERS_UNTIL)
-    expected = sorted(item.key for item in paris.gc.markers())
+    expected = sorted(item.key for item in markers_of(paris))
     cursor, received = b'', []
     while cursor is not None:
         page = paris.replication.newer_page({}, BATCH, cursor)
@@ -195,7 +196,7 @@ def test_p4_gap_filled_between_pages_is_not_skipped(rng):
 
     pull_records(here, Meanwhile(paris))
     pull(here, paris)
-    assert here.digests() == paris.digests()
+    assert digest_of(here) == digest_of(paris)
     assert here.get('image', middle[6:]) is not None
 
 
@@ -221,7 +222,7 @@ def test_p4_vector_covers_exactly_the_received_pages(rng):
             except errors.Unreachable:
                 assert includes(here.replication.vector(), vector)
                 assert here.replication.vector() != vector
-        assert here.digests() == stores[0].digests()
+        assert digest_of(here) == digest_of(stores[0])
 
 
 def test_p4_unreadable_records_do_not_block_paging(rng):
@@ -286,7 +287,7 @@ def test_p4_pages_over_the_wire(rng):
     new = RecordStore(MemoryBackend(), 'lyon')
     paths, link = connect(paris, new)
     bootstrap.run(SystemClock(), new, link)
-    assert new.digests() == paris.digests()
+    assert digest_of(new) == digest_of(paris)
     assert paths.count('/v1/records') > 60
 
 
@@ -296,4 +297,4 @@ def test_p4_site_without_writes_pulls_all_pages(rng):
     new = RecordStore(MemoryBackend(), 'lyon')
     assert 0 in new.replication.vector().values()
     pull_records(new, connect(paris, new)[1])
-    assert new.digests() == paris.digests()
+    assert digest_of(new) == digest_of(paris)

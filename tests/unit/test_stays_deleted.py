@@ -32,6 +32,7 @@ from tests.support.deletions import (
     hold,
 )
 from tests.support.markers import ID
+from tests.support.stored_records import markers_of
 
 DAY_US = 86_400_000_000
 
@@ -205,7 +206,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     sites.api('paris').task_delete(ADMIN, ID)
     assert sites.forget() == 3
     assert [
-        len(list(store.gc.markers())) for store in sites.stores.values()
+        len(list(markers_of(store))) for store in sites.stores.values()
     ] == [1, 1, 1]
     assert sites.forget() == 0
     later = wall_ms() + 2 * DAY_US // 1000
@@ -213,7 +214,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     # Each site collects its own marker, and peers do not resend theirs.
     gc.collect_tombstones(sites['paris'], SITES, 0, gc.TombstoneStats())
     sites.compare()
-    assert list(sites['paris'].gc.markers()) == []
+    assert list(markers_of(sites['paris'])) == []
     assert sites.forget() == 2
     sites.check_equal()
     sites.put_back('rennes', backup)

@@ -414,14 +414,6 @@ class RecordGC(Protocol):
         :returns: True if the record was removed
         """
 
-    def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield the markers of permanently deleted records.
-
-        A deletion marker is a compact entry that replaces a tombstone after
-        all sites have received it, and stops the record from reappearing. An
-        ``Unreadable`` takes the place of a marker that cannot be decoded.
-        """
-
     def images_with_field_tombstones(self) -> Iterator[Record]:
         """Yield the image records that contain tombstones of removed fields,
         such as properties and tags.

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Digests of records, which two sites compare to find differences.
 
-Keys are hashed into 256 buckets. The digest of a bucket is the sum of its
-records' digests, so their order does not matter (an incremental hash; Bellare
-and Micciancio, 1997).
+The digest of a set of records is the sum of the records' digests, so their
+order does not matter (an incremental hash; Bellare and Micciancio, 1997).
 """
 
 import dataclasses
@@ -13,43 +12,12 @@ from collections.abc import Iterable
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record, Unreadable
 
-BUCKETS = 256
 BYTES = 16
 UNREADABLE = b''
 """Digest of a record that a site has but cannot read. It shows that the site
 needs a copy, without claiming that the record is absent.
 """
 _MODULUS = 1 << (8 * BYTES)
-
-
-@dataclasses.dataclass(frozen=True)
-class Digests:
-    """A summary of all records of a site, in 256 hash buckets, for
-    anti-entropy.
-
-    :ivar sums: combined digest of the records in each bucket
-    :ivar counts: number of records in each bucket
-    """
-
-    sums: tuple[bytes, ...]
-    counts: tuple[int, ...]
-
-    def differing(self, other: 'Digests') -> list[int]:
-        """Return the numbers of the buckets whose digests differ from those in
-        ``other``.
-        """
-        return [
-            number
-            for number in range(BUCKETS)
-            if self.sums[number] != other.sums[number]
-        ]
-
-
-def bucket(key: str) -> int:
-    """Return the number (0 to 255) of the anti-entropy bucket for a record
-    key.
-    """
-    return hashlib.blake2b(key.encode(), digest_size=1).digest()[0]
 
 
 def digest(record: Record | Unreadable) -> bytes:
@@ -99,19 +67,4 @@ def summand(key: str, digest: bytes) -> int:
             f'unreadable {key}'.encode(), digest_size=BYTES
         ).digest(),
         'big',
-    )
-
-
-def summarize(records: Iterable[Record | Unreadable]) -> Digests:
-    """Hash records into 256 buckets, and return each bucket's digest and
-    count.
-    """
-    sums, counts = [0] * BUCKETS, [0] * BUCKETS
-    for record in records:
-        number = bucket(record.key)
-        counts[number] += 1
-        sums[number] += summand(record.key, digest(record))
-    return Digests(
-        tuple((value % _MODULUS).to_bytes(BYTES, 'big') for value in sums),
-        tuple(counts),
     )

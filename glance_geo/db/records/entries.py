@@ -12,13 +12,7 @@ from glance_geo.core.interfaces.backend import (
     Trait,
 )
 from glance_geo.core.placement import quota
-from glance_geo.core.records import (
-    codec,
-    collisions,
-    digests,
-    trash,
-    validation,
-)
+from glance_geo.core.records import codec, collisions, trash, validation
 from glance_geo.core.records.record import (
     Context,
     Record,
@@ -403,10 +397,6 @@ class RecordEntries:
         for record in self.all_states():
             if isinstance(record, Record):
                 yield record
-
-    def digests(self) -> digests.Digests:
-        """Read all records and return summary hashes for comparing sites."""
-        return digests.summarize(self.all_states())
 
     # -- images -----------------------------------------------------------
     def replica_demands(self, owner: str) -> Iterator[quota.ReplicaDemand]:

@@ -14,7 +14,7 @@ from glance_geo.core.records import (
     trash,
 )
 from glance_geo.core.records.quarantine import DROPPED
-from glance_geo.core.records.record import Creation, Record, Unreadable
+from glance_geo.core.records.record import Creation, Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.entries import UNREADABLE, RecordEntries
@@ -63,18 +63,6 @@ class RecordCollector:
             )
         except UNREADABLE:
             return False
-
-    def markers(self) -> Iterator[Record | Unreadable]:
-        """Yield the stubs that garbage-collected tombstones have left behind.
-
-        These deletion markers stop replication from resurrecting a deleted
-        record. A marker that cannot be decoded is yielded as ``Unreadable``.
-        """
-        return self._records.decode_all(
-            (key, entry)
-            for index in (index_terms.MARKERS, index_terms.MARKERS_UNTIL)
-            for _, key, entry in self._records.positions(index)
-        )
 
     def images_with_field_tombstones(self) -> Iterator[Record]:
         """Yield the images that contain tombstones of removed fields."""
