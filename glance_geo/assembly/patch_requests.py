@@ -12,14 +12,14 @@ def install() -> None:
     """Wrap Glance's handler of PATCH requests. Safe to call again."""
     from glance.api.v2.images import ImagesController
 
-    from glance_geo.db.calls import read_snapshots
+    from glance_geo.db.calls import baselines
 
     stock = ImagesController.update
     if stock.__module__ == __name__:
         return
 
     def update(controller: Any, req: Any, image_id: str, changes: Any) -> Any:
-        with read_snapshots.assigning(change['path'][0] for change in changes):
+        with baselines.assigning(change['path'][0] for change in changes):
             return stock(controller, req, image_id, changes)
 
     ImagesController.update = update

@@ -9,7 +9,7 @@
 - ``image_home``: restricts the upload of an image to its home site
 - ``placement``: placement validation, default placements and replica quotas
 - ``image_values``: validation and conversion of image attributes
-- ``read_snapshots``: the three-way merge that prevents lost updates
+- ``baselines``: the three-way merge that prevents lost updates
 - ``location_changes``: field changes that add, update and remove locations
 - ``new_locations``: verification of locations before they are stored
 - ``location_scope``: protects the locations that other sites depend on

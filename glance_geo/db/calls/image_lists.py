@@ -13,7 +13,7 @@ from glance_geo.core.records.families import TAGS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.calls import read_snapshots
+from glance_geo.db.calls import baselines
 from glance_geo.db.calls.base import (
     DataAPICalls,
     check_4byte,
@@ -194,23 +194,23 @@ class TagCalls(DataAPICalls):
 
     def image_tag_get_all(self, context, image_id):
         tags = self._tags(image_id)
-        read_snapshots.pop_last_read(image_id).tags = set(tags)
+        baselines.pop_last_read(image_id).tags = set(tags)
         return tags
 
     def image_tag_set_all(self, context, image_id, tags):
-        snapshot, tags = read_snapshots.pop_last_save(image_id), list(tags)
+        baseline, tags = baselines.pop_last_save(image_id), list(tags)
         # Glance calls this function after every save. If the caller changed no
         # tag, the merge keeps the stored tags, so they need not be read.
-        if snapshot.tags == set(tags):
+        if baseline.tags == set(tags):
             return
 
         def change(stored: Any) -> dict[str, Any] | None:
             if stored is None:
                 raise not_found(image_id)
             current, now = resolved_values(stored), self._records.clock.next()
-            merged = snapshot.merged_tags(tags, image_fields.tags(current))
+            merged = baseline.merged_tags(tags, image_fields.tags(current))
             changes = image_fields.tag_changes(current, merged, now)
-            if changes and snapshot.kept_updated_at:
+            if changes and baseline.kept_updated_at:
                 changes['updated_at'] = now_us()
             return (
                 self._with_placement(context, stored, changes)
@@ -219,11 +219,11 @@ class TagCalls(DataAPICalls):
             )
 
         self._update_image(image_id, change)
-        snapshot.tags = set(tags)
+        baseline.tags = set(tags)
 
     def image_tag_create(self, context, image_id, value):
         check_4byte(value)
-        read_snapshots.remember_save(None)
+        baselines.remember_save(None)
 
         def change(stored: Any) -> dict[str, Any] | None:
             if stored is None:

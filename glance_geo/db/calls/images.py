@@ -22,7 +22,7 @@ from glance_geo.core.records.families import (
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.records.site_properties import property_fields
-from glance_geo.db.calls import read_snapshots, rows
+from glance_geo.db.calls import baselines, rows
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.calls.image_access import (
     ImageAccess,
@@ -64,7 +64,7 @@ class ImageCalls(DataAPICalls):
         image = self._access.to_row(
             context, record, show_deleted=force_show_deleted
         )
-        read_snapshots.attach(image)
+        baselines.attach(image)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def is_image_mutable(self, context, image):
@@ -125,9 +125,9 @@ class ImageCalls(DataAPICalls):
                 f'Image ID {values["id"]} already exists!'
             ) from error
         image = self._access.to_row(context, record)
-        snapshot = read_snapshots.ImageSnapshot(record.id)
-        snapshot.tags = set()
-        read_snapshots.remember_save(snapshot)
+        baseline = baselines.ImageBaseline(record.id)
+        baseline.tags = set()
+        baselines.remember_save(baseline)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_update(
@@ -146,7 +146,7 @@ class ImageCalls(DataAPICalls):
         values = db_utils.ensure_image_dict_v2_compliant(dict(values))
         properties = stored_properties(values.pop('properties', {}))
         locations = stored_locations(values.pop('locations', None))
-        snapshot = read_snapshots.snapshot_for_save(image_id, values)
+        baseline = baselines.baseline_for_save(image_id, values)
         if 'owner' in values and not values['owner']:
             values['owner'] = None
         for name in ('created_at', 'updated_at', 'deleted_at', 'deleted'):
@@ -155,7 +155,7 @@ class ImageCalls(DataAPICalls):
         new_columns = column_values(values)
         new_columns['updated_at'] = now_us()
         # Glance passes no from_state when a user adds a location.
-        previous_status = from_state or snapshot.status
+        previous_status = from_state or baseline.status
         binds_data = (
             previous_status == 'queued'
             and new_columns.get('status') in BINDING_STATUSES
@@ -189,12 +189,12 @@ class ImageCalls(DataAPICalls):
                     f'(wanted from_state={from_state})'
                 )
             changes = image_fields.image_changes(
-                current, snapshot.changed_columns(new_columns)
+                current, baseline.changed_columns(new_columns)
             )
             names = (name for _, name, _ in property_fields(current, site))
             preserved = {
                 *(atomic_props or ()),
-                *snapshot.untouched_properties(properties, names),
+                *baseline.untouched_properties(properties, names),
                 # The restrictions also apply to the data in the trash.
                 *(policy.PROPERTIES if sets_deleted_status else ()),
             }
@@ -219,26 +219,26 @@ class ImageCalls(DataAPICalls):
                 stored_location_rows = rows.locations(
                     current, site, False, False
                 )
-                merged = snapshot.merged_locations(
+                merged = baseline.merged_locations(
                     locations, stored_location_rows
                 )
                 changes.update(self._locations.for_replace(record, merged))
                 self._locations.check_removal(record, changes)
             if destroys:
                 return _with_deletion(record, changes)
-            snapshot.kept_updated_at = _is_site_local(changes, snapshot)
-            if snapshot.kept_updated_at:
+            baseline.kept_updated_at = _is_site_local(changes, baseline)
+            if baseline.kept_updated_at:
                 changes.pop('updated_at', None)
             return changes or None
 
         try:
             record = self._home.update(image_id, change, full_save=True)
         except errors.BackendUnavailable:
-            snapshot.remember_attempt(new_columns, properties, locations)
+            baseline.remember_attempt(new_columns, properties, locations)
             raise
-        snapshot.remember(new_columns, properties, locations)
-        snapshot.tombstone = record if destroys else None
-        read_snapshots.remember_save(snapshot)
+        baseline.remember(new_columns, properties, locations)
+        baseline.tombstone = record if destroys else None
+        baselines.remember_save(baseline)
         image = self._access.to_row(context, record)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
@@ -268,7 +268,7 @@ class ImageCalls(DataAPICalls):
         self._update_image(image_id, change)
 
     def image_destroy(self, context, image_id):
-        if (tombstone := read_snapshots.pop_tombstone(image_id)) is not None:
+        if (tombstone := baselines.pop_tombstone(image_id)) is not None:
             return self._access.to_row(context, tombstone)
 
         def change(stored: Any) -> dict[str, Any]:
@@ -284,7 +284,7 @@ class ImageCalls(DataAPICalls):
 
 
 def _is_site_local(
-    changes: dict[str, Any], snapshot: read_snapshots.ImageSnapshot
+    changes: dict[str, Any], baseline: baselines.ImageBaseline
 ) -> bool:
     """Return True if a save of a complete image is invisible at other sites.
 
@@ -292,8 +292,8 @@ def _is_site_local(
     site discard their cached copy when that time changes.
     """
     return (
-        snapshot.status in ('active', 'deactivated')
-        and read_snapshots.assigned_names() <= {'locations'}
+        baseline.status in ('active', 'deactivated')
+        and baselines.assigned_names() <= {'locations'}
         and all(
             field == 'updated_at'
             or SITE_PROPERTIES.has(field)
@@ -312,7 +312,7 @@ def _resolutions(
     only a new write replaces the concurrent values.
     """
     writes = {}
-    for name in read_snapshots.assigned_names():
+    for name in baselines.assigned_names():
         if name in image_fields.PLAIN:
             writes[name] = columns[name]
         elif name in properties:

@@ -16,7 +16,7 @@ from glance_geo.core.placement import defaults, policy, quota
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.site_properties import property_fields
-from glance_geo.db.calls import error_mapping, read_snapshots, rows
+from glance_geo.db.calls import baselines, error_mapping, rows
 from glance_geo.db.calls.image_values import column_values, stored_properties
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql import extra_fields, records
@@ -78,7 +78,7 @@ class PlacementAPI:
     # -- reading ----------------------------------------------------------
     def image_get(self, *arguments: Any, **options: Any) -> Any:
         image = _for_users(self._api.image_get(*arguments, **options))
-        read_snapshots.attach(image)
+        baselines.attach(image)
         return image
 
     def image_get_all(self, *arguments: Any, **options: Any) -> Any:
@@ -120,7 +120,7 @@ class PlacementAPI:
         atomic_props: Iterable[str] | None = None,
     ) -> Any:
         properties = _user_properties(values)
-        snapshot = read_snapshots.snapshot_for_save(image_id, values)
+        baseline = baselines.baseline_for_save(image_id, values)
         preserved = {*(atomic_props or ())}
         derived = {}
         if values.get('status') not in _DELETED_STATUSES:
@@ -129,7 +129,7 @@ class PlacementAPI:
             # Glance saves every property as the request once read it. An
             # upload must not undo, or be refused for, a change of placement
             # that another user made in the meantime.
-            untouched = snapshot.untouched_properties(properties, stored)
+            untouched = baseline.untouched_properties(properties, stored)
             changes = self._changes(current, values)
             changes |= image_fields.property_changes(
                 current,
@@ -156,7 +156,7 @@ class PlacementAPI:
             v1_mode=v1_mode,
             atomic_props=preserved,
         )
-        snapshot.remember({}, properties, None)
+        baseline.remember({}, properties, None)
         return _for_users(image)
 
     def image_tag_set_all(

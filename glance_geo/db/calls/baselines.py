@@ -3,9 +3,9 @@
 
 Glance reads an image, changes some values and saves all of them. A plain save
 would overwrite changes that another request or site made in between (promise
-P4). This module remembers a snapshot of each read, so that a save becomes a
-three-way merge: only values that differ from the snapshot are written. See
-decision 0056.
+P4). This module remembers the values of each read as a *baseline*, so that a
+save becomes a three-way merge: only values that differ from the baseline are
+written. See decision 0056.
 """
 
 import contextlib
@@ -24,12 +24,12 @@ _ABSENT = object()
 _UNKNOWN = object()
 
 
-class ImageSnapshot:
+class ImageBaseline:
     """An image's values as one request last read or saved them.
 
     Glance saves all values of an image at once. Comparing them with this
-    snapshot reveals which values the request changed, so that concurrent
-    changes are not overwritten (a three-way merge). If the snapshot lacks the
+    baseline reveals which values the request changed, so that concurrent
+    changes are not overwritten (a three-way merge). If the baseline lacks the
     properties, locations or tags, a save overwrites them completely, as
     Glance's SQL data API does.
     """
@@ -75,7 +75,7 @@ class ImageSnapshot:
         the caller can repeat or revert its changes. The other values are still
         merged, because another request may have changed them.
         """
-        attempt = ImageSnapshot(self.image_id)
+        attempt = ImageBaseline(self.image_id)
         attempt.remember(columns, properties, locations)
         for name in self.changed_columns(columns):
             self._columns.pop(name, None)
@@ -126,7 +126,7 @@ class ImageSnapshot:
 
         The changes are the differences between ``to_save`` and the locations
         that the caller read earlier, so concurrent changes are preserved. If
-        the snapshot lacks those locations, ``to_save`` is returned unchanged.
+        the baseline lacks those locations, ``to_save`` is returned unchanged.
 
         :param to_save: all locations that the caller is saving
         :param stored: the locations that are stored now
@@ -159,7 +159,7 @@ class ImageSnapshot:
 
         The changes are the differences between ``to_save`` and the tags that
         the caller read earlier, so concurrent changes are preserved. If the
-        snapshot lacks those tags, ``to_save`` is returned unchanged.
+        baseline lacks those tags, ``to_save`` is returned unchanged.
 
         :param to_save: all tags that the caller is saving
         :param stored: the tags that are stored now
@@ -188,20 +188,20 @@ def _mark_differences(first: dict | None, second: dict | None) -> dict | None:
     }
 
 
-class _SnapshotCarrier(datetime.datetime):
-    """An image's ``created_at`` value with the snapshot of the read attached.
+class _BaselineCarrier(datetime.datetime):
+    """An image's ``created_at`` value with the baseline of the read attached.
 
     It is the only object that Glance passes back unchanged in a save, so it
     identifies which of a request's reads is being saved.
     """
 
-    snapshot: ImageSnapshot | None = None
+    baseline: ImageBaseline | None = None
 
 
 # Glance reads and saves tags in separate calls, directly after the calls for
-# the image. These variables pass the snapshot on to the tag calls.
-_just_read: contextvars.ContextVar[ImageSnapshot | None]
-_just_saved: contextvars.ContextVar[ImageSnapshot | None]
+# the image. These variables pass the baseline on to the tag calls.
+_just_read: contextvars.ContextVar[ImageBaseline | None]
+_just_saved: contextvars.ContextVar[ImageBaseline | None]
 _just_read = contextvars.ContextVar('just_read', default=None)
 _just_saved = contextvars.ContextVar('just_saved', default=None)
 _assigned = contextvars.ContextVar('assigned', default=frozenset[str]())
@@ -227,87 +227,87 @@ def assigned_names() -> frozenset[str]:
 
 
 def attach(image: dict[str, Any]) -> None:
-    """Take a snapshot of an image row that is about to be returned to Glance,
-    and attach it to the row.
+    """Record the baseline of an image row that is about to be returned to
+    Glance, and attach it to the row.
 
-    The snapshot travels in the row's ``created_at`` value. A later save uses
+    The baseline travels in the row's ``created_at`` value. A later save uses
     it to detect which values the caller changed.
     """
-    snapshot, created_at = ImageSnapshot(image['id']), image['created_at']
+    baseline, created_at = ImageBaseline(image['id']), image['created_at']
     properties = {
         prop['name']: prop['value']
         for prop in image['properties']
         if not prop['deleted']
     }
-    snapshot.remember(image, properties, image['locations'])
+    baseline.remember(image, properties, image['locations'])
     if created_at is not None:
-        image['created_at'] = _SnapshotCarrier.combine(
+        image['created_at'] = _BaselineCarrier.combine(
             created_at, created_at.timetz()
         )
-        image['created_at'].snapshot = snapshot
-    _just_read.set(snapshot)
+        image['created_at'].baseline = baseline
+    _just_read.set(baseline)
     remember_save(None)
 
 
 def _matching_or_empty(
-    image_id: str, snapshot: ImageSnapshot | None
-) -> ImageSnapshot:
-    if snapshot is None or snapshot.image_id != image_id:
-        return ImageSnapshot(image_id)
-    return snapshot
+    image_id: str, baseline: ImageBaseline | None
+) -> ImageBaseline:
+    if baseline is None or baseline.image_id != image_id:
+        return ImageBaseline(image_id)
+    return baseline
 
 
-def snapshot_for_save(
+def baseline_for_save(
     image_id: str, values: Mapping[str, Any]
-) -> ImageSnapshot:
+) -> ImageBaseline:
     """Return an image's values as the caller read them before this save.
 
-    The save uses this snapshot to write only the values that the caller
-    changed. The snapshot is empty if ``values`` carries none for this image.
+    The save uses this baseline to write only the values that the caller
+    changed. The baseline is empty if ``values`` carries none for this image.
 
     :param values: the values that Glance passed to ``image_update``; the
-        snapshot is attached to their ``created_at`` object
+        baseline is attached to their ``created_at`` object
     """
     return _matching_or_empty(
-        image_id, getattr(values.get('created_at'), 'snapshot', None)
+        image_id, getattr(values.get('created_at'), 'baseline', None)
     )
 
 
-def remember_save(snapshot: ImageSnapshot | None) -> None:
+def remember_save(baseline: ImageBaseline | None) -> None:
     """Remember the values of a just-saved image for Glance's next call.
 
     Glance updates an image's tags, or deletes the image, in a separate data
-    API call directly after the save. A context variable passes the snapshot to
+    API call directly after the save. A context variable passes the baseline to
     that call.
 
-    :param snapshot: the image's values as saved; None clears the variable
+    :param baseline: the image's values as saved; None clears the variable
     """
-    _just_saved.set(snapshot)
+    _just_saved.set(baseline)
 
 
-def _take(variable: contextvars.ContextVar, image_id: str) -> ImageSnapshot:
-    snapshot = variable.get()
+def _take(variable: contextvars.ContextVar, image_id: str) -> ImageBaseline:
+    baseline = variable.get()
     variable.set(None)
-    return _matching_or_empty(image_id, snapshot)
+    return _matching_or_empty(image_id, baseline)
 
 
-def pop_last_read(image_id: str) -> ImageSnapshot:
-    """Return and forget the snapshot of this request's last image read.
+def pop_last_read(image_id: str) -> ImageBaseline:
+    """Return and forget the baseline of this request's last image read.
 
     Glance reads an image's tags in a separate call directly after the image.
-    That call adds the tags to the snapshot (the values as read), so that a
-    later save can detect the caller's changes. The snapshot is empty if the
+    That call adds the tags to the baseline (the values as read), so that a
+    later save can detect the caller's changes. The baseline is empty if the
     last read was not for this image.
     """
     return _take(_just_read, image_id)
 
 
-def pop_last_save(image_id: str) -> ImageSnapshot:
-    """Return and forget the snapshot of this request's last image save.
+def pop_last_save(image_id: str) -> ImageBaseline:
+    """Return and forget the baseline of this request's last image save.
 
     Glance saves an image's tags in a separate call directly after the image.
-    That call uses the snapshot (the values that the caller last read or saved)
-    to write only the changed tags. The snapshot is empty if the last save was
+    That call uses the baseline (the values that the caller last read or saved)
+    to write only the changed tags. The baseline is empty if the last save was
     not for this image.
     """
     return _take(_just_saved, image_id)
