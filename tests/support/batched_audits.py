@@ -72,10 +72,10 @@ class Link(Peer):
         self.most = max(self.most, self.origin.backend.given - before)
 
     @contextlib.contextmanager
-    def records(self, vector, bootstrap=False, **going_on):
+    def records(self, vector, bootstrap=False, **continuation):
         with (
             self._call(),
-            super().records(vector, bootstrap, **going_on) as frames,
+            super().records(vector, bootstrap, **continuation) as frames,
         ):
             self.came += len(frames)
             yield frames

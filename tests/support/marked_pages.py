@@ -10,8 +10,8 @@ class Marked(Link):
     """A peer that sends deletion markers to new sites, as a server does."""
 
     @contextlib.contextmanager
-    def records(self, vector, bootstrap=False, **going_on):
+    def records(self, vector, bootstrap=False, **continuation):
         if not vector.keys() & self.origin.replication.vector().keys():
-            going_on.setdefault('marked', b'')
-        with super().records(vector, bootstrap, **going_on) as frames:
+            continuation.setdefault('marked', b'')
+        with super().records(vector, bootstrap, **continuation) as frames:
             yield frames

@@ -115,8 +115,8 @@ class FlakyLink(Marked):
         self.rng, self.cuts, self.again, self.pages = rng, 0, 0, 0
 
     @contextlib.contextmanager
-    def records(self, vector, bootstrap=False, **going_on):
-        with super().records(vector, bootstrap, **going_on) as frames:
+    def records(self, vector, bootstrap=False, **continuation):
+        with super().records(vector, bootstrap, **continuation) as frames:
             self.pages += 1
             if bootstrap == framing.FETCH and self.pages % 3 == 2:
                 self.cuts += 1
@@ -188,10 +188,10 @@ def test_p4_gap_filled_between_pages_is_not_skipped(rng):
 
     class Meanwhile(Link):
         @contextlib.contextmanager
-        def records(self, vector, bootstrap=False, **going_on):
+        def records(self, vector, bootstrap=False, **continuation):
             if self.calls == 2:
                 pull(paris, nantes)
-            with super().records(vector, bootstrap, **going_on) as frames:
+            with super().records(vector, bootstrap, **continuation) as frames:
                 yield frames
 
     pull_records(here, Meanwhile(paris))
@@ -246,7 +246,7 @@ def test_p7_peer_that_repeats_a_page_is_rejected(rng):
 
     class Again(Link):
         @contextlib.contextmanager
-        def records(self, vector, bootstrap=False, **going_on):
+        def records(self, vector, bootstrap=False, **continuation):
             with super().records({}, bootstrap) as frames:
                 yield frames
 

@@ -362,7 +362,7 @@ def test_p7_vectors_are_validated(found, origin):
 
     class Wrong(Peer):
         @contextlib.contextmanager
-        def records(self, vector, bootstrap=False, **going_on):
+        def records(self, vector, bootstrap=False, **continuation):
             with super().records(vector, bootstrap) as frames:
                 frames.last = framing.pack(found)
                 yield frames

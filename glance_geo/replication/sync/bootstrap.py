@@ -75,7 +75,7 @@ class RecordSnapshot:
         self,
         vector: dict[str, int],
         bootstrap: bool | str = False,
-        **going_on: Any,
+        **continuation: Any,
     ) -> Iterator['RecordSnapshot']:
         """Provide all records of the snapshot as a single page.
 

@@ -55,8 +55,10 @@ class PeerSyncs(Mapping[str, PeerSync]):
         self._syncs = {
             site: PeerSync(context, peer) for site, peer in peers.items()
         }
-        self.selection_task = runtime.task('partners', self._choose)
-        self.forwarding_task = runtime.task('news', self._forward_news)
+        self.selection_task = runtime.task('gossip-peers', self._choose)
+        self.forwarding_task = runtime.task(
+            'notifications', self._forward_news
+        )
         peers.changed.subscribe(self.selection_task.wake)
         context.received.subscribe(self.forwarding_task.wake)
 
@@ -304,7 +306,7 @@ class ChangeFeedWatcher:
         self._records = records
         self._written = written
         self._position = 0
-        self.task = runtime.task('feed', self._follow)
+        self.task = runtime.task('change-feed', self._follow)
 
     def _follow(self) -> float:
         return (

@@ -64,7 +64,7 @@ class Source(Protocol):
         self,
         vector: dict[str, int],
         bootstrap: bool | str = False,
-        **going_on: Any,
+        **continuation: Any,
     ) -> AbstractContextManager['Frames']: ...
 
 
