@@ -40,7 +40,7 @@ class GlanceStore:
                 f'--from {name} is not a store that can be adopted: '
                 'enabled_backends has '
                 f'{", ".join(sorted(names)) or "no store"} that can be '
-                'adopted; add the old store to enabled_backends, beside the '
+                'adopted; add the old store to enabled_backends, and keep the '
                 'geo store'
             )
         self.name = name

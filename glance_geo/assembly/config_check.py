@@ -3,7 +3,7 @@
 
 glance-api and the agent stop at the first error. This module calls the same
 parsers and loaders one by one, and collects their errors. It contacts no
-server, so it works before the first start and beside running services.
+server, so it works before the first start and while the services are running.
 """
 
 import contextlib

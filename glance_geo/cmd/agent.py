@@ -56,8 +56,8 @@ def _limit_malloc_arenas() -> None:
 def _trim_heap() -> None:
     """Return the free pages of glibc's heap to the operating system.
 
-    By itself, glibc returns only the free end of a heap. One small object that
-    outlives a transfer would keep all of the transfer's buffers resident.
+    By default, glibc returns only the free end of a heap. One small object
+    that outlives a transfer would keep all of the transfer's buffers resident.
     """
     try:
         ctypes.CDLL(None).malloc_trim(0)

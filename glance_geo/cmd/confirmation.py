@@ -18,7 +18,7 @@ def add_argument(parser):
 def confirm(app, parsed_args, effect):
     """Ask for confirmation if the input is a terminal and --yes is not given.
 
-    :param effect: one or more sentences that say what the command will do
+    :param effect: one or more sentences that describe what the command will do
     :raises ConfigurationInvalid: the operator did not confirm
     """
     if parsed_args.yes or not (sys.stdin and sys.stdin.isatty()):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Registering this package's options with oslo.config."""
+"""Registers this package's options with oslo.config."""
 
 from __future__ import annotations
 

@@ -128,7 +128,7 @@ class RecordUnauthorized(RecordInvalid):
 
 
 class WriteForbidden(GeoError):
-    """This edge site may not make a change. The message says why."""
+    """This edge site may not make a change. The message gives the reason."""
 
 
 class WideningForbidden(WriteForbidden):

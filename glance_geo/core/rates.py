@@ -12,7 +12,7 @@ import collections
 _WINDOW_SECONDS = 10.0
 # Arrivals are merged into at most this many samples per window.
 _SAMPLES = 50
-# The first data is the manifest, which says little about the later rate.
+# The first data is the manifest, which is a poor predictor of the later rate.
 _STEADY_SECONDS = 2.0
 # The factor by which each request reduces the weight of the earlier ones.
 _DECAY = 0.7
@@ -94,9 +94,9 @@ class RateMeter:
 class SmoothedRate:
     """An exponentially weighted moving average of the rates of requests.
 
-    Requests are also weighted by their duration. A short request says little:
-    it reads data that the kernel had buffered, or spends most of its time on
-    the round trip.
+    Requests are also weighted by their duration. A short request is a poor
+    sample: it reads data that the kernel had buffered, or spends most of its
+    time on the round trip.
 
     :ivar value: the estimate in units per second; 0 before the first request
     """

@@ -65,8 +65,8 @@ class SiteInfo:
         """Decode a site's description, and apply what core sites assigned.
 
         An assigned zone replaces the zone in the description. A site that was
-        last seen with an edge certificate is an edge site whatever its
-        description says, and the zone that an edge site claims is ignored.
+        last seen with an edge certificate is an edge site regardless of its
+        description, and the zone that an edge site claims is ignored.
         """
         values = resolved_values(record) if record else {}
         info = cls._decode(values.get(FIELD))

@@ -93,7 +93,7 @@ class Bundle:
 
 
 def kind_of(name: str) -> str | None:
-    """Tell from its name what a file of an offline transfer bundle holds.
+    """Return the kind of a bundle's file, given the file's name.
 
     :returns: ``TABLES`` for pieces of image manifests, ``CHUNKS`` for image
         data, or None for any other file

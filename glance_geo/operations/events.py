@@ -18,7 +18,7 @@ def latest(
     :param image: only return events of the image with this ID
     :returns: the events, and whether the agent's log still reaches back to
         ``after``
-    :raises AgentAbsent: the agent is not running
+    :raises AgentUnavailable: the agent is not running
     """
     page = local_messages.EVENTS.call(
         agent, local_messages.EventsRequest(after, limit, image)

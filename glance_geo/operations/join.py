@@ -78,7 +78,7 @@ def invite(
         advertises no address or does not trust the CA
     :raises PeerRefused: a site with that name already exists, or this site is
         an edge site
-    :raises AgentAbsent: the agent is not running
+    :raises AgentUnavailable: the agent is not running
     """
     membership.require_core(records, f'invite site {site}')
     sites.check_zone(zone)

@@ -46,7 +46,7 @@ def list_links(agent: AgentCalls, backlog: bool = True) -> list[SiteLink]:
     retired.
 
     :param backlog: also count the metadata writes that remain to be replicated
-    :raises AgentAbsent: the agent is not running
+    :raises AgentUnavailable: the agent is not running
     """
     response = local_messages.LINKS.call(
         agent, local_messages.LinksRequest(backlog)

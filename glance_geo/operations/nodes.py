@@ -105,7 +105,7 @@ def _find_sole_replicas(
     node's agent is down. Therefore any image of this home site may be on the
     node, unless another node reports a complete replica.
 
-    :raises RecordCorrupt, RecordTooNew: an image's record can't be read
+    :raises RecordCorrupt, RecordTooNew: an image's record cannot be read
     """
     read = records.list if skip_unreadable else records.list_strict
     nodes = membership.nodes_at(

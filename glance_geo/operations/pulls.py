@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lists and retries this node's image downloads (pulls), and evicts replicas.
 
-Each function is safe to call again, and raises ``AgentAbsent`` if the agent is
-not running.
+Each function is safe to call again, and raises ``AgentUnavailable`` if the
+agent is not running.
 """
 
 import dataclasses

@@ -225,7 +225,7 @@ class SignedStore(driver.Store):
         return parsed
 
     def _verified_location(self, loc: Any) -> Any:
-        """Parse and verify a location that a client wants to add to an image.
+        """Parse and verify a location that a client is adding to an image.
 
         :raises LocationInvalid: the location is for another store, or its
             signature is invalid

@@ -40,8 +40,8 @@ class ImageInfo:
         such as ``file`` or ``rbd``
     :ivar has_http_location: an HTTP server provides the data, so no site needs
         to store it
-    :ivar default_origin: text that says which placement properties come from a
-        default, and from which default; None if none do
+    :ivar default_origin: text that states which placement properties come from
+        a default, and from which default; None if none do
     :ivar quota_denial: the reason why a quota prevents the replication that
         the placement policy requests, or None
     :ivar moved_from: the image's ID before a collision or a restore, or None

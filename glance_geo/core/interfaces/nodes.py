@@ -43,7 +43,7 @@ class SiteNodes(Protocol):
 
         :param address: address at which other nodes can reach this agent
         :raises ConfigurationInvalid: another agent uses the name; the message
-            says where
+            gives that agent's address
         """
 
     def send_heartbeat(self, address: Address | None) -> float | None:

@@ -59,8 +59,8 @@ class Capacity:
     def target_size(self) -> int:
         """Store size in bytes above which cached replicas are evicted.
 
-        The size is low enough to leave room for the replicas whose download is
-        waiting for free space.
+        The size is low enough to leave space for the replicas whose download
+        is waiting for free space.
         """
         unreserved = self.limit - self.reserve
         return max(

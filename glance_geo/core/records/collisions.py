@@ -157,8 +157,8 @@ def _keeps_key(a: Record, b: Record) -> bool:
     """Return True if ``a`` keeps the key for which both records compete.
 
     The order is total. A record that was displaced to the key wins over one
-    created there, because nobody had a reason to choose a derived key. Next, a
-    successor wins over the record that it replaced. Otherwise the earlier
+    created there, because no user had a reason to choose a derived key. Next,
+    a successor wins over the record that it replaced. Otherwise the earlier
     creation wins.
     """
     moved = [MOVED_FROM in side.extra for side in (a, b)]

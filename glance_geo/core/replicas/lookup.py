@@ -45,9 +45,9 @@ def read_reports(
 ) -> Iterator[TimedReport]:
     """Yield the reports of some nodes about their replicas of an image.
 
-    Only reports about the image's current data are returned, including those
-    that say that a replica no longer exists. All reports are fetched in one
-    database read.
+    Only reports about the image's current data are returned, including reports
+    that a replica no longer exists. All reports are fetched in one database
+    read.
 
     :param nodes: names of the nodes
     """

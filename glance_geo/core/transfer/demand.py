@@ -87,7 +87,7 @@ class ChunkDemand:
         """
         for reader, positions in list(self.in_order()):
             remove(positions, part, mask)
-            # Readers do not sign off, so drop each one when it needs nothing.
+            # Readers never unregister, so drop a reader that needs no chunks.
             if reader is not None and not positions:
                 self.set_reader_window(reader, {})
 

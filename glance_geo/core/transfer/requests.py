@@ -178,7 +178,7 @@ class ChunkRequest:
     :ivar is_replaced: the request is a straggler, and a faster connection is
         delivering its chunks in the same order
     :ivar is_throttled: this node's own bandwidth limit slows the request,
-        which ends by itself after the granted number of bytes
+        which ends automatically after the granted number of bytes
     """
 
     provider: str

@@ -25,7 +25,7 @@ _MAX_LOG_ENTRIES = 32768
 
 
 class SentChunks(NamedTuple):
-    """A log entry that says which chunks of an image a node has been sent.
+    """A log entry that lists which chunks of an image a node has been sent.
 
     :ivar node: the recipient, which may be this node itself
     :ivar part: number of a group of 64 consecutive chunks in the manifest

@@ -5,7 +5,7 @@ Listings and replication use the index, so a record that is missing from it
 would be hidden without any error.
 
 Keys are hashed into buckets. One pass over the entries and one over the index
-compare the XOR of char bucket's postings. Only differing buckets are compared
+compare the XOR of each bucket's postings. Only differing buckets are compared
 key by key, so memory use does not grow with the number of records.
 """
 

@@ -93,7 +93,7 @@ class _ObservedHeartbeat(NamedTuple):
 
 
 class BackendNodeRegistry:
-    """Sends one node's heartbeats and takes part in its site's leader
+    """Sends one node's heartbeats and participates in its site's leader
     election.
 
     Only ``is_leader`` and ``list_nodes`` may be called from other threads.

@@ -122,8 +122,8 @@ class RollbackDetector:
         ``detect_rollback`` before merging a record with such a number.
 
         :returns: the site's current ID in version vectors and the sequence
-            number; ('', 0) if the backend does not number writes or replicates
-            by itself
+            number; ('', 0) if the backend does not number writes or has its
+            own replication
         """
         if not self._records.numbered or self._records.replicates:
             return '', 0

@@ -91,7 +91,7 @@ class SiblingWriter:
         """Do nothing: this writer never has to block writes.
 
         Other writers raise an error here while a restored site catches up with
-        its peers. A backend that replicates by itself needs no such check.
+        its peers. A backend with its own replication needs no such check.
         """
 
     @property

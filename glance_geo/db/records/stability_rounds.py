@@ -359,7 +359,7 @@ class StabilityTracker:
         own = topology.pruned_key(self._site)
         if own in entry.beyond and done.beyond.get(own) == entry.beyond[own]:
             present = incarnation_order(self._log.incarnation)
-            # The round says nothing about an incarnation that ended after the
+            # The round does not cover an incarnation that ended after the
             # sites had entered: a restore may have removed its writes here.
             reported_order = max(
                 (

@@ -43,7 +43,7 @@ class RecordCache:
     :ivar uncached: the record store itself
     :ivar sites: the records by site name; None while the cache is not in use
     :ivar has_pages: whether the backend contains replica index pages. Agents
-        write none to a shared backend, but a migration can bring some.
+        write none to a shared backend, but a migration can import some.
     :ivar changed: emitted when a site record has changed
     """
 

@@ -229,7 +229,7 @@ def remove_replica_reports(records: SiteRecords, of: str, name: str) -> None:
     This function marks all such records of the site or node as removed, so
     that the replicas no longer count. It deletes no image data.
 
-    :param of: ``'site'`` or ``'node'``, to say what ``name`` refers to
+    :param of: ``'site'`` or ``'node'``, the kind of object in ``name``
     :param name: name of the site or node
     """
     for record in records.list('holding'):

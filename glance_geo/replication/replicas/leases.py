@@ -253,7 +253,7 @@ class LeaseManager:
         )
 
     def _is_complete(self, stored_id: str, subject: _Subject) -> bool:
-        """Check the index, because chunks can go after their verification."""
+        """Check the index, because chunks can be lost after verification."""
         names, manifest, shard = subject
         if shard is not None:
             counts = self._store.view(names, manifest).chunk_counts(shard.has)
@@ -330,7 +330,7 @@ class Grantor(Protocol):
 
 @dataclasses.dataclass(frozen=True)
 class LeaseNeed:
-    """The leases that are needed before a local replica can be given up.
+    """The leases that are needed before a local replica can be evicted.
 
     :ivar minimum: number of different sites that must grant a lease
     :ivar shard_set: if set, the leases are on the shards of its sites

@@ -25,7 +25,7 @@ class ReconnectingTransport(httpx.BaseTransport):
     The retry uses a new connection. Every request must be idempotent, and its
     content must be bytes.
 
-    :param make: creates a transport; its argument says whether to keep
+    :param make: creates a transport; its argument selects whether to keep
         connections alive
     """
 

@@ -500,8 +500,8 @@ class Access(enum.Enum):
     MEMBER = enum.auto()
     """Trusted member sites."""
     BOOTSTRAP = enum.auto()
-    """Also a readmitted site that reinitializes its metadata, and says so in
-    the request's ``bootstrap`` field."""
+    """Also a readmitted site that reinitializes its metadata, and declares
+    that in the request's ``bootstrap`` field."""
     ANY_SITE = enum.auto()
     """Also retired sites, and sites that are not trusted yet."""
     INVITED = enum.auto()

@@ -353,7 +353,7 @@ class LeaderTasks:
         if not self._is_leader():
             return
         self.announce()
-        # A site without peers completes the round by itself.
+        # A site without peers completes the round alone.
         self._records.rounds.join_round(None, begin=True)
         if self._records.replication.stale_reason:
             return

@@ -53,7 +53,7 @@ LOG = logging.getLogger(__name__)
 _CANDIDATE_GROUP_SIZE = 4
 _REFRESH_SECONDS = 5.0
 _MAX_RECENTLY_STORED = 4096
-# Readers do not sign off, so their positions are cleared at this limit. That
+# Readers never unregister, so their positions are cleared at this limit. That
 # only costs each remaining reader another scan.
 _MAX_READERS = 256
 # Limit on swarm members that are not known candidates. Beyond it, referrals

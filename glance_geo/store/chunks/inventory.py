@@ -85,7 +85,7 @@ class PackInventory:
         """Return the pack files that are needed to restore one image.
 
         These packs contain the image's manifest and its chunks. The result
-        also says whether every chunk was found.
+        also shows whether every chunk was found.
 
         :param name: hash of the image's manifest
         """

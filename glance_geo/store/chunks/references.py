@@ -54,7 +54,7 @@ class Reference:
 
 
 def blob(image: str, manifest: bytes, nonce: str, project: str) -> bytes:
-    """Serialize the record that says which image an upload belongs to.
+    """Serialize the record that links an upload to its image.
 
     This record, the image's reference, protects the chunks from garbage
     collection. It is stored in a pack, so that it survives the loss of the
@@ -72,7 +72,7 @@ def blob(image: str, manifest: bytes, nonce: str, project: str) -> bytes:
 
 
 def parse_blob(data: bytes) -> tuple[str, bytes, str, str]:
-    """Parse a pack entry that says which image an upload belongs to.
+    """Parse a pack entry that links an upload to its image.
 
     Such an entry is a backup of the image's reference, the index record that
     protects its chunks from garbage collection.
@@ -561,10 +561,10 @@ class References:
             )
 
     def leases(self) -> list[tuple[str, bytes, str, int]]:
-        """List the replicas that this node has promised other nodes to keep.
+        """List the replicas that this node keeps under leases to other nodes.
 
-        :returns: for each lease, (image id, manifest hash, node that received
-            the promise, Unix time granted)
+        :returns: for each lease, (image id, manifest hash, node that holds the
+            lease, Unix time granted)
         """
         return self._index.query(
             'SELECT image, manifest, node, granted FROM leases'

@@ -89,7 +89,7 @@ class WriteSession:
         :param stored: the data, compressed with ``codec``
         :param raw: uncompressed size in bytes
         :param kind: type of the pack entry: image data, a block of a manifest,
-            or the record that says which image the chunks belong to
+            or the record that links the chunks to their image
         :param last: True for the final entry of a commit; suppresses the
             automatic flush, so that the entry is indexed in the same
             transaction as the image

@@ -34,7 +34,7 @@ warnings.filterwarnings(
 class NodeRPC:
     """A thread-safe and fork-safe connection to the RPC API of an IPFS node.
 
-    Every call is safe to repeat. A call raises ``Unreachable`` if the node
+    Every call is safe to retry. A call raises ``Unreachable`` if the node
     does not respond in time, ``PeerRefused`` if it rejects the credentials,
     ``StoreFull`` if its disk is full, and ``IPFSFailed`` for any other error
     response.

@@ -357,7 +357,7 @@ def open_backend(url: str, **requirements: Any) -> RedisBackend:
 
 @contextlib.contextmanager
 def scratch_url(url: str, name: str) -> Iterator[str]:
-    """Yield a URL for keys of their own, and delete those keys afterwards."""
+    """Yield a URL for a scratch namespace, and delete its keys afterwards."""
     parse(url)  # refuses a "#" in the password
     # An option after a "#" is ignored, which would select the real keys.
     url = url.partition('#')[0]

@@ -226,7 +226,7 @@ end
 """
 )
 
-# ARGV: how many ranges, five arguments for each, then keys.
+# ARGV: the number of ranges, five arguments for each, then keys.
 SCAN_AND_GET = Script(
     _ENTRY
     + _RANGE

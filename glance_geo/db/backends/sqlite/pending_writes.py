@@ -129,7 +129,7 @@ class PendingWriteQueue:
 
         The write stays in a shared queue file for the duration of the ``with``
         block, so that another writer can commit it. Yields the queue entry, or
-        None if the write is too large or the queue has no room. After None,
+        None if the write is too large or the queue is full. After None,
         the caller must commit the write itself.
 
         :param text: the serialized write
