@@ -89,7 +89,7 @@ class WriteSession:
         :param stored: the data, compressed with ``codec``
         :param raw: uncompressed size in bytes
         :param kind: type of the pack entry: image data, a block of a manifest,
-            or the record that says which image the chunks belong to
+            or the record that links the chunks to their image
         :param last: True for the final entry of a commit; suppresses the
             automatic flush, so that the entry is indexed in the same
             transaction as the image
@@ -135,17 +135,14 @@ class WriteSession:
             )
         return _SPACE_CHECK_BYTES
 
-    def put_blob(self, data: bytes, kind: int = packs.PART) -> bytes:
-        """Store a byte string as one chunk, and return its hash.
+    def put_blob(self, data: bytes) -> bytes:
+        """Store a part of a manifest as one chunk, and return its hash.
 
         Nothing is written if the chunk already exists.
-
-        :param kind: type of the pack entry; by default, one of the blocks in
-            which a manifest is stored
         """
         name = manifest.name_of(data)
         if self.unknown([name]):
-            self.put(name, *compression.compress(data), len(data), kind)
+            self.put(name, *compression.compress(data), len(data), packs.PART)
         return name
 
     def flush(self) -> None:
