@@ -42,7 +42,7 @@ class QuarantineList(output.Lister):
     with the version of another site. Kind "dropped" means that an audit
     removed the record because it was permanently deleted elsewhere. Kind
     "unreadable" means that a local record cannot be read, and no other site
-    has supplied a readable version yet. Kind "taken out" means that values
+    has supplied a readable version yet. Kind "pruned" means that values
     were removed from a record because they made it too large.
 
     Kind "unauthorized" means that a record from a peer was unsigned or forged,

@@ -22,8 +22,8 @@ from glance_geo.core.records import (
 )
 from glance_geo.core.records.quarantine import (
     DAMAGED,
+    PRUNED,
     REFUSED,
-    TAKEN_OUT,
     UNAUTHORIZED,
     QuarantineEntry,
 )
@@ -253,6 +253,6 @@ def suggest_action(entry: QuarantineEntry) -> str:
         return 'check whether the peer is compromised, then discard'
     if entry.kind == REFUSED:
         return 'discard, to ignore it from now on'
-    if entry.kind == TAKEN_OUT:
+    if entry.kind == PRUNED:
         return 'show, set the needed values again, then discard'
     return 'restore, or discard' if values_of(entry) else 'discard'

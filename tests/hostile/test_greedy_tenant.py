@@ -12,7 +12,7 @@ import pytest
 import webob.exc
 
 from glance_geo.core.records import codec, limits, resolution
-from glance_geo.core.records.quarantine import TAKEN_OUT
+from glance_geo.core.records.quarantine import PRUNED
 from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.db import api
 from glance_geo.db.calls import rows
@@ -259,7 +259,7 @@ def test_p4_oversized_merge_is_pruned_into_quarantine(scaled):
         assert equal(world)
         # The home site pruned the siblings and keeps them in quarantine.
         pruned = list(world.sites['paris'].records.quarantine.pending())
-        assert [entry.kind for entry in pruned] == [TAKEN_OUT]
+        assert [entry.kind for entry in pruned] == [PRUNED]
         assert 'were pruned' in pruned[0].reason
         settled = quarantine.record_of(pruned[0])
         assert all(len(settled.fields[name]) == 5 for name in settled.fields)
@@ -331,7 +331,7 @@ def test_p4_oversized_record_does_not_block_sync(given, deleted, scaled):
                 entry
                 for site in world.sites.values()
                 for entry in site.records.quarantine.pending()
-                if entry.kind == TAKEN_OUT
+                if entry.kind == PRUNED
             ]
             assert pruned and all(
                 quarantine.record_of(entry) for entry in pruned
@@ -523,7 +523,7 @@ def _run_greedy_workload(seed, steps):
             # Each site may reach the limit before it sees the others' writes.
             assert sum(sizes) <= len(SITES) * given.project + MIB
             assert not list(site.records.quarantine.pending(1)) or all(
-                entry.kind == TAKEN_OUT
+                entry.kind == PRUNED
                 for entry in site.records.quarantine.pending()
             )
 

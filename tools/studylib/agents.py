@@ -187,7 +187,7 @@ class Agents:
     def status(self, site: str) -> dict[str, Any]:
         """Return the status document of a site's agent.
 
-        :raises AgentAbsent: the agent has exited
+        :raises AgentUnavailable: the agent has exited
         """
         return dict(self._local(site).call('/status', {}))
 

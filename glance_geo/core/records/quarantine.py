@@ -15,7 +15,7 @@ DROPPED = 'dropped'
 or a local change was dropped because a concurrent change forbids it.
 """
 
-TAKEN_OUT = 'taken out'
+PRUNED = 'pruned'
 """Values were removed from a record because they made it too large."""
 
 

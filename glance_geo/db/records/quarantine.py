@@ -22,8 +22,8 @@ from glance_geo.core.interfaces.backend import (
 from glance_geo.core.records import codec, validation
 from glance_geo.core.records.quarantine import (
     FROM_PEERS,
+    PRUNED,
     REFUSED,
-    TAKEN_OUT,
     QuarantineEntry,
 )
 from glance_geo.core.records.record import Context, includes
@@ -187,7 +187,7 @@ class QuarantineStore:
         entries = [
             entry
             for _, entry_key in self._backend.scan(
-                index_terms.quarantine_index(TAKEN_OUT, None)
+                index_terms.quarantine_index(PRUNED, None)
             )
             if (entry := self.get(entry_key.rpartition('/')[2]))
         ]
@@ -200,7 +200,7 @@ class QuarantineStore:
                 entry.key,
             )
             self.discard(entry)
-        self.add(TAKEN_OUT, key, reason, value)
+        self.add(PRUNED, key, reason, value)
 
     def pending(self, limit: int | None = None) -> Iterator[QuarantineEntry]:
         """Yield the quarantine entries that await an operator's decision.
