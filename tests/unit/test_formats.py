@@ -1,139 +1,465 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Golden files: the stored formats of the first release must stay readable.
+"""The stored and wire formats of every release must stay readable.
 
-``tests/data/formats-1.tar.gz`` holds the state of a site with one image: the
-SQLite metadata file, a chunk store (pack and index), one encoded record and
-the image as the API returned it. Never regenerate this archive to make a test
-pass. For a new format, keep it and add another one with::
-
-    python -m tests.unit.test_formats tests/data/formats-N.tar.gz
+Never regenerate a release's files to make a test pass. See
+``tests/data/golden/README.rst``.
 """
 
-import json
-import sys
-import tarfile
-import tempfile
-from pathlib import Path
+import shutil
 
 import pytest
-from glance.context import get_admin_context
+import webob
+from geolab import uploads
 
+from glance_geo.conf import location_keys
+from glance_geo.core import errors
 from glance_geo.core.images import location
-from glance_geo.core.records import codec
-from glance_geo.db import api
-from glance_geo.store.chunks import packs
-from glance_geo.store.chunks.chunkstore import ChunkStore
-from tests.support.chunks import IMAGE, data_of, get, put
+from glance_geo.core.placement import prefetch, replica_set
+from glance_geo.core.records import codec, digests, replica_index, validation
+from glance_geo.core.records.families import PREFETCHES
+from glance_geo.core.records.record import includes
+from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.model import Replica
+from glance_geo.core.roles import Role
+from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.sql_events import SQLEvent
+from glance_geo.core.transfer import stats
+from glance_geo.db.glance_sql import extra_fields
+from glance_geo.db.records.fence import Fence
+from glance_geo.db.records.local_state import load_round
+from glance_geo.db.records.node_registry import BackendNodeRegistry
+from glance_geo.operations import (
+    barriers,
+    bundle_import,
+    record_files,
+    site_inventory,
+)
+from glance_geo.replication.cluster import recovery
+from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc import framing, messages
+from tests.golden import (
+    backends,
+    calls,
+    generator,
+    identifiers,
+    samples,
+    schemas,
+)
+from tests.golden.samples import IMAGE, KEYS, NOW_US, UPDATED, load
+from tests.golden.site import ADMIN, NAMESPACE, PAGE, Site
+from tests.support import (
+    backups,
+    bundles,
+    chunks,
+    metadata_backends,
+    qcow2_images,
+)
 
-ARCHIVE = Path(__file__).parents[1] / 'data' / 'formats-1.tar.gz'
-ADMIN = get_admin_context()
-CONTENT = data_of(3000) + bytes(300_000) + b'text ' * 60_000
-NONCE = '0' * 16
-KEY_ID, KEY = 'k1', bytes(range(32))
+RELEASES = sorted(
+    (path for path in samples.ROOT.iterdir() if path.is_dir()),
+    key=lambda path: tuple(map(int, path.name.split('.'))),
+)
+LATEST = RELEASES[-1]
+ADVICE = 'add golden files, as tests/data/golden/README.rst describes'
 
 
-def open_metadata(directory):
-    return api.load(f'sqlite:///{directory}/paris.db', site='paris')
+@pytest.fixture(params=RELEASES, ids=lambda path: path.name)
+def release(request, tmp_path):
+    """A writable copy of a release's files, with the clock at their date."""
+    with samples.fixed_date():
+        yield shutil.copytree(request.param, tmp_path / 'release')
 
 
-def sign(manifest):
-    return location.issue('geo', IMAGE, manifest, NONCE, KEY_ID, KEY)
+@pytest.fixture
+def paris(release):
+    with Site(release) as site:
+        yield site
 
 
-def image_as_json(metadata):
-    return json.dumps(
-        metadata.image_get(ADMIN, IMAGE), default=str, indent=1, sort_keys=True
+@pytest.fixture
+def rennes(release):
+    """An empty site that trusts the same CA."""
+    with Site(release, 'rennes') as site:
+        yield site
+
+
+def names(rows):
+    return sorted(row['name'] for row in rows)
+
+
+def assert_includes(current, golden):
+    """Assert equality, except that a later release may add keys to a map."""
+    if isinstance(golden, dict):
+        assert golden.keys() <= current.keys()
+        for key, value in golden.items():
+            assert_includes(current[key], value)
+    elif isinstance(golden, list):
+        assert len(current) == len(golden)
+        for pair in zip(current, golden, strict=True):
+            assert_includes(*pair)
+    else:
+        assert current == golden
+
+
+def assert_catalogue(site):
+    db = site.api
+    live = {'deleted': False}
+    assert names(db.image_get_all(ADMIN, live)) == [
+        'golden',
+        'queued',
+        'updated',
+    ]
+    image = db.image_get(ADMIN, IMAGE)
+    assert_includes(
+        image, {'status': 'active', 'owner': 'demo', 'size': 137072}
+    )
+    assert {p['name']: p['value'] for p in image['properties']}[
+        'os_distro'
+    ] == 'debian'
+    assert db.image_tag_get_all(ADMIN, IMAGE) == ['stable']
+    (member,) = db.image_member_find(ADMIN, member='guest')
+    assert (member['image_id'], member['status']) == (IMAGE, 'accepted')
+    assert barriers.is_deleted(site.records, samples.DELETED, 'demo')
+    assert db.task_get(ADMIN, samples.TASK)['input'] == {'from': 'web'}
+    assert names(db.metadef_object_get_all(ADMIN, NAMESPACE)) == ['cpu']
+    assert names(db.metadef_property_get_all(ADMIN, NAMESPACE)) == ['arch']
+    assert names(db.metadef_tag_get_all(ADMIN, NAMESPACE)) == ['fast']
+    assert names(db.metadef_resource_type_get_all(ADMIN)) == [
+        'OS::Glance::Image'
+    ]
+
+
+def assert_image_data(site):
+    assert bundles.read(site, IMAGE) == samples.CONTENT
+    assert bundles.read(site, UPDATED) == samples.UPDATED_CONTENT
+
+
+@pytest.mark.parametrize('backend', ['sqlite', *backends.LOAD])
+def test_p1_a_database_is_read_and_written(release, backend):
+    url = None
+    if backend != 'sqlite':
+        url = metadata_backends.url(backend, release)
+        backends.LOAD[backend](url, load(release / f'{backend}.json'))
+    with Site(release, url=url) as site:
+        assert_catalogue(site)
+        assert barriers.is_deleted(site.records, samples.PURGED, 'demo')
+        assert site.api.get_hit_count(ADMIN, IMAGE, samples.CACHE_NODE) == 3
+        index = site.records.audit.check_index()
+        assert (index.missing_entries, index.orphans) == ([], [])
+        # A copied database accepts writes only after this confirmation.
+        site.records.rollbacks.force_writes()
+        site.api.image_update(ADMIN, IMAGE, {'name': 'renamed'})
+        assert site.api.image_get(ADMIN, IMAGE)['name'] == 'renamed'
+
+
+def test_p4_records_keep_their_encoding_and_digest(release, paris):
+    for key, (encoded, digest) in load(release / 'records.json').items():
+        record = codec.decode(encoded)
+        assert [record] == list(paris.records.states([key]))
+        assert not codec.unknown_parts(record)
+        assert codec.encode(record) == encoded
+        assert digests.digest(record) == digest
+
+
+def test_p7_record_signatures_are_accepted(release):
+    shutil.rmtree(release / 'paris')
+    signers = set()
+    with Site(release) as site:
+        for encoded, _ in load(release / 'records.json').values():
+            record = codec.decode(encoded)
+            site.records._signatures.verify(record)
+            signers |= {version.signer[:2] for version in record.versions}
+    assert signers == {('paris', Role.CORE), ('rennes', Role.EDGE)}
+
+
+def test_p4_images_keep_their_meaning(release, paris):
+    values = load(release / 'values.json')
+    assert_includes(paris.api.image_get(ADMIN, IMAGE), values['image'])
+    get = paris.records.get
+    seen = barriers.decode_version(values['version token'], IMAGE)
+    assert seen == get('image', IMAGE).seen
+    siblings = get('image', UPDATED).fields['min_disk'].values()
+    assert {sibling.data for sibling in siblings} == {1, 2}
+    assert get('image', samples.DELETED).receipt[:2] == (NOW_US, 'paris')
+
+
+def test_p4_a_key_collision_has_the_same_outcome(release):
+    collision = load(release / 'collision.json')
+    with Site(release, url='memory://') as site:
+        for encoded in reversed(collision['created']):
+            site.records.merge(codec.decode(encoded))
+        first, second = site.records.list('image')
+    assert [first, second] == list(map(codec.decode, collision['merged']))
+
+
+def test_the_records_of_agents_are_read(paris):
+    get, manifest = paris.records.get, calls.manifest_of(paris).hex()
+    info = SiteInfo.from_record(get('site', 'paris'))
+    assert (info.node, info.peers, info.unknown) == (
+        'paris/paris',
+        ('rennes',),
+        {},
+    )
+    assert Replica.from_record(
+        get('holding', f'{IMAGE}.paris/paris')
+    ) == Replica(IMAGE, 'paris', 'paris/paris', manifest, 4, 4, 6500)
+    page = replica_index.read_page(get('holding', PAGE))
+    assert page.find(IMAGE, manifest) == replica_index.CompleteReplica(
+        samples.NOW, 8192, 'rennes'
+    )
+    assert page.compacted_images == [IMAGE]
+    placement = resolved_values(get('placement', IMAGE))
+    assert replica_set.from_document(
+        placement[replica_set.FIELD]
+    ) == replica_set.ReplicaSet(('paris', 'rennes'), 'two replicas', 2)
+    request = prefetch.from_document(placement[f'{PREFETCHES.prefix}rennes'])
+    assert request.until == NOW_US + 10**9
+
+
+def test_local_state_is_read(paris):
+    records, state = paris.records, paris.records.local_state
+    (entry,) = records.quarantine.all()
+    assert (entry.key, entry.peer, entry.value) == (
+        'image/bad',
+        'rennes',
+        b'value',
+    )
+    undo = records.undo_log
+    (id,) = undo.find('rennes', 0)[f'image/{UPDATED}']
+    (added,) = undo.get(id).change.fields['min_disk'].added.values()
+    assert added.data == 2
+    assert load_round(state, 'going').entered == {'paris'}
+    assert records.gc.load_page_images(PAGE) == {
+        IMAGE: calls.manifest_of(paris)
+    }
+    assert state.get(recovery._STANDING) == {'stolen': NOW_US}
+    assert paris.agent.peer_table.dead_sites() == {'nantes': 3600 * 10_000}
+    assert (
+        dict(records.replication.expanded_vector().items())[
+            'gone.1-000000000000'
+        ]
+        == 7
+    )
+    registry = BackendNodeRegistry(state, 'paris/paris', 'another host')
+    registry.join(None)
+    assert registry.list_nodes()['paris/other'].address.host == 'paris.example'
+    traffic = paris.agent.transfers.traffic
+    traffic.reload_pauses()
+    with pytest.raises(errors.TransferPaused):
+        traffic.outgoing.pauses.check('nantes', IMAGE)
+
+
+def test_p1_the_fence_file_is_read(release):
+    path = release / 'paris/metadata.db-number'
+    assert (
+        Fence(None, str(path)).number() == int(path.read_text().split()[1]) > 0
     )
 
 
-def write_archive(path):
-    """Write the state of a site, in the current formats, to an archive."""
-    with tempfile.TemporaryDirectory() as name:
-        directory = Path(name)
-        store = ChunkStore(directory / 'chunks')
-        uri = sign(put(store, CONTENT, nonce=NONCE).manifest).uri
-        store.close()
-        metadata = open_metadata(directory)
-        metadata.image_create(
-            ADMIN,
-            {
-                'id': IMAGE,
-                'name': 'golden',
-                'owner': 'demo',
-                'status': 'active',
-                'size': len(CONTENT),
-                'properties': {'os_distro': 'debian'},
-                'locations': [
-                    {'url': uri, 'metadata': {}, 'status': 'active'}
-                ],
-            },
+def test_the_properties_in_glances_own_database_are_read(release):
+    properties = load(release / 'values.json')['SQL properties']
+    assert extra_fields.from_properties(
+        {'name': name, 'value': value} for name, value in properties.items()
+    ) == {
+        'home': 'rennes',
+        'placement_refused': 'over quota',
+        'placement_default': {'site': 'paris', 'sets': {}},
+    }
+
+
+def test_p2_the_chunk_store_is_read_and_written(paris):
+    assert_image_data(paris)
+    stored = chunks.put(paris.store, b'new data')
+    assert chunks.get(paris.store, stored) == b'new data'
+
+
+def test_p2_the_same_input_gets_the_same_identifiers(release, tmp_path):
+    assert_includes(
+        identifiers.compute(tmp_path / 'new'),
+        load(release / 'identifiers.json'),
+    )
+
+
+def test_p7_locations_keep_their_signatures(release):
+    uris = load(release / 'identifiers.json')
+    for uri in uris['geo location'], uris['ipfs location']:
+        parsed = location.parse(uri)
+        location.verify(parsed, {'k1': uploads.KEY})
+        assert (parsed.image, parsed.uri) == (IMAGE, uri)
+    assert location.parse_remote(uris['remote location']).places == ('paris',)
+
+
+def test_p7_the_ca_directory_still_issues_keys(release):
+    keys = release / KEYS
+    assert ca.issued_role(keys / 'ca', 'paris') is Role.CORE
+    assert ca.issued_role(keys / 'ca', 'rennes') is Role.EDGE
+    ca.create_node(keys / 'ca', keys / 'lille', 'lille', 'lille', ['lille'])
+    with Site(release) as old, Site(release, 'lille') as new:
+        assert old.signer.verify(b'x', new.signer.sign(b'x')).site == 'lille'
+    path = keys / 'paris/location.keys'
+    (key,) = location_keys.parse(path.read_text(), str(path)).values()
+    assert key.hex() in (keys / 'lille/location.keys').read_text()
+
+
+def test_p1_a_backup_is_restored(release, tmp_path):
+    node = backups.Paris(tmp_path / 'restored', release / 'backup')
+    node.lose()
+    node.restore()
+    try:
+        assert_image_data(node)
+    finally:
+        node.close()
+    with Site(release, url=node.url) as site:
+        assert_catalogue(site)
+
+
+def test_a_metadata_export_is_imported(release):
+    count, records, unreadable = record_files.read(str(release / 'export.geo'))
+    with Site(release, url='memory://') as site:
+        assert sum(map(site.records.import_record, records)) == count
+        assert not unreadable
+        assert_catalogue(site)
+
+
+def test_a_bundle_is_imported(release, rennes):
+    target = bundles.node(rennes)
+    bundle = bundle_import.open_bundle(
+        release / 'bundle',
+        target,
+        rennes.signer,
+        rennes.agent.contacts.admission.check,
+    )
+    bundle_import.import_bundle(bundle, target, None)
+    assert_catalogue(rennes)
+    assert_image_data(rennes)
+
+
+def test_an_inventory_is_read(release, paris):
+    inventory = site_inventory.read(release / 'inventory.geo', 'paris')
+    assert includes(inventory.vector, paris.records.get('image', IMAGE).seen)
+    listed = {name for _, batch in inventory.chunks() for name in batch}
+    assert calls.manifest_of(paris) in listed
+
+
+@pytest.fixture(params=calls.CALLS)
+def exchange(request, release):
+    """A call, and the bytes that the release sent and received for it."""
+    recorded = load(release / 'peer-calls.json')
+    if request.param not in recorded:
+        pytest.skip('the call is newer than the release')
+    return calls.CALLS[request.param], recorded[request.param]
+
+
+def test_the_server_answers_a_recorded_request(release, paris, exchange):
+    call, recorded = exchange
+    link = calls.Link(release, paris)
+    link.check(
+        call, lambda *_: link.deliver(recorded['path'], recorded['request'])
+    )
+
+
+def test_the_client_reads_a_recorded_response(release, paris, exchange):
+    call, recorded = exchange
+
+    def replay(path, body):
+        assert path == recorded['path']
+        assert_includes(
+            framing.unpack(body), framing.unpack(recorded['request'])
         )
-        (directory / 'location').write_text(uri)
-        (directory / 'image.json').write_text(image_as_json(metadata))
-        (directory / 'record').write_bytes(
-            codec.encode(metadata.records.get('image', IMAGE))
+        return webob.Response(recorded['response'], recorded['status'])
+
+    calls.Link(release, paris).check(call, replay)
+
+
+def test_peer_messages_keep_their_fields_and_defaults(release):
+    kinds = schemas.peer_messages()
+    for name, (encoded, defaults) in load(
+        release / 'peer-messages.json'
+    ).items():
+        message = messages.decode(encoded, kinds[name], name)
+        assert_includes(
+            framing.unpack(messages.encode(message)), framing.unpack(encoded)
         )
-        metadata.close()
-        with tarfile.open(path, 'w:gz') as archive:
-            archive.add(directory, 'site')
+        assert_includes(schemas.defaults(kinds[name]), defaults)
 
 
-@pytest.fixture
-def site(tmp_path):
-    with tarfile.open(ARCHIVE) as archive:
-        archive.extractall(tmp_path)
-    return tmp_path / 'site'
+def test_p2_deltas_are_decoded(release):
+    stream = (release / 'deltas.bin').read_bytes()
+    reader = framing.ChunkFrameReader(
+        framing.FrameReader([stream], framing.BLOB_MAXIMUM),
+        [calls.MemoryImage(samples.DELTA_BASE)],
+    )
+    assert list(reader) == [
+        samples.DELTA_TARGET,
+        qcow2_images.compress(samples.DELTA_TARGET, cluster_bits=12),
+    ]
+    assert len(stream) < 1000, 'the sample contains plain data, not deltas'
 
 
-@pytest.fixture
-def metadata(site):
-    opened = open_metadata(site)
-    yield opened
-    opened.close()
+def test_the_messages_of_the_local_socket_are_read():
+    """All processes of a node run one release, so only the latest applies."""
+    kinds = schemas.local_message_types()
+    for name, encoded in load(LATEST / 'local-messages.json').items():
+        message = messages.decode(encoded, kinds[name], name)
+        assert_includes(
+            framing.unpack(schemas.encode_local(message)),
+            framing.unpack(encoded),
+        )
+    values = load(LATEST / 'values.json')
+    assert stats.decode_read_report(values['read report']) == (3, 5)
+    assert set(values['SQL events']) <= set(SQLEvent)
 
 
-@pytest.fixture
-def signed(site):
-    return location.parse((site / 'location').read_text())
+def test_every_route_has_a_golden_file():
+    recorded = load(LATEST / 'peer-calls.json')
+    assert recorded.keys() == calls.CALLS.keys(), ADVICE
+    paths = {
+        call['path'] for call in recorded.values() if call['status'] < 300
+    }
+    assert paths == messages.PEER_ROUTES.keys(), ADVICE
+    local = load(LATEST / 'local-messages.json')
+    assert local.keys() == schemas.local_message_types().keys(), ADVICE
 
 
-def test_p4_a_record_is_encoded_to_the_same_bytes(site, metadata):
-    encoded = (site / 'record').read_bytes()
-    assert codec.decode(encoded) == metadata.records.get('image', IMAGE)
-    assert codec.encode(codec.decode(encoded)) == encoded
+def test_every_field_of_every_peer_message_has_a_golden_file():
+    recorded = load(LATEST / 'peer-messages.json')
+    assert {
+        name: framing.unpack(encoded)
+        for name, (encoded, _) in recorded.items()
+    } == {
+        name: framing.unpack(messages.encode(schemas.sample(kind)))
+        for name, kind in schemas.peer_messages().items()
+    }, ADVICE
 
 
-def test_p1_the_metadata_file_is_read_and_written(site, metadata):
-    assert image_as_json(metadata) == (site / 'image.json').read_text()
-    assert [image['id'] for image in metadata.image_get_all(ADMIN)] == [IMAGE]
-    # A copied database accepts writes only after this confirmation.
-    metadata.records.rollbacks.force_writes()
-    metadata.image_update(ADMIN, IMAGE, {'name': 'renamed'})
-    assert metadata.image_get(ADMIN, IMAGE)['name'] == 'renamed'
-    assert not metadata.records.audit.check_index().missing_entries
+def test_every_record_kind_and_backend_has_a_golden_file():
+    kinds = {key.partition('/')[0] for key in load(LATEST / 'records.json')}
+    assert kinds == validation.KINDS, ADVICE
+    assert schemas.persistent_backends() == {'sqlite', *backends.LOAD}, ADVICE
 
 
-def test_p7_a_location_keeps_its_signature(site, signed):
-    location.verify(signed, {KEY_ID: KEY})
-    assert sign(signed.manifest).uri == (site / 'location').read_text()
+def test_every_format_version_has_a_golden_file():
+    # Only the values are compared, so that modules can be renamed.
+    recorded = sorted(load(LATEST / 'versions.json').values())
+    assert sorted(schemas.version_markers().values()) == recorded, ADVICE
 
 
-def test_p2_the_chunk_store_is_read(site, signed):
-    store = ChunkStore(site / 'chunks')
-    assert get(store, signed) == CONTENT
-    (pack,) = store.pack_files()
-    store.close()
-    damage = []
-    entries = packs.entries(pack, lambda *problem: damage.append(problem))
-    assert signed.manifest in {entry.name for entry in entries}
-    assert not damage
+def test_the_generator_does_not_overwrite_a_release(
+    tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setattr(samples, 'ROOT', tmp_path)
+    (tmp_path / '0.9.0').mkdir()
+    with pytest.raises(SystemExit):
+        generator.main(['0.9.0'])
+    assert 'never change' in capsys.readouterr().err
 
 
-def test_p2_the_same_data_gets_the_same_manifest(tmp_path, signed):
-    store = ChunkStore(tmp_path / 'new')
-    assert put(store, CONTENT).manifest == signed.manifest
-    store.close()
-
-
-if __name__ == '__main__':
-    write_archive(sys.argv[1])
+def test_the_generator_writes_the_next_release(tmp_path, monkeypatch):
+    monkeypatch.setattr(samples, 'ROOT', tmp_path)
+    generator.main(['9.9.9'])
+    written = tmp_path / '9.9.9'
+    assert {path.name for path in written.iterdir()} == {
+        path.name for path in LATEST.iterdir()
+    }, ADVICE
+    files = [path for path in written.rglob('*') if path.is_file()]
+    assert sum(path.stat().st_size for path in files) < 500_000
