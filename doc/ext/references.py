@@ -6,27 +6,13 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterator
-from pathlib import Path
 
-import yaml
 from cliff import sphinxext
 from docutils import nodes
 from sphinx.util.docutils import SphinxDirective
 
 from glance_geo.cmd import overview
 from glance_geo.replication.monitoring import metrics
-
-_NOTES = Path(__file__).parents[2] / 'releasenotes' / 'notes'
-_NOTE_SECTIONS = {
-    'features': 'New features',
-    'issues': 'Known issues',
-    'upgrade': 'Upgrade notes',
-    'deprecations': 'Deprecations',
-    'critical': 'Critical issues',
-    'security': 'Security',
-    'fixes': 'Bug fixes',
-    'other': 'Other notes',
-}
 
 
 def _heading(title: str) -> str:
@@ -104,26 +90,6 @@ class Metrics(_Generated):
                 yield f'``glance_geo_{family.form}``\n  {_escape(family.text)}'
 
 
-class ReleaseNotes(_Generated):
-    """All reno notes, by section.
-
-    reno's own directive needs the git history, which a source archive lacks.
-    """
-
-    def blocks(self):
-        notes = [
-            yaml.safe_load(path.read_bytes())
-            for path in sorted(_NOTES.glob('*.yaml'))
-        ]
-        yield from (note['prelude'] for note in notes if 'prelude' in note)
-        for key, title in _NOTE_SECTIONS.items():
-            items = [item for note in notes for item in note.get(key, ())]
-            if items:
-                yield _heading(title)
-            for item in items:
-                yield '* ' + textwrap.indent(item, '  ').lstrip()
-
-
 def _label_sample_values(_app, doctree) -> None:
     """Relabel the sample values that oslo.config presents as defaults."""
     for note in list(doctree.findall(nodes.paragraph)):
@@ -140,6 +106,5 @@ def setup(app):
     app.add_directive('commands', Commands)
     app.add_directive('commands-by-topic', CommandsByTopic)
     app.add_directive('metrics', Metrics)
-    app.add_directive('release-notes', ReleaseNotes)
     app.connect('doctree-read', _label_sample_values)
     return {'parallel_read_safe': True}
