@@ -4,6 +4,7 @@
 # make test-system         the manual, and the slower tests with real processes
 # make test-long SHARD=x   one shard of the long suite; lists them without SHARD
 # make docs                the manual, in .cache/docs
+# make dist                wheels and source distributions, in dist/python
 # make bench [QUICK=1]     metadata against Glance's SQL, the geo store against
 #                          its file store; results in .cache/bench
 # make evaluation          engines beside stock Glance over a WAN, as root; twenty
@@ -21,7 +22,7 @@ KUBO_VERSION := 0.40
 CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v $(program))))
 
 .PHONY: needs demo bench evaluation venv images config kubo clean
-.PHONY: test test-system test-long test-env lint docs
+.PHONY: test test-system test-long test-env lint docs dist
 
 # Names at once all that is missing, before minutes go into installing.
 needs:
@@ -95,6 +96,11 @@ test-long:
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
 	  $(PYTEST) --shard $(SHARD)
+
+# setuptools would reuse the file lists of an earlier build.
+dist: $(TOX)
+	rm -rf dist/python *.egg-info/SOURCES.txt client/*.egg-info/SOURCES.txt
+	$(TOX) run -e dist
 
 bench: $(STAMP)
 	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt

@@ -171,7 +171,7 @@ def a_fourth_site_joins_after_an_interruption(control, sites):
 def a_new_release_is_installed(control, sites):
     before = sites['nantes'].must('glance-geo --version')
     api_pid = sites['nantes'].must(API_PID)
-    control.machine.must(reader.COMMIT + 'rm -r glance_geo/dist')
+    control.machine.must(reader.NEW_RELEASE + 'rm -r glance_geo/dist')
     assert control.play('-l nantes') == {'nantes'}
     assert sites['nantes'].must('glance-geo --version') != before
     assert sites['nantes'].must(API_PID) != api_pid

@@ -127,7 +127,7 @@ def keys(operator, chapter):
 def upgrading(operator, chapter):
     nantes = operator.sites['nantes']
     before = versions(nantes)
-    nantes.must(reader.COMMIT)
+    nantes.must(reader.NEW_RELEASE)
     operator.follow(chapter)
     assert any(
         'glance_geo ' in package for package in versions(nantes) - before

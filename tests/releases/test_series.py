@@ -53,10 +53,7 @@ def test_installing_and_removing_change_nothing_of_the_cloud(name, tmp_path):
     before = series.installed(directory)
     pins.write_text('\n'.join(before))
     machines.copy_source(tmp_path / 'source')
-    processes.check(
-        [*install, pins, tmp_path / 'source'],
-        {**os.environ, 'PBR_VERSION': '0.0.1'},
-    )
+    processes.check([*install, pins, tmp_path / 'source'], os.environ)
     assert before < series.installed(directory)
     processes.check([directory / 'bin/glance-geo', '--version'])
     added = series.installed(directory) - before

@@ -10,15 +10,16 @@ from tests.support import documents, machines
 
 FIRST = ('paris', 'rennes', 'nantes')
 _SOON = 300  # seconds
-COMMIT = """
-git -C ~/glance_geo -c user.name=Reader -c user.email=reader@example.org \
-    commit --quiet --allow-empty --message 'A release'
+# Turns the source tree into a later release, by prefixing its version with 1.
+NEW_RELEASE = """
+sed -Ei 's/^version = "?/&1/' ~/glance_geo/{setup.cfg,client/pyproject.toml}
 """
 # The prerequisites that the guide lists before its first step.
-_GIVEN = f"""
+_GIVEN = """
 git init --quiet ~/glance_geo
 git -C ~/glance_geo add .
-{COMMIT}
+git -C ~/glance_geo -c user.name=Reader -c user.email=reader@example.org \
+    commit --quiet --message 'A release'
 ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
 cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys
 echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" > ~/.ssh/known_hosts

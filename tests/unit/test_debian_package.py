@@ -32,7 +32,8 @@ def test_each_requirement_is_bundled_or_comes_from_debian():
 def extras():
     config = configparser.ConfigParser()
     config.read(ROOT / 'setup.cfg')
-    return {name: text.split() for name, text in config['extras'].items()}
+    section = config['options.extras_require']
+    return {name: text.split() for name, text in section.items()}
 
 
 def test_each_driver_is_bundled_or_comes_from_debian():

@@ -44,6 +44,7 @@ def of_commit(commit, folder):
     pip = [sys.executable, '-m', 'pip', 'install', '-q', '--no-deps']
     processes.check(
         [*pip, '--target', folder / 'code', source],
+        # Commits before 0.9.0 use pbr, which finds no version in an archive.
         {**os.environ, 'PBR_VERSION': '0.0.1'},
     )
     return folder / 'code'

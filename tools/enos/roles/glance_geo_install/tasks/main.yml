@@ -24,6 +24,4 @@
     gunicorn keystone PyMySQL 'ipfshttpclient<0.8'
   args:
     chdir: "{{ geo_prefix }}/source"
-  environment:
-    PBR_VERSION: 0.0.1
   when: geo_install
