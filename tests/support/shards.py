@@ -119,6 +119,11 @@ SHARDS = (
         'the Ansible role on fresh machines, and the files for kolla',
         ('functional/test_ansible_role.py', 'functional/test_kolla.py'),
     ),
+    Shard(
+        'packages',
+        'wheels, source distributions and Debian packages, built without git',
+        ('releases/test_packages.py',),
+    ),
     *map(_series, ('2025.1', '2025.2', '2026.1', '2026.2')),
     Shard(
         'release-debian',
