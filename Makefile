@@ -4,10 +4,13 @@
 # make test-system         the manual, and the slower tests with real processes
 # make test-long SHARD=x   one shard of the long suite; lists them without SHARD
 # make docs                the manual, in .cache/docs
+# make dist                wheels and source distributions, in dist/python
 # make bench [QUICK=1]     compare with Glance's SQL database and file store;
 #                          writes the results to .cache/bench
 # make evaluation          compare the backends with stock Glance over a WAN (needs
 #                          root, 20 minutes); writes a report to .cache/evaluation
+# make results             measure and plot the manual's results page again (needs
+#                          root, 25 minutes); replaces doc/source/results
 # make kubo                install Kubo (IPFS) from conda-forge in .cache/kubo,
 #                          for the tests and the lab
 # make venv                the environment that the demo uses, in .venv-lab
@@ -20,8 +23,8 @@ TOX := .venv-tox/bin/tox
 KUBO_VERSION := 0.40
 CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v $(program))))
 
-.PHONY: needs demo bench evaluation venv images config kubo clean
-.PHONY: test test-system test-long test-env lint docs
+.PHONY: needs demo bench evaluation results venv images config kubo clean
+.PHONY: test test-system test-long test-env lint docs dist
 
 # Reports all missing prerequisites before the slow installation starts.
 needs:
@@ -96,6 +99,11 @@ test-long:
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
 	  $(PYTEST) --shard $(SHARD)
 
+# setuptools would reuse the file lists of an earlier build.
+dist: $(TOX)
+	rm -rf dist/python *.egg-info/SOURCES.txt client/*.egg-info/SOURCES.txt
+	$(TOX) run -e dist
+
 bench: $(STAMP)
 	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt
 	$(VENV)/bin/python -W ignore tools/bench metadata --out .cache/bench $(if $(QUICK),--quick)
@@ -104,6 +112,18 @@ bench: $(STAMP)
 evaluation: $(STAMP)
 	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt keystone
 	$(VENV)/bin/python -W ignore tools/study wan --sites 3 --budget 20m
+
+RESULTS := doc/source/results
+results: $(STAMP)
+	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt
+	rm -rf $(RESULTS)
+	$(VENV)/bin/python -W ignore tools/study wan --scenarios requests,partition \
+	  --sites 3 --rtts 0,20,100 --losses 0 --out $(RESULTS)
+	rm $(RESULTS)/report.* $(RESULTS)/plot*.svg
+	$(VENV)/bin/python -W ignore tools/bench formats --links 100mbit,1gbit --out $(RESULTS)/fast
+	$(VENV)/bin/python -W ignore tools/bench formats --links 20mbit --formats compressed \
+	  --out $(RESULTS)/slow
+	$(VENV)/bin/python -W ignore tools/study plots $(RESULTS)
 
 images: $(STAMP)
 	$(VENV)/bin/python tools/make-images --dir .cache/images
