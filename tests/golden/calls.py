@@ -7,6 +7,7 @@ request to the current server, and the recorded response to the current client.
 
 from collections.abc import Callable
 from typing import NamedTuple
+from unittest import mock
 
 from benchlib import inprocess
 from cryptography import x509
@@ -30,8 +31,8 @@ from glance_geo.replication.rpc.peer_client import (
     parse_swarm_info,
 )
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import attestation
-from tests.golden.samples import CONTENT, IMAGE, KEYS, PURGED, QUEUED
+from glance_geo.replication.sync import attestation, pull
+from tests.golden.samples import CONTENT, IMAGE, KEYS, PURGED, QUEUED, load
 
 _HEAD = CONTENT[:65536]
 
@@ -67,6 +68,7 @@ class Link:
     def __init__(self, release, site):
         self.site, self._keys = site, release / KEYS
         self.token = tokens.decode((self._keys / 'invitation').read_text())
+        self.record_keys = load(release / 'records.json').keys()
         self.manifest = manifest_of(site)
         # A copied database accepts writes only after this confirmation.
         site.records.rollbacks.force_writes()
@@ -126,21 +128,29 @@ def notify(client, link):
     return client.notify({'rennes.1-000000000000': 7})
 
 
-@_returns(('golden', True, {'paris', 'rennes', 'gone'}))
+@_returns(('golden', True, {'paris', 'rennes', 'brest', 'gone'}))
 def records(client, link):
-    with client.records({}, attested=True) as frames:
-        decoded = [
-            codec.decode_frame(frame)
-            for frame in frames
-            if not frame.startswith(attestation.MARK)
-        ]
+    paging, frames = pull.Paging(client, {}, attested=True), []
+    # The first page ends within the deletion markers, and the second within
+    # the records. Every request after the first has a base.
+    for size in 1, 8, 1000:
+        assert paging.more
+        with mock.patch.object(framing, 'PAGE', size):
+            frames += paging.page()
+    assert not paging.more
+    decoded = [
+        codec.decode_frame(frame)
+        for frame in frames
+        if not frame.startswith(attestation.MARK)
+    ]
+    assert {record.key for record in decoded} == link.record_keys
     images = {
         record.id: record for record in decoded if record.kind == 'image'
     }
     return (
         resolved_values(images[IMAGE])['name'],
         images[PURGED].is_marker,
-        {name.partition('.')[0] for name in client.vector},
+        {name.partition('.')[0] for name in paging.covered()},
     )
 
 
@@ -168,7 +178,7 @@ def attested_write(client, link):
     return [verified.of('paris')] == list(response.vector.items())
 
 
-@_returns((2, True))
+@_returns((3, True))
 def index_digest(client, link):
     response = client.digest(messages.DigestRequest(index='kind/site'))
     total = sum(

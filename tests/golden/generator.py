@@ -5,10 +5,12 @@ import argparse
 import contextlib
 import re
 import shutil
+import sqlite3
 import tempfile
 from pathlib import Path
 from unittest import mock
 
+from glance_geo.core import errors
 from glance_geo.core.images import deltas, qcow2
 from glance_geo.core.records import codec, digests
 from glance_geo.core.roles import Role
@@ -27,13 +29,17 @@ from glance_geo.operations import (
     record_files,
     site_inventory,
 )
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.pki import ca, tokens
+from glance_geo.replication.placement.controller import _ExclusionList
 from glance_geo.replication.rpc import framing, local_messages, messages
+from glance_geo.replication.runtime.clock import SystemClock
 from tests.golden import backends, calls, identifiers, samples, schemas
 from tests.golden.samples import IMAGE, KEYS, UPDATED, save
 from tests.golden.site import ADMIN, Site, populate
-from tests.support import metadata_backends, qcow2_images
+from tests.support import chunks, metadata_backends, qcow2_images
+from tests.support.backups import Paris
 
 _WARNING = b'THROWAWAY TEST KEY. It is public. Never use it in a deployment.\n'
 #: Locks and queues, which have no meaning after their processes have ended.
@@ -53,6 +59,7 @@ def _write_keys(keys):
             [f'{site}.example'],
             role=role,
         )
+    ca.create_authority(keys / 'new-ca', replaces=keys / 'ca')
     for path in keys.rglob('*.key'):
         path.write_bytes(_WARNING + path.read_bytes())
 
@@ -72,6 +79,46 @@ def _merge_edge_writes(paris, rennes):
     for site, size in ((paris, 1), (rennes, 2)):
         site.api.image_update(ADMIN, UPDATED, {'min_disk': size})
     pull(paris, rennes)
+
+
+def _write_retired_site(records, scratch):
+    keys = scratch / KEYS
+    ca.create_node(keys / 'ca', keys / 'brest', 'brest', 'brest', [])
+    with Site(scratch, 'brest') as brest:
+        brest.agent.sync_service.leader_tasks.announce()
+        record = brest.records.sign(brest.records.get('site', 'brest'))
+    records.receive(record, 'brest')
+    records.replication.advance(record.seen)
+    retirement.retire(records, 'brest', 'paris', force=True)
+    membership.admit(records, 'brest', 'paris')
+
+
+def _write_lease_and_damage(site):
+    store, data = site.store, samples.SMALL_CONTENT
+    store.lease([(UPDATED, calls.manifest_of(site, UPDATED))], 'rennes')
+    stored = chunks.put(store, data, samples.DELETED)
+    for pack in Path(store.path).rglob('*.pack'):
+        pack.write_bytes(pack.read_bytes().replace(data, bytes(len(data))))
+    with contextlib.suppress(errors.GeoError):
+        chunks.get(store, stored, image=samples.DELETED)
+
+
+def _write_backup_of_deleted_image(directory, scratch):
+    with contextlib.closing(Paris(scratch, directory)) as node:
+        node.create(IMAGE, samples.SMALL_CONTENT)
+        node.save(clock=lambda: samples.NOW - 60)
+        node.delete(IMAGE)
+        node.store.release_obsolete(IMAGE, [], True)
+        node.store.collect()
+        node.save(clock=lambda: samples.NOW)
+
+
+def _forget_inode(database):
+    """Keep a copy that gets the same inode from passing as the original."""
+    with contextlib.closing(sqlite3.connect(database)) as db, db:
+        db.execute(
+            "UPDATE numbers SET life = 0 || substr(life, instr(life, '.'))"
+        )
 
 
 def _write_local_state(release, site):
@@ -95,6 +142,8 @@ def _write_local_state(release, site):
     )
     Recovery(site.records, 'paris', 7).keep_reverting('stolen', samples.NOW_US)
     site.agent.peer_table._save_downtimes({'nantes': 3600 * 10_000})
+    exclusions = _ExclusionList(SystemClock(), site.records.local_state)
+    exclusions.add_stalled_site('nantes', [])
     for vector in {'gone.1-000000000000': 7}, {'gone.': 1}:
         site.records.replication.advance(vector)
     site.records.rounds.join_round(None, begin=True)
@@ -156,7 +205,19 @@ def _write_bundle(release, site):
     builder.create(release / 'bundle', 'rennes', plan, site.signer, None)
 
 
-def _write_collision(path):
+def _entries_of_moved_image(url, created):
+    records = api.load(url, 'lyon').records
+    with contextlib.closing(records.backend) as backend:
+        for record in created:
+            records.merge(record)
+        return {
+            key: entry.values[0]
+            for key, entry in backend.entries()
+            if key != f'image/{IMAGE}'
+        }
+
+
+def _write_collision(path, scratch):
     """Write two images with one ID, and the records that a merge leaves."""
     created, merged = [], api.load('memory://', 'lyon').records
     for site in 'paris', 'rennes':
@@ -171,6 +232,12 @@ def _write_collision(path):
         {
             'created': list(map(codec.encode, created)),
             'merged': list(map(codec.encode, merged.list('image'))),
+            **{
+                name: _entries_of_moved_image(
+                    metadata_backends.url(name, scratch), created
+                )
+                for name in ('sqlite', 'riak')
+            },
         },
     )
 
@@ -196,21 +263,23 @@ def _write_deltas(path):
 
 
 def _record_call(release, call):
-    recorded = {}
+    recorded = []
 
     def exchange(path, body):
         response = link.deliver(path, body)
-        recorded.update(
-            path=path,
-            request=body,
-            status=response.status_int,
-            response=response.body,
+        recorded.append(
+            {
+                'path': path,
+                'request': body,
+                'status': response.status_int,
+                'response': response.body,
+            }
         )
         return response
 
     with tempfile.TemporaryDirectory() as scratch:
         copy = shutil.copytree(release, Path(scratch, 'copy'))
-        with Site(copy) as site:
+        with samples.fixed_incarnation(), Site(copy) as site:
             link = calls.Link(copy, site)
             link.check(call, exchange)
     return recorded
@@ -253,10 +322,16 @@ def _write(release, scratch):
         populate(paris)
         _write_bundle(release, paris)
         _merge_edge_writes(paris, rennes)
+        _write_retired_site(paris.records, with_keys('retired'))
         _write_local_state(release, paris)
         _write_exports(release, paris)
+        _write_lease_and_damage(paris)
+    _forget_inode(release / 'paris/metadata.db')
     _write_protocols(release)
-    _write_collision(release / 'collision.json')
+    _write_collision(release / 'collision.json', scratch)
+    _write_backup_of_deleted_image(
+        release / 'backup-deleted', scratch / 'node'
+    )
     save(release / 'identifiers.json', identifiers.compute(scratch / 'chunks'))
     save(release / 'versions.json', schemas.version_markers())
     for name, dump in backends.DUMP.items():

@@ -6,15 +6,19 @@ import datetime
 import hashlib
 import json
 import time
+import types
+import uuid
 from pathlib import Path
 from unittest import mock
 
 from oslo_utils import timeutils
 
+from glance_geo.core import topology
+
 ROOT = Path(__file__).parents[1] / 'data' / 'golden'
 KEYS = 'throwaway-test-keys'
-IMAGE, UPDATED, QUEUED, DELETED, PURGED, TASK = (
-    f'00000000-0000-4000-8000-{number:012d}' for number in range(1, 7)
+IMAGE, UPDATED, QUEUED, DELETED, PURGED, TASK, ALSO_PURGED = (
+    f'00000000-0000-4000-8000-{number:012d}' for number in range(1, 8)
 )
 CID = 'bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku'
 NONCE = '0' * 16
@@ -33,6 +37,7 @@ def noise(size, seed=b''):
 #: A compressed chunk, a hole and an uncompressed chunk.
 CONTENT = (b'text ' * 20_000)[:65536] + bytes(65536) + noise(6000)
 UPDATED_CONTENT = CONTENT[:-3000] + b'update' + CONTENT[-3000:]
+SMALL_CONTENT = noise(100, b'small')
 DELTA_BASE = noise(32768).hex().encode()
 DELTA_TARGET = DELTA_BASE[:9000] + b'update' + DELTA_BASE[9006:]
 
@@ -58,6 +63,15 @@ def fixed_date():
             yield
         finally:
             is_fixed = False
+
+
+def fixed_incarnation():
+    """Give every copy of a database the same new incarnation.
+
+    A recorded ``base`` is a digest of the server's version vector.
+    """
+    fixed = types.SimpleNamespace(uuid4=lambda: uuid.UUID(int=0))
+    return mock.patch.object(topology, 'uuid', fixed)
 
 
 def _to_json(value):

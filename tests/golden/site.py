@@ -23,6 +23,7 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.golden.samples import (
+    ALSO_PURGED,
     CACHE_NODE,
     CONTENT,
     DELETED,
@@ -120,13 +121,13 @@ def populate(site):
     """Write records of every kind, and the data of two images."""
     db = site.api
     site.agent.sync_service.leader_tasks.announce()
-    _create_image(site, PURGED, 'purged')
-    db.image_destroy(ADMIN, PURGED)
-    key = f'image/{PURGED}'
-    record = site.records.get('image', PURGED)
-    assert site.records.gc.compact_tombstone(
-        record, site.records.backend.get(key).token
-    )
+    for id in PURGED, ALSO_PURGED:
+        _create_image(site, id, 'purged')
+        db.image_destroy(ADMIN, id)
+        record = site.records.get('image', id)
+        assert site.records.gc.compact_tombstone(
+            record, site.records.backend.get(record.key).token
+        )
     _create_image(site, DELETED, 'deleted')
     db.image_destroy(ADMIN, DELETED)
     _create_image(site, QUEUED, 'queued')

@@ -5,6 +5,7 @@ Never regenerate a release's files to make a test pass. See
 ``tests/data/golden/README.rst``.
 """
 
+import contextlib
 import shutil
 
 import pytest
@@ -14,6 +15,8 @@ from geolab import uploads
 from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.images import location
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.images.manifest import name_of
 from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.records import codec, digests, replica_index, validation
 from glance_geo.core.records.families import PREFETCHES
@@ -24,6 +27,7 @@ from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer import stats
+from glance_geo.db import api
 from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.local_state import load_round
@@ -34,9 +38,15 @@ from glance_geo.operations import (
     record_files,
     site_inventory,
 )
-from glance_geo.replication.cluster import recovery
+from glance_geo.operations.backup_images import BackupImageReader
+from glance_geo.operations.backups import path_of
+from glance_geo.operations.backups import read as read_backup
+from glance_geo.replication.cluster import membership, recovery
 from glance_geo.replication.pki import ca
+from glance_geo.replication.placement.controller import _ExclusionList
 from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.runtime.clock import SystemClock
+from glance_geo.store.chunks.inventory import PackInventory
 from tests.golden import (
     backends,
     calls,
@@ -72,7 +82,7 @@ def release(request, tmp_path):
 
 @pytest.fixture
 def paris(release):
-    with Site(release) as site:
+    with samples.fixed_incarnation(), Site(release) as site:
         yield site
 
 
@@ -161,7 +171,15 @@ def test_p4_records_keep_their_encoding_and_digest(release, paris):
         assert digests.digest(record) == digest
 
 
-def test_p7_record_signatures_are_accepted(release):
+@pytest.mark.parametrize('is_ca_replaced', [False, True])
+def test_p7_record_signatures_are_accepted(release, is_ca_replaced):
+    if is_ca_replaced:
+        new_ca, keys = release / KEYS / 'new-ca', release / KEYS / 'paris'
+        with pytest.raises(errors.ConfigurationInvalid, match='paris, rennes'):
+            ca.remove_replaced_ca(new_ca)
+        ca.remove_replaced_ca(new_ca, force=True)
+        ca.create_node(new_ca, keys, 'paris', 'paris', [], overwrite=True)
+        assert (keys / 'ca.crt').read_text().count('BEGIN CERT') == 1
     shutil.rmtree(release / 'paris')
     signers = set()
     with Site(release) as site:
@@ -169,7 +187,7 @@ def test_p7_record_signatures_are_accepted(release):
             record = codec.decode(encoded)
             site.records._signatures.verify(record)
             signers |= {version.signer[:2] for version in record.versions}
-    assert signers == {('paris', Role.CORE), ('rennes', Role.EDGE)}
+    assert signers >= {('paris', Role.CORE), ('rennes', Role.EDGE)}
 
 
 def test_p4_images_keep_their_meaning(release, paris):
@@ -190,6 +208,26 @@ def test_p4_a_key_collision_has_the_same_outcome(release):
             site.records.merge(codec.decode(encoded))
         first, second = site.records.list('image')
     assert [first, second] == list(map(codec.decode, collision['merged']))
+
+
+@pytest.mark.parametrize('name', ['sqlite', 'riak'])
+def test_a_moved_image_is_found_without_the_index(release, name):
+    collision = load(release / 'collision.json')
+    records = api.load(metadata_backends.url(name, release), 'lyon').records
+    with contextlib.closing(records.backend) as backend:
+        for key, value in collision[name].items():
+            if key.startswith('image/') or '/moved' in key:
+                backend.put(key, value, None, [])
+        (moved,) = records.images_of(IMAGE)
+    merged = map(codec.decode, collision['merged'])
+    assert {IMAGE, moved.id} == {record.id for record in merged}
+
+
+def test_p7_a_retired_site_stays_retired_and_revoked(paris):
+    record = paris.records.get('site', 'brest')
+    event = {'by': 'paris', 'at': samples.NOW}
+    assert membership.retired(record) == {**event, 'admitted': event}
+    assert membership.revoked(record) == NOW_US
 
 
 def test_the_records_of_agents_are_read(paris):
@@ -240,6 +278,9 @@ def test_local_state_is_read(paris):
         ]
         == 7
     )
+    exclusions = _ExclusionList(SystemClock(), state)
+    exclusions.refresh(['nantes'])
+    assert exclusions.stalled_sites == {'nantes': NOW_US + 7 * 86400 * 10**6}
     registry = BackendNodeRegistry(state, 'paris/paris', 'another host')
     registry.join(None)
     assert registry.list_nodes()['paris/other'].address.host == 'paris.example'
@@ -271,6 +312,16 @@ def test_p2_the_chunk_store_is_read_and_written(paris):
     assert_image_data(paris)
     stored = chunks.put(paris.store, b'new data')
     assert chunks.get(paris.store, stored) == b'new data'
+
+
+def test_p2_leases_and_damaged_chunks_are_read(paris):
+    store = paris.store
+    assert store.refs.leases() == [
+        (UPDATED, calls.manifest_of(paris, UPDATED), 'rennes', samples.NOW)
+    ]
+    ((name, place),) = store.damaged.all()
+    assert (name, place.raw) == (name_of(samples.SMALL_CONTENT), 100)
+    assert store.damage_count() == 1
 
 
 def test_p2_the_same_input_gets_the_same_identifiers(release, tmp_path):
@@ -313,6 +364,19 @@ def test_p1_a_backup_is_restored(release, tmp_path):
         assert_catalogue(site)
 
 
+def test_p1_a_deleted_image_is_read_from_a_backup(release):
+    directory = release / 'backup-deleted'
+    backup = read_backup(directory)
+    assert backup.deleted_since == {IMAGE: samples.NOW}
+    (record,) = BackupImageReader(directory).read(backup)
+    (manifest,) = read_image_info(record).manifests
+    (pack,) = backup.deleted.packs
+    with contextlib.closing(PackInventory()) as inventory:
+        inventory.add(path_of(directory, pack, backup))
+        data = b''.join(inventory.read_image(manifest))
+    assert data == samples.SMALL_CONTENT
+
+
 def test_a_metadata_export_is_imported(release):
     count, records, unreadable = record_files.read(str(release / 'export.geo'))
     with Site(release, url='memory://') as site:
@@ -343,7 +407,7 @@ def test_an_inventory_is_read(release, paris):
 
 @pytest.fixture(params=calls.CALLS)
 def exchange(request, release):
-    """A call, and the bytes that the release sent and received for it."""
+    """A call, and the requests and responses that the release recorded."""
     recorded = load(release / 'peer-calls.json')
     if request.param not in recorded:
         pytest.skip('the call is newer than the release')
@@ -353,22 +417,32 @@ def exchange(request, release):
 def test_the_server_answers_a_recorded_request(release, paris, exchange):
     call, recorded = exchange
     link = calls.Link(release, paris)
-    link.check(
-        call, lambda *_: link.deliver(recorded['path'], recorded['request'])
-    )
+
+    def replay(*_):
+        step = recorded.pop(0)
+        return link.deliver(step['path'], step['request'])
+
+    link.check(call, replay)
+    assert not recorded
 
 
 def test_the_client_reads_a_recorded_response(release, paris, exchange):
     call, recorded = exchange
 
     def replay(path, body):
-        assert path == recorded['path']
-        assert_includes(
-            framing.unpack(body), framing.unpack(recorded['request'])
-        )
-        return webob.Response(recorded['response'], recorded['status'])
+        step = recorded.pop(0)
+        assert path == step['path']
+        assert_includes(framing.unpack(body), framing.unpack(step['request']))
+        return webob.Response(step['response'], step['status'])
 
     calls.Link(release, paris).check(call, replay)
+    assert not recorded
+
+
+def test_the_recorded_pull_has_a_base_and_a_marker_position(release):
+    second_page = load(release / 'peer-calls.json')['records'][1]
+    request = framing.unpack(second_page['request'])
+    assert all(request[field] for field in ('base', 'changed', 'marked'))
 
 
 def test_peer_messages_keep_their_fields_and_defaults(release):
@@ -414,7 +488,10 @@ def test_every_route_has_a_golden_file():
     recorded = load(LATEST / 'peer-calls.json')
     assert recorded.keys() == calls.CALLS.keys(), ADVICE
     paths = {
-        call['path'] for call in recorded.values() if call['status'] < 300
+        step['path']
+        for steps in recorded.values()
+        for step in steps
+        if step['status'] < 300
     }
     assert paths == messages.PEER_ROUTES.keys(), ADVICE
     local = load(LATEST / 'local-messages.json')
