@@ -134,6 +134,16 @@ def test_p10_a_demoted_site_cannot_remain_a_core_site(sites, authority):
     assert (status.roles, status.zones['rennes']) == (ROLES, '')
 
 
+def test_leaving_succeeds_if_the_response_was_lost(sites):
+    nantes = sites['nantes']
+    request = messages.LeaveRequest(nantes.records.replication.vector())
+    client(sites, 'nantes', 'paris').call(messages.LEAVE, request)
+    with pytest.raises(errors.SiteRetired):
+        nantes.agent.syncs['paris'].run_once()
+    assert not nantes.agent.peer_table['paris'].reachable
+    assert nantes.agent.storage.drain.leave() == 'paris'
+
+
 def test_a_site_leaves_and_returns_through_a_core_site(sites):
     paris, nantes = sites['paris'], sites['nantes']
     with pytest.raises(errors.PeerRefused, match='last core site'):

@@ -604,11 +604,17 @@ class DrainController:
     def leave(self) -> str:
         """Ask the nearest reachable core site to retire this site.
 
-        Other core sites are tried in order of distance if it refuses.
+        Other core sites are tried in order of distance if it refuses. Safe to
+        call again if the response was lost.
 
         :returns: the name of the site that accepted the request
         :raises PeerRefused: no site accepted; the message lists the reasons
         """
+        # Peers reject a retired site, so none of them counts as reachable.
+        since = membership.retired(self._records.get('site', self._site))
+        if since is not None:
+            self._marker.mark()
+            return str(since['by'])
         local_vector = self._records.replication.vector()
         causes = []
         site_records = list(self._records.sites())
