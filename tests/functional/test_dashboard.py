@@ -26,6 +26,7 @@ GRAFANA = os.environ.get('GLANCE_GEO_TEST_GRAFANA')
 # is too young to have scrubbed.
 _NOT_HERE = (
     'ipfs_',
+    'mass_deletion',
     'nodes',
     'transfer_rate',
     'transfer_throttled',

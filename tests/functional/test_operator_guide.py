@@ -54,10 +54,11 @@ glance.delete(image).raise_for_status()
 EOF
 """
 BROKEN_START = """
-sed -i 's/sqlite:/sqlit:/' /etc/glance/glance-api.conf
+sed -i '/^site_name/a metadata_backend = sqlit:///' /etc/glance/glance-api.conf
+grep -q sqlit: /etc/glance/glance-api.conf
 systemctl restart glance-api || true
 while systemctl is-active --quiet glance-api; do sleep 1; done
-sed -i 's/sqlit:/sqlite:/' /etc/glance/glance-api.conf
+sed -i '/sqlit:/d' /etc/glance/glance-api.conf
 systemctl restart glance-api
 curl -fsS http://$HOSTNAME:9292/healthcheck
 journalctl -u glance-api
