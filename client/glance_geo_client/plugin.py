@@ -52,7 +52,9 @@ def build_option_parser(
     )
     parser.add_argument(
         '--os-scope-timeout',
-        dest='geo_scope_timeout',
+        # openstacksdk applies any setting whose name ends in "timeout" to
+        # every request of every service.
+        dest='geo_scope_seconds',
         metavar='<seconds>',
         type=hook.parse_seconds,
         default=hook.scope_environment().get('OS_SCOPE_TIMEOUT') or 10,

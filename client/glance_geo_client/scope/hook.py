@@ -113,7 +113,7 @@ def _run(command: Any, name: str | None, parsed_args: Any) -> int:
     assert scope is not None
     with terminal.elapsed('Looking up the sites'):
         selected_sites = sites.Sites(
-            app.client_manager, scope, app.options.geo_scope_timeout
+            app.client_manager, scope, app.options.geo_scope_seconds
         )
     command.cmd_name = name
     if isinstance(command, display.DisplayCommandBase):
