@@ -181,7 +181,7 @@ def test_missing_table_privileges_are_not_reported_as_an_outage():
         'redis://user:s3cret@127.0.0.1:{port}',
         'riak://127.0.0.1:{port}',
         'cockroachdb://user:s3cret@127.0.0.1:{port}/glance',
-        'sqlite:////nonexistent/metadata.db',
+        'sqlite:////proc/nonexistent/metadata.db',
     ],
 )
 def test_an_unreachable_database_fails_without_a_traceback(url, tmp_path):

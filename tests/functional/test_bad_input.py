@@ -165,7 +165,7 @@ def test_lab_down_stops_all_processes_after_a_crash(tmp_path):
         (('up', '--metadata', 'nosuch'), 'nosuch'),
         (('status',), 'no lab in'),
         (('cut', 'a', 'b'), 'no lab in'),
-        (('up', '--sites', 'a,a'), 'differ'),
+        (('up', '--sites', 'a,a'), 'must be unique'),
         (('up', '--wan', 'speed=3'), 'speed'),
     ],
 )
