@@ -37,6 +37,9 @@ LOG = logging.getLogger(__name__)
 SOME = pytest.param(0.01, id='some')
 ALL = pytest.param(1, id='all', marks=pytest.mark.long)
 _AT_ONCE = 1000
+# Each part runs on new sites. The forged versions of an honest site's record
+# accumulate, and a merge compares all pairs of versions from core sites.
+_PARTS = 20
 
 
 def sample(rng, cases, share):
@@ -256,21 +259,35 @@ def concurrent_pair(honest, made, number):
     )
 
 
-@pytest.mark.parametrize('share', [SOME, ALL])
-def test_p4_malformed_records_do_no_harm(met, share, rng):
+@pytest.mark.parametrize(
+    ('share', 'part'),
+    [
+        pytest.param(0.01, slice(None), id='some'),
+        *(
+            pytest.param(
+                1,
+                slice(n, None, _PARTS),
+                id=f'part{n}',
+                marks=pytest.mark.long,
+            )
+            for n in range(_PARTS)
+        ),
+    ],
+)
+def test_p4_malformed_records_do_no_harm(met, share, part, rng):
     paris, rennes, nantes = met
     honest = [
         codec.encode(record.content)
-        for record in nantes.records.everything()
+        for record in sorted(nantes.records.everything(), key=lambda r: r.key)
         if record.key != f'image/{OWN}'
     ]
     cases = sample(
         rng,
-        (
+        [
             (description, mutations.opened(frame), make)
             for frame in honest
             for description, make in mutations.of_record(frame)
-        ),
+        ][part],
         share,
     )
     sync = paris.agent.syncs['nantes']
