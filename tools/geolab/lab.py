@@ -239,9 +239,9 @@ class Lab:
         """Run a glance-geo command at a site; return its output."""
         result = processes.run(*self.command(site, ['glance-geo', *arguments]))
         if result.returncode:
-            raise LabError(
-                f'{" ".join(arguments[:3])}: {result.stderr.strip()}'
-            )
+            # Omit the operands, because an invitation token is a secret.
+            command = ' '.join(arguments[:2])
+            raise LabError(f'{command} at {site}: {result.stderr.strip()}')
         return result.stdout.strip()
 
     def _write_sites(self, sites, present=()):
