@@ -157,6 +157,7 @@ class Agent:
         )
         self._connect_signals()
         self.record_handlers = RecordHandlers(
+            runtime.clock,
             site,
             records,
             self.sync_service.digests,

@@ -42,6 +42,7 @@ def record_server(
 ) -> PeerServer:
     """Return a WSGI application that serves a site's records to members."""
     handlers = RecordHandlers(
+        SystemClock(),
         site,
         records,
         DigestCache(records) if digests is None else digests,

@@ -151,6 +151,7 @@ class Node:
         self.presence = contacts.heartbeat
         self.syncs = self.service.syncs
         self._handlers = RecordHandlers(
+            self.runtime.clock,
             site,
             self.records,
             self.service.digests,

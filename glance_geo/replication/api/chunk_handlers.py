@@ -27,6 +27,7 @@ from glance_geo.core.transfer.delta_frames import ChunkPlace, FrameEncoder
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.replication.api.delta_indexer import DeltaIndexer
+from glance_geo.replication.api.work_timer import WorkTimer
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import (
@@ -40,7 +41,6 @@ from glance_geo.replication.rpc.messages import (
     SeedingLogPage,
     SwarmSize,
 )
-from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.replication.transfer.manifest_index import ManifestIndex
@@ -63,35 +63,6 @@ segment that lists the chunk is not stored locally.
 """
 
 
-class _WorkTimer:
-    """Measures the time that the production of one response takes, without
-    the waits for the link.
-    """
-
-    def __init__(self, clock: Clock):
-        self._clock = clock
-        self._before = self._flushed_at = 0.0
-        self._resumed_at = clock.monotonic()
-
-    @property
-    def seconds(self) -> float:
-        """The time so far. Valid only while a piece is being produced."""
-        return self._before + self._clock.monotonic() - self._resumed_at
-
-    def is_flush_due(self) -> bool:
-        return self.seconds - self._flushed_at >= _FLUSH_SECONDS
-
-    def measure(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
-        """Yield the result of ``framing.frames``, and time its production."""
-        self._resumed_at = self._clock.monotonic()
-        for piece in pieces:
-            self._before = self.seconds
-            if not piece:
-                self._flushed_at = self._before
-            yield piece
-            self._resumed_at = self._clock.monotonic()
-
-
 class _ChunkRequest(NamedTuple):
     """An authorized request by a site for the data of one image.
 
@@ -110,7 +81,7 @@ class _ChunkRequest(NamedTuple):
     view: ChunkView
     level: int
     file: LocalImage
-    timer: _WorkTimer
+    timer: WorkTimer
     deltas: FrameEncoder | None = None
     is_stored: bool = False
 
@@ -553,7 +524,7 @@ class ChunkHandlers:
             view,
             level,
             LocalImage(image, manifest, view, self._seeder.tables),
-            _WorkTimer(self._clock),
+            WorkTimer(self._clock, _FLUSH_SECONDS),
         )
 
 

@@ -20,6 +20,7 @@ from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
+from glance_geo.replication.api.work_timer import WorkTimer
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.placement import home
@@ -40,11 +41,16 @@ from glance_geo.replication.rpc.messages import (
     StatesRequest,
 )
 from glance_geo.replication.rpc.vector_cache import SentVectorCache
+from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.attestation import Attestations, LatestWrite
 from glance_geo.replication.sync.digest_cache import DigestCache
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
+
+# A busy node can take longer than peer_timeout to read and sign a page of
+# records, so the finished part is sent after this much work.
+_FLUSH_SECONDS = 1.0
 
 
 def encode_for_peer(
@@ -112,12 +118,14 @@ class RecordHandlers:
 
     def __init__(
         self,
+        clock: Clock,
         site: str,
         records: SiteRecords,
         digests: DigestCache,
         attested: Attestations,
         listener: SyncListener,
     ):
+        self._clock = clock
         self._site = site
         self._records = records
         self._digests = digests
@@ -162,19 +170,24 @@ class RecordHandlers:
             attestations = self._attested.frames(
                 self._records.replication.incarnation, page.vector, vector
             )
-        return FrameStream(
-            framing.frames(
-                itertools.chain(
-                    attestations,
-                    encode_for_peer(page.records, vector, self._records.sign),
-                ),
-                lambda: framing.pack(
-                    page.delta_trailer(vector)
-                    if supports_deltas
-                    else page.trailer()
-                ),
-            )
+        return self._stream(
+            itertools.chain(
+                attestations,
+                encode_for_peer(page.records, vector, self._records.sign),
+            ),
+            lambda: framing.pack(
+                page.delta_trailer(vector)
+                if supports_deltas
+                else page.trailer()
+            ),
         )
+
+    def _stream(
+        self, frames: Iterable[bytes], last: bytes | Callable[[], bytes]
+    ) -> FrameStream:
+        timer = WorkTimer(self._clock, _FLUSH_SECONDS)
+        pieces = framing.frames(frames, last, is_flush_due=timer.is_flush_due)
+        return FrameStream(timer.measure(pieces))
 
     def _page(
         self, peer: str, vector: Context, request: RecordsRequest
@@ -225,13 +238,11 @@ class RecordHandlers:
         self, caller: Certificate, request: StatesRequest
     ) -> FrameStream:
         keys = validation.parse_keys(request.keys, MAX_REQUEST_CHUNKS)
-        return FrameStream(
-            framing.frames(
-                encode_for_peer(
-                    self._records.states(keys), {}, self._records.sign
-                ),
-                b'',
-            )
+        return self._stream(
+            encode_for_peer(
+                self._records.states(keys), {}, self._records.sign
+            ),
+            b'',
         )
 
     def _digest(
