@@ -6,6 +6,5 @@
 - ``local_server``: handles requests from glance-api and commands on this node
 - ``delta_indexer``: compares images, and indexes delta bases
 - ``listeners``: binds the sockets and starts the servers
-
-The handlers use ``work_timer`` to flush slow streamed responses.
+- ``work_timer``: times a streamed response, and decides when to flush it
 """

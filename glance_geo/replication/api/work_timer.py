@@ -11,10 +11,12 @@ from glance_geo.replication.runtime.clock import Clock
 
 
 class WorkTimer:
-    """Measures the time that the production of one response takes, without
-    the waits for the link.
+    """Measures the time spent producing one response, excluding network waits.
 
-    :param flush_seconds: the time after which buffered output must be sent
+    Pass ``is_flush_due`` to ``framing.frames``, and wrap the resulting stream
+    in ``measure``.
+
+    :param flush_seconds: seconds of work between flushes
     """
 
     def __init__(self, clock: Clock, flush_seconds: float):
@@ -25,7 +27,7 @@ class WorkTimer:
 
     @property
     def seconds(self) -> float:
-        """The time so far. Valid only while a piece is being produced."""
+        """Seconds of work so far. Valid only while a piece is produced."""
         return self._before + self._clock.monotonic() - self._resumed_at
 
     def is_flush_due(self) -> bool:
@@ -37,7 +39,7 @@ class WorkTimer:
         self._resumed_at = self._clock.monotonic()
         for piece in pieces:
             self._before = self.seconds
-            if not piece:
+            if not piece:  # framing.frames marks a flush with an empty piece
                 self._flushed_at = self._before
             yield piece
             self._resumed_at = self._clock.monotonic()
