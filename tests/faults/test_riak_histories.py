@@ -11,15 +11,18 @@ from tests.support import metadata_backends
 pytestmark = pytest.mark.system
 
 STEPS = 60
+# The Riak model hides expired tombstones but still scans them. After thousands
+# of histories on one cluster, a key scan can exceed the clients' timeout.
+HISTORIES_PER_CLUSTER = 100
 
 
 def _run_histories(tmp_path, seeds):
     real = os.environ.get('GLANCE_GEO_TEST_RIAK')
-    with histories.Histories(
-        real and metadata_backends.url('riak', tmp_path)
-    ) as runner:
-        for seed in seeds:
-            runner.run(seed, STEPS)
+    url = real and metadata_backends.url('riak', tmp_path)
+    for start in range(0, len(seeds), HISTORIES_PER_CLUSTER):
+        with histories.Histories(url) as runner:
+            for seed in seeds[start : start + HISTORIES_PER_CLUSTER]:
+                runner.run(seed, STEPS)
 
 
 def test_p4_responses_are_correct_or_503(tmp_path):
