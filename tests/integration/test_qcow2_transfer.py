@@ -29,7 +29,9 @@ make_cloud = simulated_cloud.make_cloud  # a fixture
 @pytest.fixture
 def cloud(make_cloud, rng):
     with make_cloud(rng.getrandbits(32)) as cloud:
-        restart(cloud, transfer_encoding=EncodingMode.SMALLEST)
+        # The tests measure the encoding by the received bytes. Hedged requests
+        # may repeat 8 chunks, which is over a tenth of these small images.
+        restart(cloud, transfer_encoding=EncodingMode.SMALLEST, hedge_budget=0)
         yield cloud
 
 
@@ -139,6 +141,8 @@ def test_p5_the_wait_for_a_slow_sender_is_bounded(
         cloud.clock.wait(seconds)
         build(*arguments)
 
+    # Enable hedging, because a request that waits for deltas can look late.
+    restart(cloud, transfer_encoding=EncodingMode.SMALLEST)
     monkeypatch.setattr(DeltaIndexer, '_build_index', build_slowly)
     transfer(cloud, compress(old))
     started_at = cloud.clock.now
