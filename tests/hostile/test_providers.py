@@ -96,6 +96,7 @@ class Blames(Provider):
     [WrongBytes, NoEnd, Nothing, NoAnswer, Stalls, Blames],
     ids=lambda k: k.__name__,
 )
+@agents.with_hedging
 def test_p2_provider_of_missing_or_wrong_chunks_is_bypassed(
     sites, monkeypatch, kind
 ):

@@ -34,7 +34,6 @@ authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 
 
-@agents.without_hedging
 def test_a_remote_image_is_read_and_cached(sites):
     paris, rennes, _ = sites
     data = data_of(9_000_000)
@@ -54,7 +53,6 @@ def test_a_remote_image_is_read_and_cached(sites):
     )
 
 
-@agents.without_hedging
 def test_p5_a_range_read_fetches_only_its_chunks(sites):
     paris, rennes, _ = sites
     data = data_of(30_000_000)
@@ -67,7 +65,6 @@ def test_p5_a_range_read_fetches_only_its_chunks(sites):
     assert paris.agent.chunk_handlers.sent < 12
 
 
-@agents.without_hedging
 def test_p5_many_readers_cause_one_transfer(sites):
     paris, rennes, _ = sites
     data = data_of(12_000_000)

@@ -132,6 +132,7 @@ def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
 
 
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
+@agents.with_hedging
 def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
     sites, seen, end
 ):
@@ -168,6 +169,7 @@ def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
 @pytest.mark.parametrize('kind', ['site', 'image', 'all'])
 @pytest.mark.agent_settings(read_stall_timeout=1.0)
+@agents.with_hedging
 def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
     paris, rennes, _ = sites
     manifest, data = seen

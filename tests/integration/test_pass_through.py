@@ -115,7 +115,6 @@ def test_p3_a_read_succeeds_if_chunks_cannot_be_stored(
     assert read(rennes, manifest) == data
 
 
-@agents.without_hedging
 def test_p5_pass_through_readers_share_one_transfer(pair, monkeypatch):
     paris, rennes, manifest, data = pair
     _disk_full(rennes, monkeypatch)

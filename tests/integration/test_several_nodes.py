@@ -123,7 +123,6 @@ def test_p3_a_node_reads_what_another_one_of_its_site_holds(make, caplog):
     assert 'is damaged' not in caplog.text
 
 
-@agents.without_hedging
 def test_p5_an_image_is_transferred_to_a_site_once(make):
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')
     (
@@ -143,7 +142,6 @@ def test_p5_an_image_is_transferred_to_a_site_once(make):
     assert rennes.agent.chunk_handlers.sent <= total + 1
 
 
-@agents.without_hedging
 def test_p5_nodes_of_the_same_site_are_preferred_as_sources(make):
     data = data_of(30_000_000)
     a, b, rennes = make('paris/a', 'paris/b', 'rennes')

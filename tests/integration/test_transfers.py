@@ -82,9 +82,7 @@ def test_p5_a_started_read_waits_for_its_only_source(sites, caplog):
     assert len(warnings) == 1
     assert 'site paris' in warnings[0]
     total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    # On a busy machine one connection may lag by a second, so the others fetch
-    # some chunks again. Far more than that was in flight at the cut.
-    assert rennes.agent.transfers.fetcher.chunks_received <= 1.1 * total
+    assert rennes.agent.transfers.fetcher.chunks_received <= total
 
 
 @pytest.mark.agent_settings(read_stall_timeout=1.0)
@@ -150,7 +148,6 @@ def test_a_new_source_is_used_after_a_failed_read(sites, monkeypatch):
     assert read(rennes, manifest) == data
 
 
-@agents.without_hedging
 def test_p5_two_readers_at_different_places_share_one_transfer(sites):
     paris, rennes, _ = sites
     data = data_of(12_000_000)
@@ -175,7 +172,6 @@ def test_p5_two_readers_at_different_places_share_one_transfer(sites):
     wait(lambda: rennes.agent.transfers.fetcher.chunks_received == total)
 
 
-@agents.without_hedging
 def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
     sites, monkeypatch
 ):

@@ -10,6 +10,7 @@ from geolab import uploads
 
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import Address, node_name
+from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore
@@ -38,10 +39,8 @@ IMAGE = '11111111-2222-3333-4444-555555555555'
 # replication prompt at this longer interval.
 _INTERVALS = Intervals(sync=1.0, tombstones=1.0, silence=0.2)
 
-without_hedging = pytest.mark.agent_settings(hedge_budget=0)
-"""Marks a test that counts transferred chunks. An agent decides by the wall
-clock that a request is late, so hedging makes that count depend on the load of
-the machine."""
+with_hedging = pytest.mark.agent_settings(hedge_budget=DEFAULT_HEDGE_BUDGET)
+"""Marks a test whose agents repeat late chunk requests, as in production."""
 
 
 def wait(condition, seconds=60):
@@ -256,9 +255,18 @@ def authority(tmp_path):
 
 
 def marked_settings(request):
-    """Return the fields that a test's ``agent_settings`` mark overrides."""
-    mark = request.node.get_closest_marker('agent_settings')
-    return mark.kwargs if mark else {}
+    """Return the ``AgentSettings`` fields for the sites of a test, as a dict.
+
+    The test's ``agent_settings`` marks are merged, and the closest mark wins.
+
+    Hedging is disabled unless a mark enables it. An agent decides by the wall
+    clock that a request is late, so hedging makes the number of transferred
+    bytes depend on the load of the machine.
+    """
+    settings = {'hedge_budget': 0}
+    for mark in reversed(list(request.node.iter_markers('agent_settings'))):
+        settings |= mark.kwargs
+    return settings
 
 
 @pytest.fixture
