@@ -18,7 +18,8 @@ from tests.support.callers import ADMIN
 from tests.support.schema_commands import configuration, run
 
 _SQL_OBJECTS = """
-SELECT array_agg(nspname || '.' || coalesce(relname, '') ORDER BY 1)
+SELECT array_agg(
+    nspname || '.' || coalesce(relname, '') ORDER BY nspname, relname)
 FROM pg_namespace LEFT JOIN pg_class ON relnamespace = pg_namespace.oid
 WHERE nspname NOT LIKE 'pg_%'"""
 

@@ -88,7 +88,8 @@ def tags(api, image, space):
     assert name in api.image_tag_get_all(ADMIN, image)
     api.image_tag_delete(ADMIN, image, name)
     api.image_tag_set_all(ADMIN, item, ['a', 'b'])
-    assert api.image_tag_get_all(ADMIN, item) == ['a', 'b']
+    # Glance's query has no ORDER BY, and its REST API treats tags as a set.
+    assert sorted(api.image_tag_get_all(ADMIN, item)) == ['a', 'b']
 
 
 def usage(api, image, space):
