@@ -183,11 +183,13 @@ def test_p1_images_are_complete_despite_concurrent_activity(paris):
     ]
     for thread in threads:
         thread.start()
-    for _ in range(5):
-        assert not paris.save().lost_packs
-    stop.set()
-    for thread in threads:
-        thread.join()
+    try:
+        for _ in range(5):
+            assert not paris.save().lost_packs
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
     assert not failed
     paris.lose()
     paris.restore()

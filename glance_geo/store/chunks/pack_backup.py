@@ -205,7 +205,7 @@ def save(
     :raises DiskFull: the backup's disk does not have enough free space
     """
     saver = _PackCopier(store, directory, dict(digests))
-    lost: set[str] = set()
+    known_missing: set[str] = set()
     while True:
         listed = dict(
             store.index.query(
@@ -222,19 +222,35 @@ def save(
                 vanished.add(file)
             done += indexed_bytes
         # If a pack disappeared, compaction moved its chunks, so list the packs
-        # again. A pack that is missing twice is lost: names are never reused.
-        if vanished <= lost:
+        # again, until all missing packs were missing before the last listing.
+        if vanished <= known_missing:
             break
-        lost |= vanished
+        known_missing |= vanished
     progress('packs', total, total)
     sync_directory(directory)
+    lost = _filter_in_use(store, vanished) | (saver.truncated & listed.keys())
     return PackBackupResult(
         tuple(saved),
         saver.copied_bytes,
-        sorted(vanished | (saver.truncated & listed.keys())),
+        sorted(lost),
         _store_id(store),
         saver.repaired,
     )
+
+
+def _filter_in_use(store: StoreState, files: set[str]) -> set[str]:
+    """Return the given packs that have an indexed or quarantined chunk.
+
+    Garbage collection and compaction delete an unused pack's file before its
+    index row, so a missing file alone does not prove that data is lost.
+    """
+    if not files:
+        return set()  # The query scans the entire index.
+    rows = store.index.query(
+        'SELECT file FROM packs WHERE id IN '
+        '(SELECT pack FROM chunks UNION SELECT pack FROM damaged)'
+    )
+    return files.intersection(file for (file,) in rows)
 
 
 def _store_id(store: StoreState) -> str:
