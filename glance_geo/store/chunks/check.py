@@ -25,8 +25,6 @@ from glance_geo.store.chunks.packs import ChunkLocation, PackReader
 if TYPE_CHECKING:
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
-"""-"""
-
 _ROWS = 5000
 _REBUILD = 'run "glance-geo store rebuild-index" to rebuild the index'
 
@@ -122,15 +120,15 @@ def check(
 def _check_packs(
     store: ChunkStore, progress: ProgressReporter
 ) -> Iterator[StoreProblem]:
-    pack_files = store.index.packs()
-    pack_ends: dict[int, int] = dict(
-        store.index.query(
-            'SELECT pack, max(offset + stored) FROM chunks GROUP BY pack'
-        )
+    # One query reads both tables in one snapshot. With two, a pack that is
+    # created between them would have no file name, and would look missing.
+    pack_ends = store.index.query(
+        'SELECT pack, coalesce(file, CAST(pack AS TEXT)), end_offset FROM '
+        '(SELECT pack, max(offset + stored) AS end_offset FROM chunks '
+        'GROUP BY pack) LEFT JOIN packs ON id = pack ORDER BY pack'
     )
-    for done, (pack, end) in enumerate(sorted(pack_ends.items())):
+    for done, (pack, file, end) in enumerate(pack_ends):
         progress('packs', done, len(pack_ends))
-        file = pack_files.get(pack, str(pack))
         path = store.directory.packs / f'{file}.pack'
         try:
             size = path.stat().st_size
@@ -257,6 +255,8 @@ def _check_images(
             store.damaged.has(name) for name in missing
         ):
             continue
+        if not store.refs.domains([ref.image], ref.manifest):
+            continue  # The image was deleted or evicted during the check.
         if missing or not has_manifest:
             yield StoreProblem(
                 'image',

@@ -287,14 +287,15 @@ def lost_references(store: StoreState) -> dict[bytes, tuple[Key, int]]:
         (shortest, shortest + references.PROJECT_MAXIMUM),
     ):
         path = store.directory.packs / f'{store.index.pack_file(pack)}.pack'
-        if not path.exists():
-            continue
-        entry = next(
-            packs.entries(path, start=offset - packs.HEADER_BYTES), None
-        )
-        if entry is not None and (entry.name, entry.offset) == (name, offset):
-            for entry_name, (key, _) in _filter_lost(
-                store, _parse_references(path, [entry])
-            ).items():
-                lost[entry_name] = key, domain
+        try:
+            entry = next(
+                packs.entries(path, start=offset - packs.HEADER_BYTES), None
+            )
+            if entry is None or (entry.name, entry.offset) != (name, offset):
+                continue
+            parsed = _parse_references(path, [entry])
+        except FileNotFoundError:
+            continue  # The pack is lost, or a compaction has just removed it.
+        for entry_name, (key, _) in _filter_lost(store, parsed).items():
+            lost[entry_name] = key, domain
     return lost
