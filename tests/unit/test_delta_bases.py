@@ -3,6 +3,7 @@
 
 import io
 import random
+from unittest import mock
 
 import pytest
 
@@ -164,6 +165,22 @@ def test_search_is_repeated_until_a_base_is_found(
     assert offered('nantes/nantes', 10) == []
     bases.disable('a base was deleted')
     assert offered('paris/paris', 1000) == [] and len(searches) == 2
+
+
+def test_p5_only_repeated_comparisons_wait_for_the_backoff(
+    runtime, simulation, store, holders, finder, monkeypatch
+):
+    """The first request goes to a partial replica, which cannot compare."""
+    stored(store, 'before', with_other(1, 1))
+    target = DeltaTarget('wanted', stored(store, 'wanted', DATA), '')
+    complete, partial, _ = holders.candidates('wanted', target.manifest)
+    compare = mock.Mock(side_effect=errors.PeerBusy('still comparing'))
+    monkeypatch.setattr(finder, 'compare', compare)
+    bases = DeltaBaseSelector(runtime.clock, finder, target)
+    for source, comparisons in (partial, 0), (complete, 1), (complete, 1):
+        bases.offer(source, Priority.READ, Encoding(3, True, inflate=True))
+        simulation.run(0.01)
+        assert compare.call_count == comparisons
 
 
 def test_only_complete_sources_are_offered_a_base(store, holders, finder):

@@ -299,6 +299,7 @@ class DeltaBaseSelector:
         # Only searches change these, and they run one at a time.
         self._matches: Sequence[SimilarImage] = ()
         self._is_compared = False
+        self._has_tried_comparison = False
         self._search_count = 0
         self._next_search_at = clock.monotonic()
 
@@ -350,6 +351,10 @@ class DeltaBaseSelector:
         return DeltaOffer(bases, may_wait and bool(bases))
 
     def _is_search_due(self, may_compare: bool) -> bool:
+        # The backoff of a local search must not delay the first comparison.
+        # In a swarm, few requests go to a source that can compare images.
+        if may_compare and not self._has_tried_comparison:
+            return True
         return self._clock.monotonic() >= self._next_search_at and (
             not self._matches or (may_compare and not self._is_compared)
         )
@@ -370,6 +375,7 @@ class DeltaBaseSelector:
                 error,
             )
         finally:
+            self._has_tried_comparison |= may_compare
             self._search_count += 1
             self._next_search_at = (
                 self._clock.monotonic()
