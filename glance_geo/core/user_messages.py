@@ -13,6 +13,8 @@ from glance_geo.core import errors
 ERROR_MAXIMUM = 160
 """The maximum length of an error that is sent to other sites, in characters.
 """
+RETRY_AFTER = '5'
+"""The ``Retry-After`` header of an HTTP 503 response, in seconds."""
 
 _TRY_AGAIN = 'Try again later.'
 # {image} and {site} are noun phrases, such as "image 1-2-3" and "site paris".

@@ -31,7 +31,9 @@ INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 
 def _unavailable(text: str) -> Exception:
-    error: Exception = webob.exc.HTTPServiceUnavailable(explanation=text)
+    error: Exception = webob.exc.HTTPServiceUnavailable(
+        explanation=text, headers={'Retry-After': user_messages.RETRY_AFTER}
+    )
     return error
 
 

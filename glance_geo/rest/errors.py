@@ -14,7 +14,6 @@ from glance_geo.core import errors, user_messages
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
-_RETRY_AFTER_SECONDS = '5'
 # Messages can quote the caller's input, so their length is limited.
 _MESSAGE_MAXIMUM = 2000
 _STATUSES = {
@@ -41,7 +40,7 @@ class ApiError(Exception):
         self.status = status
         self._headers = dict(headers or {})
         if status == 503:
-            self._headers['Retry-After'] = _RETRY_AFTER_SECONDS
+            self._headers['Retry-After'] = user_messages.RETRY_AFTER
 
     def response(self, request_id: str | None) -> webob.Response:
         """Build the JSON error response, which includes the request ID."""

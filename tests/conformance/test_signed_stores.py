@@ -12,11 +12,14 @@ import uuid
 
 import glance_store
 import pytest
+import webob.exc
 from glance_store import exceptions, location, multi_backend
 from oslo_config import cfg
 from oslo_db import options as db_options
 
+from glance_geo.assembly import stores
 from glance_geo.conf import location_keys
+from glance_geo.core import errors
 from glance_geo.core.images import location as geo_location
 from tests.support import kubo
 
@@ -118,6 +121,18 @@ def test_p3_a_listed_location_is_read_and_deleted_without_its_key(store, rng):
     store.keys.unlink()
     assert store.read(url) == data
     store.delete(url)
+
+
+def test_an_upload_without_metadata_says_when_to_retry(store, monkeypatch):
+    """The outage begins after Glance's last call of the data API."""
+
+    def fail(conf, image):
+        raise errors.BackendUnavailable('connection refused')
+
+    monkeypatch.setattr(stores, 'check_upload_zone', fail)
+    with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:
+        store.add(b'data')
+    assert caught.value.headers['Retry-After'] == '5'
 
 
 def test_p7_setting_a_location_needs_a_key_of_this_site(store):

@@ -13,7 +13,6 @@ from glance_geo.core import errors, user_messages
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 _METADATA = 'Image metadata'
 
-_RETRY_AFTER_SECONDS = '5'
 # The first matching class selects the HTTP error. The fallback is HTTP 500.
 _HTTP_ERRORS = {
     errors.BackendUnavailable: webob.exc.HTTPServiceUnavailable,
@@ -60,5 +59,5 @@ def to_http_error(
         if isinstance(error, error_class)
     )(explanation=text)
     if response.code == webob.exc.HTTPServiceUnavailable.code:
-        response.headers['Retry-After'] = _RETRY_AFTER_SECONDS
+        response.headers['Retry-After'] = user_messages.RETRY_AFTER
     return response
