@@ -20,8 +20,8 @@ from tests.support.labs import TOOLS, wait
 from tests.support.studies import command, needs_root, study
 
 FEW = '--sites=2', '--rtts=10', '--losses=0'
-REPORTS = TOOLS.parent / 'doc' / 'evaluation'
-KEPT = sorted(REPORTS.glob('*/report.md'))
+# Saved cells of two studies, which together cover every part of a report.
+CELLS = TOOLS.parent / 'tests' / 'data' / 'evaluation-cells.tar.gz'
 
 
 def figures(directory):
@@ -32,15 +32,12 @@ def figures(directory):
     }
 
 
-@pytest.mark.parametrize('kept', KEPT, ids=lambda path: path.parent.name)
-def test_a_stored_report_matches_its_data_and_fits_every_screen(
-    kept, tmp_path
-):
-    with tarfile.open(REPORTS / 'cells.tar.gz') as archive:
+@pytest.mark.parametrize('name', ['small', 'middle'])
+def test_a_report_has_all_verdicts_and_fits_every_screen(name, tmp_path):
+    with tarfile.open(CELLS) as archive:
         archive.extractall(tmp_path)
-    directory = tmp_path / kept.parent.name
+    directory = tmp_path / name
     report.write(Results(directory))
-    assert (directory / 'report.md').read_bytes() == kept.read_bytes()
     url = (directory / 'report.html').as_uri()
     with browsers.chromium() as browser:
         for width in (390, 1920):

@@ -2,7 +2,7 @@
 """Counts the Redis round trips and the encoding work of metadata requests.
 
 Requests go through Glance's image repository, which makes several data API
-calls for each of them. See decision 0069.
+calls for each of them.
 """
 
 import dataclasses

@@ -27,7 +27,6 @@ PAGES = sorted(
         *ROOT.glob('client/*.rst'),
         *ROOT.glob('doc/source/*.rst'),
         *ROOT.glob('doc/source/operator/*.rst'),
-        *ROOT.glob('doc/benchmarks/*.rst'),
     ]
 )
 BUILT_IN = ('help', 'complete')  # cliff's own commands

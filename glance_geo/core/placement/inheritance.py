@@ -5,7 +5,7 @@ Nova and Cinder copy an image's properties to the images that they derive from
 it, and Cinder does not mark such an image. Every image with ``geo_*``
 properties therefore shows a computed property with their checksums, which is
 copied with them. A property that matches a checksum was inherited, and any
-other was set by the user. See decision 0073.
+other was set by the user. See decision 0031.
 """
 
 import zlib

@@ -11,7 +11,7 @@ unites the record's signed versions with its own, and computes the fields:
 
 The result depends only on the set of versions, so all sites converge. Among
 honest sites it equals the ordinary merge. A version is dropped when a later
-one makes it redundant, so most records have one. See decision 0071.
+one makes it redundant, so most records have one. See decision 0024.
 
 The functions are pure, and expect verified signatures.
 """

@@ -5,7 +5,7 @@ Each chunk becomes one frame, which is a MessagePack list of pieces. A piece is
 ordinary data, or a part of a run of compressed qcow2 clusters. A run is sent
 inflated, and the receiver deflates it again, which restores the original
 bytes. Deltas refer to byte ranges of the bases, so the receiver parses no
-qcow2 tables, and a base may have any format. See decision 0067.
+qcow2 tables, and a base may have any format. See decision 0021.
 """
 
 import contextlib

@@ -7,7 +7,7 @@ clusters are inflated for them. Each step costs CPU time at both ends, so it
 shortens a transfer only up to the link speed with which the CPUs can keep up.
 The speeds here are for an idle reference core. Both ends measure their work,
 and slower or busier nodes lower the speed for qcow2 deltas in proportion.
-See decision 0066.
+See decision 0021.
 
 Rates are in bytes per second.
 """

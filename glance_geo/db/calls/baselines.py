@@ -5,7 +5,7 @@ Glance reads an image, changes some values and saves all of them. A plain save
 would overwrite changes that another request or site made in between (promise
 P4). This module remembers the values of each read as a *baseline*, so that a
 save becomes a three-way merge: only values that differ from the baseline are
-written. See decision 0056.
+written. See decision 0011.
 """
 
 import contextlib

@@ -12,7 +12,7 @@ without a coordinator and without synchronized clocks:
 3. A draining site grants no leases.
 
 Nodes that evict concurrently therefore cannot rely on each other. See
-``doc/decisions/0062-one-lease-protocol.rst``.
+``doc/decisions/0027-leases.rst``.
 """
 
 import collections

@@ -4,7 +4,7 @@
 The image may have just been created at another site. A catch-up consists of
 ordinary pulls and does not name the image, so all waiting requests share the
 same pulls, and their rate does not depend on the number of requests. See
-decision 0073.
+decision 0031.
 """
 
 import math
