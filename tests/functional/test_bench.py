@@ -14,8 +14,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import kubo
-
 ROOT = Path(__file__).resolve().parents[2]
 # Seconds after which a run is considered hung, even on a busy machine.
 RUN_TIMEOUT = 3600
@@ -69,63 +67,6 @@ def test_bench_metadata(tmp_path, images, arguments):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    'arguments',
-    [
-        [
-            '--serving',
-            'gunicorn:1x2',
-            '--clients',
-            '2',
-            '--seconds',
-            '0.1',
-            '--rounds',
-            '1',
-        ],
-        [
-            '--serving',
-            'uwsgi:1x1,gunicorn:1x2',
-            '--clients',
-            '2',
-            '--seconds',
-            '0.1',
-            '--rounds',
-            '1',
-        ],
-        ['--quick'],
-    ],
-)
-def test_bench_load(tmp_path, arguments):
-    sql_needed()
-    output = bench('load', *arguments, '--out', str(tmp_path))
-    assert 0 < output['summary'].pop('fairness') <= 1
-    assert set(output['summary']) == {
-        'create_p99_vs_sql',
-        'delete_p99_vs_sql',
-        'create_rate_vs_sql',
-        'show_rate_vs_sql',
-        'list_rate_vs_sql',
-    }
-    quick = '--quick' in arguments
-    assert len(output['results']) == (2 if 'uwsgi' in str(arguments) else 1)
-    for loads in output['results'].values():
-        assert set(loads) == {'create', 'update', 'delete', 'list'} | (
-            set() if quick else {'show', 'mixed', 'small'}
-        )
-        for load, counts in loads.items():
-            for by_backend in counts.values():
-                assert {'geo-sqlite', 'geo-redis'} < set(by_backend)
-                for stats in by_backend.values():
-                    assert 0 < stats['p50'] <= stats['p95'] <= stats['max']
-                    assert stats['rate'] > 0 and 0 <= stats['slowest'] <= 1
-                    assert len(stats['kinds']) == {'mixed': 5, 'small': 4}.get(
-                        load, 1
-                    )
-    text = (tmp_path / 'load.txt').read_text()
-    assert 'slowest' in text and max(map(len, text.splitlines())) <= 100
-
-
-@pytest.mark.long
 def test_bench_writers(tmp_path):
     sql_needed()
     output = bench(
@@ -174,51 +115,11 @@ def test_bench_store_quick(tmp_path):
         'index_share',
     ):
         assert results['summary'][name] > 0
-    if shutil.which('borg') or shutil.which('restic'):
-        assert results['summary']['stored_vs_best'] > 0
     assert (
         results['stored']['bytes']['geo'] < results['stored']['bytes']['file']
     )
     assert (tmp_path / 'store.png').stat().st_size > 1000
     assert 'goal' in (tmp_path / 'store.txt').read_text()
-
-
-def test_bench_index_of_a_small_store():
-    summary = bench('index', '--logical', '2GiB')['summary']
-    assert summary['chunks'] > 10_000
-    assert summary['resident_bytes_collecting'] < 256 << 20
-
-
-@pytest.mark.long
-@pytest.mark.parametrize('sites', [0, 3])
-def test_bench_ipfs_quick(tmp_path, sites):
-    kubo.needed()
-    results = bench(
-        'ipfs', '--quick', '--crowd', str(sites), '--out', str(tmp_path)
-    )
-    kinds = {'ipfs', 'geo', 'geo over IPFS'}
-    for table in ('seconds', 'bytes'):
-        assert set(results[table]['remote read']) == kinds
-    assert set(results['crowd']) == (kinds if sites else set())
-    # Compression and content-defined chunking must reduce the traffic.
-    assert (
-        results['bytes']['remote read updated']['geo']['median']
-        < results['bytes']['remote read updated']['ipfs']['median']
-    )
-    assert 'MiB over the link' in (tmp_path / 'ipfs.txt').read_text()
-
-
-@pytest.mark.long
-def test_bench_ipfs_node():
-    kubo.needed()
-    rates = bench('ipfs-node', '--mib', '4', '--rounds', '1', '--wan', '')[
-        'rates'
-    ]
-    assert len(rates) == 3 and all(
-        stats['median'] > 0
-        for ways in rates.values()
-        for stats in ways.values()
-    )
 
 
 @pytest.mark.long
@@ -269,13 +170,6 @@ def test_bench_placement_quick(tmp_path):
     assert summary['worst_vs_optimum'] < 1.15
     assert summary['moved_vs_needed'] < 1.2
     assert 'optimum' in (tmp_path / 'placement.txt').read_text()
-
-
-@pytest.mark.long
-def test_p3_bench_cutoff_compares_a_site_with_and_without_links():
-    summary = bench('cutoff', '--rounds', '1')['summary']
-    assert summary.keys() == {'show', 'list', 'create', 'delete'}
-    assert all(ratio > 0 for ratio in summary.values())
 
 
 @pytest.mark.long

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study wan`` and ``compare``, on real sites."""
+"""``tools/study wan`` on real sites."""
 
 import contextlib
 import json
-import os
 import subprocess
 import sys
 import tarfile
@@ -154,31 +153,3 @@ def test_enoslib_accepts_the_other_testbeds_and_their_links():
     )
     assert output.count('netem delay 12500us loss 100%') == 4
     assert output.count('netem delay 12500us loss 0.1%') == 2
-
-
-@pytest.mark.long
-def test_compare_finds_a_commit_that_is_slower(tmp_path):
-    clone = tmp_path / 'clone'
-    subprocess.run(['git', 'clone', '-q', TOOLS.parent, clone], check=True)
-    source = clone / 'glance_geo' / 'db' / 'calls' / 'images.py'
-    call = 'def image_destroy(self, context, image_id):\n'
-    pause = f"{call}        __import__('time').sleep(0.5)\n"
-    source.write_text(source.read_text().replace(call, pause))
-    git = ['git', '-c', 'user.name=x', '-c', 'user.email=x@example.org']
-    subprocess.run([*git, 'commit', '-qam', 'Slow'], cwd=clone, check=True)
-    done = subprocess.run(
-        [
-            sys.executable,
-            'tools/study',
-            'compare',
-            'HEAD~1',
-            'HEAD',
-            '--rounds=6',
-            '-fjson',
-        ],
-        cwd=clone,
-        env={**os.environ, 'PYTHONPATH': ''},  # Would point to this checkout.
-        stdout=subprocess.PIPE,
-    )
-    assert 'image delete' in json.loads(done.stdout)['summary']['slower']
-    assert done.returncode == 1

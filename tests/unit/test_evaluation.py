@@ -13,7 +13,7 @@ from geolab.processes import LabError
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from studylib import cli, scratch
-from studylib.evaluation import compare, findings, matrix, report
+from studylib.evaluation import findings, matrix, report
 from studylib.evaluation.matrix import Cell
 from studylib.evaluation.results import Results
 
@@ -147,27 +147,6 @@ def test_invalid_input_gets_advice(option, advice, capsys):
     with pytest.raises(SystemExit):
         cli._parser().parse_args(['wan', option])
     assert advice in capsys.readouterr().err.splitlines()[-1]
-
-
-def test_change_is_distinguished_from_noise_and_slow_starts(rng):
-    def rounds(factor):
-        drifts = [rng.uniform(5, 50) for _ in range(15)]
-        return [(ms, ms * factor * rng.uniform(0.9, 1.1)) for ms in drifts]
-
-    factors = {number: (1, 1, 1) for number in range(30)} | {
-        'slower': (1.2, 1.2, 1.2),
-        'faster': (0.8, 0.8, 0.8),
-        'bad starts': (1.5, 1.5, 0.95),
-    }
-    result = compare.judge(
-        {str(kind): [*map(rounds, values)] for kind, values in factors.items()}
-    )
-    assert {
-        kind: values['change']
-        for kind, values in result.items()
-        if values['change']
-    } == {'slower': 'slower', 'faster': 'faster'}
-    assert compare.sign_test([(1, 2)] * 9 + [(2, 1), (1, 1)]) == 22 / 1024
 
 
 def test_a_sites_clock_jumps_while_its_process_runs(tmp_path):

@@ -16,11 +16,22 @@ from pathlib import Path
 from geolab import apart, layout
 
 from benchlib import Unavailable
-from benchlib.serving import Serving
 
 GEO = ('geo-sqlite', 'geo-redis')
 SQL = ('sql-postgresql', 'sql-mariadb')
-_ONE_PROCESS = Serving('gunicorn', 1, 4)
+_READY = 'worker is ready'
+_GUNICORN = f"""\
+import sys
+
+workers = 1
+threads = 4
+keepalive = 600
+loglevel = 'warning'
+
+
+def post_worker_init(worker):
+    print({_READY!r}, file=sys.stderr, flush=True)
+"""
 
 
 def free_port():
@@ -69,7 +80,6 @@ class Backend:
         self.folder = folder / name
         self.folder.mkdir()
         self._processes = []
-        self._serving: Serving | None = None
         self._api_log = self.folder / 'api-log'
         self.url = ''
         self.start()
@@ -108,12 +118,8 @@ class Backend:
         """Return the lines of glance-api.conf that choose the metadata."""
         return '', f'[database]\nconnection = {self.url}\n'
 
-    def serve(self, serving=_ONE_PROCESS):
-        """Start glance-api, replacing any running one; set ``endpoint``."""
-        if self._serving:
-            self._stop_last()
-        self._serving = serving
-        self._api_log.unlink(missing_ok=True)
+    def serve(self):
+        """Start glance-api, and set ``endpoint``."""
         address = f'127.0.0.1:{free_port()}'
         self.endpoint = f'http://{address}'
         etc = self.folder / 'etc'
@@ -140,18 +146,21 @@ filesystem_store_datadir = {self.folder}/tasks
 flavor = lab
 config_file = {etc}/glance-api-paste.ini
 {section}""")
+        (etc / 'gunicorn.py').write_text(_GUNICORN)
         self.spawn(
-            serving.command(address, etc),
+            [
+                str(Path(sys.executable).with_name('gunicorn')),
+                *('-c', str(etc / 'gunicorn.py'), '-b', address),
+                'glance.wsgi.api:application',
+            ],
             {**apart.environment(etc), 'OS_GLANCE_CONFIG_DIR': str(etc)},
             log=self._api_log,
         )
 
     def wait(self):
-        """Wait until all workers of glance-api are ready."""
-        serving = self._serving
-        assert serving is not None
+        """Wait until glance-api is ready; its port is open long before."""
         until(
-            lambda: serving.is_ready(self._api_log),
+            lambda: _READY in self._api_log.read_text(errors='replace'),
             300,
             f'glance-api on {self.name}, see {self._api_log}',
         )

@@ -3,10 +3,8 @@
 
 import json
 import sys
-import tempfile
-from pathlib import Path
 
-from benchlib import Unavailable, arguments, cutoff, formats, placement, wancli
+from benchlib import Unavailable, arguments, formats, placement, wancli
 
 
 def main(argv=None):
@@ -14,16 +12,10 @@ def main(argv=None):
     run = {
         'metadata': _metadata,
         'store': _store,
-        'index': _index,
-        'upkeep': _upkeep,
-        'ipfs': _ipfs,
-        'load': _load,
         'writers': _writers,
-        'ipfs-node': _ipfs_node,
         'wan': _wan,
         'formats': _formats,
         'placement': _placement,
-        'cutoff': _cutoff,
     }[options.which]
     try:
         return run(options)
@@ -69,43 +61,6 @@ def _store(options):
     )
 
 
-def _ipfs(options):
-    from benchlib import ipfs as bench
-
-    if options.quick:
-        options.rounds, options.crowd_rounds = 1, 1
-        options.crowd, options.wan = min(options.crowd, 3), ''
-    with tempfile.TemporaryDirectory(prefix='geo-bench-') as work:
-        files = bench.inputs(
-            options.images, Path(work), options.quick, options.seed
-        )
-        results = bench.run(
-            files,
-            Path(work),
-            options.rounds,
-            options.wan or None,
-            options.crowd,
-            options.crowd_rounds,
-            _progress,
-        )
-    return _print_results(results, bench.table(results), options, 'ipfs')
-
-
-def _ipfs_node(options):
-    from benchlib import ipfsnode as bench
-
-    with tempfile.TemporaryDirectory(prefix='geo-bench-') as work:
-        results = bench.run(
-            Path(work),
-            options.mib << 20,
-            options.rounds,
-            options.wan or None,
-            options.seed,
-            _progress,
-        )
-    return _print_results(results, bench.table(results), options, 'ipfs-node')
-
-
 def _wan(options):
     from benchlib import wanreport
 
@@ -131,63 +86,6 @@ def _placement(options):
     return _print_results(
         results, placement.table(results), options, 'placement'
     )
-
-
-def _cutoff(options):
-    results = cutoff.run(options.rounds, options.seed, _progress)
-    return _print_results(results, cutoff.table(results), options, 'cutoff')
-
-
-def _index(options):
-    from benchlib import indexsize
-
-    try:
-        results = indexsize.run(indexsize.parse(options.logical), _progress)
-    except ValueError as error:
-        print(f'bench: --logical: {error}', file=sys.stderr)
-        return 1
-    return _print_results(results, indexsize.table(results), options, 'index')
-
-
-def _upkeep(options):
-    from benchlib import upkeep
-
-    results = upkeep.run(
-        options.images,
-        options.records,
-        options.chunks,
-        options.packs,
-        options.made,
-        _progress,
-    )
-    return _print_results(results, upkeep.table(results), options, 'upkeep')
-
-
-def _load(options):
-    from benchlib import load as bench
-    from benchlib import loadreport
-    from benchlib.serving import Serving
-
-    if options.quick:
-        options.serving, options.clients = 'gunicorn:2x4', '8'
-        options.loads, options.rounds = 'writes,lists', 2
-    try:
-        loads = options.loads.split(',')
-        if not set(loads) <= set(bench.LOADS):
-            raise ValueError(f'--loads: one of {", ".join(bench.LOADS)}')
-        results = bench.run(
-            [Serving.parse(spec) for spec in options.serving.split(',')],
-            loads,
-            [int(n) for n in options.clients.split(',')],
-            options.seconds,
-            options.rounds,
-            options.seed,
-            _progress,
-        )
-    except ValueError as error:
-        print(f'bench: {error}', file=sys.stderr)
-        return 1
-    return _print_results(results, loadreport.table(results), options, 'load')
 
 
 def _writers(options):

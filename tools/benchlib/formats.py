@@ -30,7 +30,6 @@ from benchlib import (
     wanimages,
     wansites,
 )
-from benchlib.storebaselines import disk_bytes
 from glance_geo.core.transfer.encoding import EncodingMode
 
 _DESCRIPTION = """\
@@ -198,14 +197,19 @@ def _read_remotely(
     )
 
 
+def _disk_bytes(directory: Path) -> int:
+    files = (path for path in directory.rglob('*') if path.is_file())
+    return sum(path.stat().st_size for path in files)
+
+
 def _read_locally(
     lab: Lab, path: Path, updated: Path, store: str
 ) -> LocalRead:
     project = Project(lab)
     directory = lab.folder / _ORIGIN / _STORE_DIRECTORIES[store]
-    bytes_before = disk_bytes(directory)
+    bytes_before = _disk_bytes(directory)
     image = project.upload(path, store)
-    bytes_with_image = disk_bytes(directory)
+    bytes_with_image = _disk_bytes(directory)
     project.download(_ORIGIN, image)  # fills the page cache
     cpu_before = processes.cpu_seconds(lab.folder, 'glance-api')
     seconds = [project.download(_ORIGIN, image) for _ in range(_LOCAL_ROUNDS)]
@@ -216,7 +220,7 @@ def _read_locally(
         statistics.median(seconds),
         cpu / gigabytes,
         bytes_with_image - bytes_before,
-        disk_bytes(directory) - bytes_with_image,
+        _disk_bytes(directory) - bytes_with_image,
     )
 
 

@@ -21,7 +21,7 @@ import time
 import uuid
 from pathlib import Path
 
-from benchlib import Unavailable, storebaselines, storehttp
+from benchlib import Unavailable, storehttp
 from benchlib.storeinputs import debian, local
 
 _RANGE = 4 * 1024 * 1024
@@ -232,8 +232,8 @@ def _measure(stores, inputs, count, seed, progress):
     return rounds.times
 
 
-def _stored(stores, inputs, folder, progress):
-    """Return the bytes that the image set occupies in each store and tool."""
+def _stored(stores, inputs, progress):
+    """Return the bytes that the image set occupies in each store."""
     progress('stored bytes: geo')
     for path in inputs.all:
         stores.put('geo', path)
@@ -244,14 +244,6 @@ def _stored(stores, inputs, folder, progress):
     }
     index = stores.chunks.directory.index.stat().st_size
     chunks = stores.chunks.index.totals()[0]
-    for kind in storebaselines.RIVALS:
-        if kind.installed():
-            progress(f'stored bytes: {kind.program}')
-            rival = kind(folder)
-            rival.start()
-            for path in inputs.all:
-                rival.store(path)
-            sizes[kind.program] = rival.bytes()
     return {'bytes': sizes, 'index': index, 'chunks': chunks}
 
 
@@ -292,24 +284,17 @@ def run(images, rounds, seed, quick, http, progress):
         (work / 'stores').mkdir()
         stores = Stores(work / 'stores')
         times = _measure(stores, inputs, rounds, seed, progress)
-        stored = _stored(stores, inputs, work, progress)
+        stored = _stored(stores, inputs, progress)
         http_times = (
             storehttp.run(inputs, rounds, work, progress) if http else {}
         )
         ratios = _ratios({**times, **http_times})
-        rivals = {
-            name: size
-            for name, size in stored['bytes'].items()
-            if name not in ('geo', 'file')
-        }
         geo = stored['bytes']['geo'] + stored['index']
         summary = {what: ratio['median'] for what, ratio in ratios.items()}
         summary['index_share'] = round(
             stored['index'] / stored['bytes']['geo'], 4
         )
         summary['stored_vs_file'] = round(geo / stored['bytes']['file'], 3)
-        if rivals:
-            summary['stored_vs_best'] = round(geo / min(rivals.values()), 3)
         return {
             'summary': summary,
             'ratios': ratios,

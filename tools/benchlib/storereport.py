@@ -94,7 +94,6 @@ def plot(results, folder):
     stored_mib = {
         name: value / 1048576
         for name, value in results['stored']['bytes'].items()
-        if name != 'file'
     }
     size.barh(
         range(len(stored_mib)),

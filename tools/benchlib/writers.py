@@ -2,22 +2,52 @@
 """``tools/bench writers``: concurrent image creation through the data API.
 
 This compares only the metadata backends. It excludes Glance's own request
-handling, which takes most of the time of a request (see ``tools/bench load``).
+handling, which takes most of the time of a request.
 """
 
 import platform
 import shutil
+import statistics
 import tempfile
 from pathlib import Path
 
 from benchlib import backends, population
 from benchlib.backends import SQL
 from benchlib.helper import Helper
-from benchlib.load import Figures
 
 _OURS, _REDIS = 'geo-sqlite', 'geo-redis'
 _IMAGES = 1000
 _TIMES = ('p50', 'p95', 'p99', 'max')
+
+
+class _Figures:
+    """Accumulates the rounds of one process count and backend."""
+
+    def __init__(self):
+        self._rates, self._slowest, self._latencies = [], [], []
+
+    def add(self, latencies, seconds):
+        """Add a round: each process's latencies in ms, and its duration."""
+        counts = [len(of_process) for of_process in latencies]
+        self._rates.append(sum(counts) / seconds)
+        self._slowest.append(min(counts) / statistics.mean(counts))
+        self._latencies += [ms for each in latencies for ms in each]
+
+    def result(self):
+        """Return the statistics of all rounds.
+
+        They are the median round's requests per second, latencies in ms, and
+        the slowest process's request count relative to the mean.
+        """
+        ordered = sorted(self._latencies)
+        return {
+            'rate': statistics.median(self._rates),
+            'p50': statistics.median(ordered),
+            'p95': ordered[int(len(ordered) * 0.95)],
+            'p99': ordered[int(len(ordered) * 0.99)],
+            'max': ordered[-1],
+            'slowest': statistics.median(self._slowest),
+        }
 
 
 class _Creators(Helper):
@@ -33,11 +63,8 @@ class _Creators(Helper):
         self.wait()
 
     def at_once(self, processes, seconds):
-        """Return each process's samples in the format of ``Figures.add``."""
-        return [
-            [('create', ms / 1000) for ms in latencies]
-            for latencies in self.ask([processes, seconds])
-        ]
+        """Return each process's latencies in ms."""
+        return self.ask([processes, seconds])
 
 
 def summary(results):
@@ -81,7 +108,7 @@ def run(counts, seconds, rounds, progress):
         population.fill(running, 0, _IMAGES, seed=1)
         creators = {backend.name: _Creators(backend) for backend in running}
         collected = {
-            str(count): {name: Figures() for name in creators}
+            str(count): {name: _Figures() for name in creators}
             for count in counts
         }
         for number in range(rounds):

@@ -11,10 +11,9 @@
   ``segments`` parses them.
 - ``tokens`` provides users without Keystone. ``keystone`` runs a real
   Keystone, which ``keystone_database`` populates with ``accounts``.
-- ``uploads`` creates images without glance-api, and ``synthetic`` creates them
-  in bulk.
+- ``uploads`` creates images without glance-api.
 - ``measuring`` records time, CPU load and traffic, and ``monitoring`` enables
   status pages and metrics.
-- ``tempest`` runs the Tempest suite, and ``environments`` installs other tools
-  and commits.
+- ``tempest`` runs the Tempest suite, and ``environments`` installs other
+  tools.
 """

@@ -1,11 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Install Python code that labs run in addition to this checkout.
-
-This covers other commits of glance_geo, and tools whose requirements conflict
-with Glance's.
+"""Install tools whose requirements conflict with Glance's, and identify the
+commit of this checkout.
 """
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -30,24 +27,6 @@ def installed(folder, requirements):
         processes.check([folder / 'bin/pip', 'install', '-qr', requirements])
         stamp.write_text(required)
     return folder / 'bin'
-
-
-def of_commit(commit, folder):
-    """Install a commit of glance_geo; return the directory for ``Lab.code``.
-
-    :raises LabError: the commit does not exist or cannot be installed
-    """
-    folder.mkdir(parents=True, exist_ok=True)
-    source = folder / 'source.tar'
-    archive = ['git', '-C', TOP, 'archive', '--prefix=source/', '-o', source]
-    processes.check([*archive, commit])
-    pip = [sys.executable, '-m', 'pip', 'install', '-q', '--no-deps']
-    processes.check(
-        [*pip, '--target', folder / 'code', source],
-        # Commits before 0.9.0 use pbr, which finds no version in an archive.
-        {**os.environ, 'PBR_VERSION': '0.0.1'},
-    )
-    return folder / 'code'
 
 
 def commit():

@@ -37,9 +37,8 @@ _START_TIMEOUT = 300.0
 class Lab:
     """A running or stopped lab in a directory.
 
-    :ivar code: site -> directory with another release of glance_geo (``pip
-        install --target``), or a virtual environment with another Glance;
-        other sites run this checkout
+    :ivar code: site -> virtual environment with another Glance; other sites
+        run in this environment
     :ivar workers: number of worker processes of each glance-api
     :ivar sync_interval: sync interval of each agent, in seconds
     """

@@ -28,20 +28,8 @@ Summary fields:
   spread_sends_per_site  transfers of the changed record, per site
   spread_questions       most write verification requests that one site served
   audit_bytes            traffic of an audit that finds one differing record
-  memory_mb              memory of one real agent (null without --images)
 
 Exits with status 1 if a change is lost or the sites do not converge.
-"""
-
-_REAL = """\
-Run real agents as separate processes, with the same latencies as the simulated
-sites, and compare the results with the simulation. Takes minutes.
-
-The kernel counts the traffic, and hops are read from the agents' logs. The
-simulation ignores computing time, so the results are invalid if CPU usage
-exceeds 80 %.
-
-Exits with status 1 if the results are invalid or a change is lost.
 """
 
 
@@ -79,41 +67,11 @@ def _parser() -> argparse.ArgumentParser:
         help='number of images in the whole cloud (default: %(default)s)',
     )
     scale.add_argument(
-        '--images',
-        type=int,
-        default=0,
-        metavar='N',
-        help='also run the "memory" study with N images (default: skip it)',
-    )
-    scale.add_argument(
         '--plot',
         type=Path,
         metavar='FILE',
         help='also measure smaller clouds, and plot their idle traffic to '
         'FILE',
-    )
-    memory = subparsers.add_parser(
-        'memory',
-        help='measure the memory of one real agent whose site holds all '
-        'images of a large cloud, at startup and after each kind of work',
-    )
-    memory.add_argument(
-        '--sites',
-        type=int,
-        default=500,
-        help='number of sites (default: %(default)s)',
-    )
-    memory.add_argument(
-        '--images',
-        type=int,
-        default=100_000,
-        help='number of images (default: %(default)s)',
-    )
-    memory.add_argument(
-        '--made',
-        type=Path,
-        metavar='DIR',
-        help='cache the generated images in DIR for later runs',
     )
     trouble = subparsers.add_parser(
         'trouble',
@@ -127,41 +85,9 @@ def _parser() -> argparse.ArgumentParser:
         default=20,
         help='number of sites (default: %(default)s)',
     )
-    real = subparsers.add_parser(
-        'real',
-        help='measure the traffic of real agents on this machine, and '
-        'compare it with the prediction of "scale"',
-        description=_REAL,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-    )
-    real.add_argument(
-        '--sites',
-        type=int,
-        default=12,
-        help='number of sites (default: %(default)s)',
-    )
-    real.add_argument(
-        '--seconds',
-        type=float,
-        default=120.0,
-        help='duration of the idle measurement in seconds (default: '
-        '%(default)s)',
-    )
-    link = subparsers.add_parser(
-        'link',
-        help='measure the bytes that HTTP, TLS and TCP/IP add to requests '
-        'and responses between two real agents',
-    )
-    for subparser in (scale, trouble, real):
-        subparser.add_argument('--seed', type=int, default=1)
-    handlers = {
-        scale: _scale,
-        memory: _memory,
-        trouble: _trouble,
-        real: _real,
-        link: _link,
-    }
+    handlers = {scale: _scale, trouble: _trouble}
     for subparser, run in handlers.items():
+        subparser.add_argument('--seed', type=int, default=1)
         subparser.set_defaults(run=run)
     for subparser in (
         *handlers,
@@ -202,7 +128,7 @@ def _print_results(
 
 
 def _scale(options: argparse.Namespace) -> int:
-    from studylib import memory, report, scale
+    from studylib import report, scale
 
     if not 2 <= options.sites <= 1000 or options.records < options.sites:
         raise ValueError(
@@ -225,42 +151,14 @@ def _scale(options: argparse.Namespace) -> int:
         )
         for size in sizes
     ]
-    memory_usage = (
-        memory.run(options.sites, options.images, None, _progress)
-        if options.images
-        else None
-    )
     results = {
-        'summary': {
-            **scale.summary(clouds[-1]),
-            'memory_mb': memory_usage and memory_usage['most'],
-        },
+        'summary': scale.summary(clouds[-1]),
         'seed': options.seed,
         'clouds': clouds,
-        'memory': memory_usage,
     }
     if options.plot:
         report.plot(clouds, options.plot)
     _print_results(results, report.table(results), options)
-    return 0
-
-
-def _memory(options: argparse.Namespace) -> int:
-    from studylib import memory, report
-
-    if not 2 <= options.sites <= 1000 or options.images < options.sites:
-        raise ValueError(
-            '--sites must be between 2 and 1000, and --images at least as '
-            'large'
-        )
-    results = memory.run(
-        options.sites, options.images, options.made, _progress
-    )
-    _print_results(
-        {'summary': {'memory_mb': results['most']}, **results},
-        '\n'.join(report.memory(results)),
-        options,
-    )
     return 0
 
 
@@ -275,27 +173,3 @@ def _trouble(options: argparse.Namespace) -> int:
     ]
     _print_results(*report.outcomes(results), options)
     return 0 if all(each.is_good for each in results) else 1
-
-
-def _real(options: argparse.Namespace) -> int:
-    from studylib import real, report
-
-    if not 2 <= options.sites <= 250 or options.seconds < 1:
-        raise ValueError(
-            '--sites must be between 2 and 250, and --seconds at least 1'
-        )
-    results = real.run(options.sites, options.seconds, options.seed, _progress)
-    _print_results(results, report.comparison(results), options)
-    return 1 if results['summary']['void'] else 0
-
-
-def _link(options: argparse.Namespace) -> int:
-    from studylib import links
-
-    results = links.run()
-    text = '\n'.join(
-        f'{name:12}{there:6} there{back:6} back'
-        for name, (there, back) in results.items()
-    )
-    _print_results(results, text, options)
-    return 0

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The bytes that HTTP, TLS and TCP/IP add to a message body.
 
-``tools/study link`` measured them between two agents, with IPv4 and mutual TLS
-1.3.
+The values are the kernel's byte counts for a connection between two agents,
+with IPv4 and mutual TLS 1.3.
 """
 
 HANDSHAKE = (1936, 3116)

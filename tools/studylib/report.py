@@ -22,7 +22,7 @@ _ROWS = {
 
 
 def table(results: dict[str, Any]) -> str:
-    """Format the traffic, one column per cloud, and an agent's memory."""
+    """Format the traffic, one column per cloud."""
     clouds = results['clouds']
     summaries = [summary(cloud) for cloud in clouds]
     lines = [
@@ -40,54 +40,6 @@ def table(results: dict[str, Any]) -> str:
             for each in of_part
         )
         lines.append(f'{f"  of the idle bytes: {part}":34}{cells}')
-    taken = results['memory']
-    if taken:
-        lines += ['', *memory(taken)]
-    return '\n'.join(lines)
-
-
-def memory(usage: dict[str, Any]) -> list[str]:
-    """Return the lines of a table of an agent's memory usage."""
-    title = f'an agent with {usage["images"]:,} images, MB'
-    return [
-        f'{title:38}{"resident":>9}{"private":>9}',
-        '-' * 56,
-        *(
-            f'{name:38}{sizes["resident"]:9}{sizes["own"]:9}'
-            for name, sizes in usage['steps'].items()
-        ),
-        f'{"peak":38}{usage["most"]:9}',
-    ]
-
-
-_COMPARED = {
-    'idle: bytes/s per direction': 'idle_bytes_per_s',
-    'a change: hops': 'spread_hops',
-    'a change: seconds': 'spread_seconds',
-    'a change: record sends per site': 'spread_sends_per_site',
-    'a change: messages per site': 'spread_messages_per_site',
-}
-
-
-def comparison(results: dict[str, Any]) -> str:
-    """Format the results of real agents next to the simulation's."""
-    real, simulated = (
-        results['summary'][which] for which in ('real', 'simulated')
-    )
-    lines = [f'{results["sites"]:2} sites{"real":>37}{"simulated":>11}']
-    lines += ['-' * len(lines[0])]
-    for text, name in _COMPARED.items():
-        more = real[name] / simulated[name] - 1 if simulated[name] else 0.0
-        lines.append(
-            f'{text:34}{real[name]:>11}{simulated[name]:>11}{more:+8.0%}'
-        )
-    lines += ['', f'memory per agent: {results["memory_mb"]} MB']
-    for what, share in results['cpu'].items():
-        is_void = what in results['summary']['void']
-        lines.append(
-            f'CPU usage, {what}: {share:.0%}'
-            + ': invalid, the CPUs were overloaded' * is_void
-        )
     return '\n'.join(lines)
 
 

@@ -8,9 +8,9 @@ is Kubo's fastest method, and is verified leaf by leaf. If the stream ends
 early or has wrong data, the leaf is requested by its CID. A leaf that is still
 missing raises an error, so an image is never silently truncated.
 
-For data on other nodes, a stream has too little read-ahead (``tools/bench
-ipfs-node`` compares the methods). When leaves arrive slowly, the reader
-therefore requests many in parallel by CID, until they arrive quickly again.
+For data on other nodes, a stream has too little read-ahead. When leaves arrive
+slowly, the reader therefore requests many in parallel by CID, until they
+arrive quickly again.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study wan``, ``report``, ``plots`` and ``compare``."""
+"""``tools/study wan``, ``report`` and ``plots``."""
 
 import argparse
 import datetime
@@ -31,13 +31,6 @@ examples:
   tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 --dry-run
 
 Exits with status 1 if a cell failed.
-"""
-_COMPARE = """\
-Send the same requests to two commits in turn, and report which kinds of
-request changed significantly. Exits with status 1 if any became slower.
-
-example:
-  tools/study compare HEAD~1 HEAD
 """
 
 
@@ -151,6 +144,12 @@ def add(which):
         action='store_true',
         help='list the cells without running them',
     )
+    wan.add_argument(
+        '--seed',
+        type=int,
+        default=1,
+        help='random seed for the order of measurements',
+    )
     wan.set_defaults(run=_wan)
     report = which.add_parser(
         'report', help='write the report from the cells that "wan" has saved'
@@ -175,36 +174,7 @@ def add(which):
         help='directory with the measurements of "make results"',
     )
     plots.set_defaults(run=_plots)
-    compare = which.add_parser(
-        'compare',
-        help='compare the request latencies of two commits',
-        description=_COMPARE,
-        formatter_class=raw,
-    )
-    compare.add_argument('old', metavar='OLD')
-    compare.add_argument('new', metavar='NEW')
-    compare.add_argument(
-        '--engine',
-        choices=('sqlite', 'redis'),
-        default='sqlite',
-        help='metadata backend (default: %(default)s)',
-    )
-    compare.add_argument(
-        '--rounds',
-        type=_between(int, 5, 300),
-        default=15,
-        help='rounds of requests after each of three starts (default: '
-        '%(default)s)',
-    )
-    compare.set_defaults(run=_compare)
-    for each in (wan, compare):
-        each.add_argument(
-            '--seed',
-            type=int,
-            default=1,
-            help='random seed for the order of measurements',
-        )
-    return wan, report, plots, compare
+    return wan, report, plots
 
 
 def _this_run():
@@ -301,17 +271,3 @@ def _plots(options):
     paths = [str(path) for path in release_plots.write(options.directory)]
     print(json.dumps(paths) if options.format == 'json' else '\n'.join(paths))
     return 0
-
-
-def _compare(options):
-    from studylib.evaluation import compare
-
-    results = compare.run(
-        options.old, options.new, options.engine, options.rounds, options.seed
-    )
-    print(
-        json.dumps(results)
-        if options.format == 'json'
-        else compare.table(results)
-    )
-    return 1 if results['summary']['slower'] else 0
