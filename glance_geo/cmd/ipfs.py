@@ -146,10 +146,10 @@ class IPFSShow(output.Lister):
     empty_message = 'The IPFS node keeps no image files.'
 
     def take_action(self, parsed_args):
-        stores = ipfs.stores(self.app.configuration())
+        store = ipfs.store_node(self.app.configuration())
         return (
             ('Store', 'Image', 'CID', 'Reason', 'Pinned', 'Unpin Requested'),
-            map(dataclasses.astuple, operations.list_pins(stores)),
+            map(dataclasses.astuple, operations.list_pins(store)),
         )
 
 
@@ -161,11 +161,10 @@ class IPFSGC(output.Lister):
     """
 
     examples = ('ipfs gc',)
-    empty_message = 'This site has no IPFS nodes.'
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
-        stores = ipfs.stores(conf)
+        node = ipfs.store_node(conf).node
         agent_error = operations.unpin(local.local_agent(conf))
         if agent_error:
             self.report(f'{agent_error}: nothing was unpinned')
@@ -175,5 +174,5 @@ class IPFSGC(output.Lister):
                 'Blocks Removed',
                 Column('Freed', 'freed_bytes', cells.size),
             ),
-            map(dataclasses.astuple, operations.collect_garbage(stores)),
+            [dataclasses.astuple(operations.collect_garbage(node))],
         )

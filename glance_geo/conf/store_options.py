@@ -13,7 +13,7 @@ from glance_geo.conf.registration import register
 from glance_geo.core import errors
 from glance_geo.core.placement.capacity import UPLOAD_RESERVE_FRACTION
 
-_chunk_opts = [
+store_opts = [
     cfg.StrOpt(
         'geo_store_datadir',
         default='/var/lib/glance-geo/chunks',
@@ -77,78 +77,38 @@ _chunk_opts = [
 ]
 
 
-def _node_opts(prefix: str, address: str, use: str) -> list[Any]:
-    """Return the options that connect a store to an IPFS node.
-
-    :param prefix: prefix of the option names. glance_store registers the
-        options of all drivers in one group, so the names must differ between
-        drivers.
-    """
-    return [
-        cfg.StrOpt(
-            f'{prefix}ipfs_api',
-            default=address,
-            sample_default='/ip4/127.0.0.1/tcp/5001/http',
-            help="Address of the RPC API of this site's IPFS node (Kubo), "
-            'as a multiaddr: ``/ip4/127.0.0.1/tcp/5001/http``, '
-            '``/dns/host/tcp/443/https`` or ``/unix/run/ipfs/api.sock``. '
-            f'{use}',
-        ),
-        cfg.StrOpt(
-            f'{prefix}ipfs_auth_file',
-            default='',
-            sample_default='/etc/glance-geo/ipfs.auth',
-            help='Path of a file with the credentials for the IPFS RPC API: '
-            '``basic:<user>:<password>`` or ``bearer:<token>``, as in the '
-            "node's ``API.Authorizations`` setting. If empty, no "
-            'credentials are sent.',
-        ),
-        cfg.StrOpt(
-            f'{prefix}ipfs_ca_file',
-            default='',
-            help='Path of the CA certificate used to verify an IPFS node '
-            "that is reached over HTTPS. If empty, the system's trusted "
-            'CAs are used.',
-        ),
-        cfg.FloatOpt(
-            f'{prefix}ipfs_timeout',
-            default=30.0,
-            min=1.0,
-            help='Seconds to wait for the IPFS node. After this time, a '
-            'block that no peer provides is treated as missing, and a node '
-            'that does not respond is treated as down.',
-        ),
-    ]
-
-
-ipfs_opts = _node_opts(
-    '',
-    '/ip4/127.0.0.1/tcp/5001/http',
-    'The store keeps its images on that node.',
-)
-
-
-store_opts = [
-    *_chunk_opts,
-    *_node_opts(
-        'geo_',
-        '',
-        'If set, chunks can be downloaded from IPFS as well as from other '
-        "sites' agents. If empty, the store does not use IPFS.",
+ipfs_opts = [
+    cfg.StrOpt(
+        'ipfs_api',
+        default='/ip4/127.0.0.1/tcp/5001/http',
+        help="Address of the RPC API of this site's IPFS node (Kubo), "
+        'as a multiaddr: ``/ip4/127.0.0.1/tcp/5001/http``, '
+        '``/dns/host/tcp/443/https`` or ``/unix/run/ipfs/api.sock``. '
+        'The store keeps its images on that node.',
     ),
-    cfg.BoolOpt(
-        'geo_ipfs_publish',
-        default=True,
-        help='Publish image chunks to IPFS. This applies to images that '
-        'have a complete replica at this site and whose placement policy '
-        'allows every site. The IPFS node stores an additional, '
-        'uncompressed copy of the data. Requires ``geo_ipfs_api``.',
+    cfg.StrOpt(
+        'ipfs_auth_file',
+        default='',
+        sample_default='/etc/glance-geo/ipfs.auth',
+        help='Path of a file with the credentials for the IPFS RPC API: '
+        '``basic:<user>:<password>`` or ``bearer:<token>``, as in the '
+        "node's ``API.Authorizations`` setting. If empty, no "
+        'credentials are sent.',
     ),
-    cfg.BoolOpt(
-        'geo_ipfs_prefer',
-        default=False,
-        help='Request missing chunks from IPFS first. If false, other '
-        "sites' agents are tried first. Requires ``geo_ipfs_api``.",
+    cfg.StrOpt(
+        'ipfs_ca_file',
+        default='',
+        help='Path of the CA certificate used to verify an IPFS node '
+        "that is reached over HTTPS. If empty, the system's trusted "
+        'CAs are used.',
+    ),
+    cfg.FloatOpt(
+        'ipfs_timeout',
+        default=30.0,
+        min=1.0,
+        help='Seconds to wait for the IPFS node. After this time, a '
+        'block that no peer provides is treated as missing, and a node '
+        'that does not respond is treated as down.',
     ),
 ]
 
@@ -211,26 +171,19 @@ def enabled_scheme(conf: cfg.ConfigOpts) -> str | None:
 def ipfs_node(conf: cfg.ConfigOpts, store: str) -> tuple[str, str, str, float]:
     """Return the settings that connect a store to its IPFS node.
 
-    :returns: (API address, credentials, CA file, timeout in seconds); the
-        address is '' if the store does not use IPFS
+    :returns: (API address, credentials, CA file, timeout in seconds)
     :raises ConfigurationInvalid: the credentials file cannot be read
     """
-    prefix = 'geo_' if store == geo_store(conf) else ''
     group = conf[store]
-    path, secret = group[f'{prefix}ipfs_auth_file'], ''
+    path, secret = group.ipfs_auth_file, ''
     if path:
         try:
             secret = Path(path).read_text().strip()
         except OSError as error:
             raise errors.ConfigurationInvalid(
-                f'[{store}] {prefix}ipfs_auth_file {path}: {error.strerror}'
+                f'[{store}] ipfs_auth_file {path}: {error.strerror}'
             ) from error
-    return (
-        group[f'{prefix}ipfs_api'],
-        secret,
-        group[f'{prefix}ipfs_ca_file'],
-        group[f'{prefix}ipfs_timeout'],
-    )
+    return (group.ipfs_api, secret, group.ipfs_ca_file, group.ipfs_timeout)
 
 
 def store_directory(conf: cfg.ConfigOpts) -> tuple[str, str]:

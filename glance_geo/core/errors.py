@@ -235,12 +235,6 @@ class IPFSFailed(GeoError):
     """
 
 
-class UnknownToPeer(PeerRefused):
-    """Another node does not know the site that a request names, or runs a
-    release that does not support the request.
-    """
-
-
 class VectorNotCached(PeerRefused):
     """A peer no longer has the version vector that a request refers to.
 

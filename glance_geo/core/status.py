@@ -433,19 +433,15 @@ class PinsStatus:
 
 @dataclass(frozen=True)
 class IPFSStatus:
-    """This node's use of IPFS. A field is None if its feature is not in use.
+    """This node's ``ipfs`` store. All fields are None if it has none.
 
     :ivar traffic: ``unmetered``, because bandwidth limits do not apply
     :ivar nodes: Glance store name -> its IPFS node
-    :ivar published: number of images of the chunk store that are in IPFS
-    :ivar unpublished: image ID -> why it could not be published
     """
 
     traffic: str | None = _optional()
     nodes: Mapping[str, IPFSNodeStatus] | None = _optional()
     pins: PinsStatus | None = _optional()
-    published: int | None = _optional()
-    unpublished: Mapping[str, str] | None = _optional()
 
 
 @dataclass(frozen=True)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from glance_geo.core import errors
@@ -19,13 +18,9 @@ if TYPE_CHECKING:
 
 @dataclasses.dataclass(frozen=True)
 class StoreNode:
-    """A Glance store of this site that uses IPFS, and its IPFS node.
-
-    :ivar publishes: True for a geo store that publishes its chunks to IPFS
-    """
+    """This site's ``ipfs`` store, and its IPFS node."""
 
     store: str
-    publishes: bool
     node: IPFSNode
 
 
@@ -33,9 +28,8 @@ class StoreNode:
 class PinnedFile:
     """A file that an IPFS node keeps for an image.
 
-    :ivar reason: why the node keeps the file: ``published`` (a geo store
-        offers the image through IPFS), ``replica`` (a copy from another site)
-        or ``uploaded here``
+    :ivar reason: why the node keeps the file: ``replica`` (a copy from
+        another site) or ``uploaded here``
     :ivar pinned: the IPFS node has pinned the complete file
     :ivar unpin_requested: deletion of the file has been requested
     """
@@ -48,31 +42,26 @@ class PinnedFile:
     unpin_requested: bool
 
 
-def list_pins(stores: Iterable[StoreNode]) -> list[PinnedFile]:
-    """Return the files that the stores' IPFS nodes keep for images, sorted.
+def list_pins(store_node: StoreNode) -> list[PinnedFile]:
+    """Return the files that a store's IPFS node keeps for images, sorted.
 
-    :raises StoreUnusable: an IPFS node does not respond
+    :raises StoreUnusable: the IPFS node does not respond
     """
-    return sorted(
-        pin for store_node in stores for pin in _list_store_pins(store_node)
-    )
-
-
-def _list_store_pins(store_node: StoreNode) -> Iterator[PinnedFile]:
     from glance_geo.store.ipfs.pins import PinReferences
 
     refs = PinReferences(store_node.node, store_node.store)
     pinned, unpin_requests = store_node.node.pins(), set(refs.unpin_requests())
-    for ref in refs.all():
-        reason = 'replica' if ref.nonce == COPY else 'uploaded here'
-        yield PinnedFile(
+    return sorted(
+        PinnedFile(
             store_node.store,
             ref.image,
             ref.cid,
-            'published' if store_node.publishes else reason,
+            'replica' if ref.nonce == COPY else 'uploaded here',
             ref.cid in pinned,
             ref in unpin_requests,
         )
+        for ref in refs.all()
+    )
 
 
 def unpin(agent: AgentCalls) -> str | None:
@@ -101,17 +90,11 @@ class IPFSGCResult:
     bytes: int
 
 
-def collect_garbage(stores: Iterable[StoreNode]) -> list[IPFSGCResult]:
-    """Run garbage collection on the stores' IPFS nodes to remove unpinned
-    blocks.
+def collect_garbage(node: IPFSNode) -> IPFSGCResult:
+    """Run garbage collection on an IPFS node to remove unpinned blocks.
 
-    :raises StoreUnusable: an IPFS node does not respond
+    :raises StoreUnusable: the IPFS node does not respond
     """
-    nodes = {store_node.node.address: store_node.node for store_node in stores}
-    return [_collect_node_garbage(node) for node in nodes.values()]
-
-
-def _collect_node_garbage(node: IPFSNode) -> IPFSGCResult:
     before, _ = node.space()
     blocks = node.collect()
     return IPFSGCResult(node.address, blocks, before - node.space()[0])

@@ -48,7 +48,7 @@ from glance_geo.replication.replicas.glance_backend import (
     NO_STORES,
     SiteLocalStores,
 )
-from glance_geo.replication.replicas.ipfs_backend import IPFSStores
+from glance_geo.replication.replicas.ipfs_backend import IPFSStore
 from glance_geo.replication.rpc import local_messages, messages
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local_client import notification_path
@@ -75,7 +75,7 @@ class Agent:
     :param peers: the addresses of the sites in the ``peers`` option
     :param new_transport: creates the connections of one RPC client
     :param discovers: also connect to the sites and nodes in the site records
-    :param ipfs: the IPFS stores of this node, if any
+    :param ipfs: the ``ipfs`` store of this node, if any
     :param local_stores: Glance's other stores at this site
     :param location_keys: returns the state of the keys that sign locations
     :param address: returns the address that this node advertises, if any
@@ -91,7 +91,7 @@ class Agent:
         store: LocalChunks,
         peers: Mapping[str, Address],
         new_transport: Callable[[], Transport],
-        ipfs: IPFSStores | None = None,
+        ipfs: IPFSStore | None = None,
         local_stores: SiteLocalStores = NO_STORES,
         location_keys: site_record.Keys = site_record.no_keys,
         address: Callable[[], Address | None] = lambda: None,
@@ -106,7 +106,6 @@ class Agent:
         self._store = store
         self._intervals = intervals
         self._started_at = runtime.clock.monotonic()
-        ipfs = ipfs or IPFSStores()
         self.sync_service = MetadataSyncService(
             runtime,
             settings,
@@ -126,7 +125,7 @@ class Agent:
         self.peer_table = self.contacts.peers
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
-            runtime, settings, self.contacts, records, store, ipfs
+            runtime, settings, self.contacts, records, store
         )
         catalogue = Catalogue(records)
         self.storage = ReplicaService(

@@ -17,10 +17,7 @@ from glance_geo.replication.replicas.glance_backend import (
     SiteLocalStores,
 )
 from glance_geo.replication.replicas.index_pages import ReportCompactor
-from glance_geo.replication.replicas.ipfs_backend import (
-    IPFSBackend,
-    IPFSStores,
-)
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
 from glance_geo.replication.replicas.leases import (
     DrainLeases,
     LeaseClient,
@@ -62,7 +59,7 @@ class ReplicaService:
         sync: MetadataSyncService,
         transfers: TransferService,
         store: LocalChunks,
-        ipfs_stores: IPFSStores,
+        ipfs_store: IPFSStore | None,
         local_stores: SiteLocalStores,
         index: RecordIndex,
     ):
@@ -79,8 +76,7 @@ class ReplicaService:
             site,
             node,
             records,
-            store,
-            ipfs_stores,
+            ipfs_store,
             settings.replicas.trash_days,
         )
         self.chunks = ChunkBackend(
@@ -94,7 +90,7 @@ class ReplicaService:
             self.leases,
             transfers,
             settings.replicas,
-            ipfs,
+            ipfs.reconcile_soon,
             transfers.source_finder,
             traffic,
             settings.default_fill,
@@ -172,7 +168,7 @@ class ReplicaService:
     def start(self) -> None:
         """Start the background threads that manage this node's image data.
 
-        They probe the health of IPFS nodes, watch for metadata changes, and
+        They probe the health of the IPFS node, watch for metadata changes, and
         act on those changes, for example by downloading images.
         """
         self.watcher.start()

@@ -13,7 +13,6 @@ from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.inventory import ReplicaChanges
-from glance_geo.replication.replicas.ipfs_backend import IPFSSource, IPFSStores
 from glance_geo.replication.replicas.sources import (
     SourceFinder,
     SourceResolver,
@@ -29,15 +28,10 @@ LOG = logging.getLogger(__name__)
 
 
 class MeteredSources:
-    """The peers and IPFS as ``ImageSources``, with their traffic counted and
-    limited.
-    """
+    """The peers as ``ImageSources``, with counted and limited traffic."""
 
-    def __init__(
-        self, resolver: SourceResolver, ipfs: IPFSSource, traffic: Traffic
-    ):
+    def __init__(self, resolver: SourceResolver, traffic: Traffic):
         self._resolver = resolver
-        self._ipfs = ipfs
         self._traffic = traffic
 
     def permit(self, image: str, manifest: bytes) -> str:
@@ -60,21 +54,18 @@ class MeteredSources:
 
         :raises ImageDataUnavailable: the image has no data with this manifest
         """
-        return self._ipfs.with_candidates(
-            [
-                candidate._replace(
-                    provider=self._traffic.limited(
-                        candidate.provider, site_of(candidate.node)
-                    )
+        return [
+            candidate._replace(
+                provider=self._traffic.limited(
+                    candidate.provider, site_of(candidate.node)
                 )
-                for candidate in self._resolver.candidates(image, manifest)
-            ]
-        )
+            )
+            for candidate in self._resolver.candidates(image, manifest)
+        ]
 
 
 class TransferService:
-    """Downloads image data to this node from peers and IPFS, within bandwidth
-    limits.
+    """Downloads image data to this node from peers, within bandwidth limits.
 
     :ivar source_finder: finds the other nodes that may have an image
     :ivar sources: decides whether an image may be read here, and from which
@@ -91,7 +82,6 @@ class TransferService:
         contacts: PeerDirectory,
         records: SiteRecords,
         store: LocalChunks,
-        ipfs_stores: IPFSStores,
     ):
         self._peers = contacts.peers
         site, nodes = contacts.site, contacts.nodes
@@ -104,10 +94,6 @@ class TransferService:
             settings.site_transfer_rates,
             settings.transfer_encoding,
         )
-        ipfs = IPFSSource(
-            ipfs_stores.chunks and self.traffic.measured(ipfs_stores.chunks),
-            ipfs_stores.is_preferred,
-        )
         self.source_finder = SourceFinder(
             runtime.clock,
             contacts.node,
@@ -119,7 +105,7 @@ class TransferService:
         self.sources = SourceResolver(
             site, records, self.source_finder, settings.replicas.site_wide
         )
-        self.metered_sources = MeteredSources(self.sources, ipfs, self.traffic)
+        self.metered_sources = MeteredSources(self.sources, self.traffic)
         self.seeder = Seeder(runtime, contacts.node)
         self.replica_changes = ReplicaChanges(runtime, store)
         self.fetcher = Fetcher(

@@ -5,5 +5,5 @@
 - ``download``: reads a byte range of an image and verifies each chunk
 - ``body``: reads an upload in blocks and computes Glance's checksums
 - ``chunks``: the deduplicating chunk store on the local disk
-- ``ipfs``: images and chunks in an IPFS node
+- ``ipfs``: images in an IPFS node
 """

@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Conformance tests for ``ChunkProvider``: a peer agent, a rate-limited peer
-agent, and IPFS.
+"""Conformance tests for ``ChunkProvider``: a peer agent, with and without a
+bandwidth limit.
 """
-
-import uuid
 
 import pytest
 
@@ -11,8 +9,6 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.pki import ca
-from glance_geo.store.ipfs.chunks import IPFSChunkProvider, IPFSChunkPublisher
-from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE, Site, data_of
 
 
@@ -42,10 +38,8 @@ class Case:
             return list(frames)
 
 
-@pytest.fixture(params=['peer', 'limited', 'swarm'])
+@pytest.fixture(params=['peer', 'limited'])
 def case(request, tmp_path):
-    if request.param == 'swarm':
-        nodes = request.getfixturevalue('nodes')
     ca.create_authority(tmp_path / 'ca')
     paris, rennes = (
         Site(name, tmp_path, tmp_path / 'ca') for name in ('paris', 'rennes')
@@ -55,30 +49,14 @@ def case(request, tmp_path):
     paris.connect([rennes])
     rennes.connect([paris])
     manifest = paris.create(data_of(3_000_000))
-    if request.param != 'swarm':
-        provider = rennes.agent.peers['paris']
-        if request.param == 'limited':
-            traffic = rennes.agent.transfers.traffic
-            # The limit is below the image size, so several requests are
-            # needed.
-            traffic.incoming.set_limits({'paris': RateSchedule(2_500_000)})
-            provider = traffic.limited(provider, 'paris')
-        yield Case(provider, paris, manifest, paris.serving.stop)
-    else:
-        node = nodes[0].node()
-        name = uuid.uuid4().hex[:8]
-        IPFSChunkPublisher(node, PinReferences(node, name)).publish(
-            IMAGE, manifest, paris.store.view([IMAGE], manifest), lambda: False
-        )
-        remote_node = nodes[1].node(timeout=1.0)
-        provider = IPFSChunkProvider(remote_node)
-
-        def away():
-            provider._node = nodes[1].node(
-                timeout=1.0, address='/ip4/127.0.0.1/tcp/9/http'
-            )
-
-        yield Case(provider, paris, manifest, away)
+    provider = rennes.agent.peers['paris']
+    if request.param == 'limited':
+        traffic = rennes.agent.transfers.traffic
+        # The limit is below the image size, so several requests are
+        # needed.
+        traffic.incoming.set_limits({'paris': RateSchedule(2_500_000)})
+        provider = traffic.limited(provider, 'paris')
+    yield Case(provider, paris, manifest, paris.serving.stop)
     for site in (paris, rennes):
         site.stop()
 

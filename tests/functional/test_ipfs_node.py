@@ -25,14 +25,13 @@ from glance_geo.store.ipfs.pins import PinReferences
 from tests.support import kubo
 from tests.support.ipfs_files import MIB, NONCE, data_of, read, reader, store
 from tests.support.kubo_proxy import Proxy
+from tests.support.unixfs_nodes import add_directory
 
 
 # -- CIDs that are not images -----------------------------------------------
 def test_a_cid_that_is_no_file_is_refused(here):
     node = here.node()
-    from glance_geo.core.ipfs import unixfs
-
-    directory = node.put_node(unixfs.directory([]))
+    directory = add_directory(node)
     with pytest.raises(errors.CIDInvalid, match='directory'):
         reader(node, str(directory)).read()
     with pytest.raises(errors.CIDInvalid):
@@ -180,8 +179,8 @@ def test_p8_a_file_stays_pinned_until_its_last_image_is_deleted(here):
     refs.unpin(PinReference(second, cid, NONCE))
     assert not node.is_pinned(cids.parse(cid))
     node.collect()
-    with pytest.raises(errors.ChunkMissing):
-        node.block(cids.parse(cid), offline=True)
+    with pytest.raises(errors.IPFSFailed, match='not found'):
+        node._call('/block/get', cid, offline=True)
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two real sites with real IPFS nodes: an ipfs store, and a geo store that
-publishes its chunks to the swarm. ``test_sites`` covers the behaviour common
-to all stores.
+"""Two real sites with an ipfs store and real IPFS nodes. ``test_sites`` covers
+the behaviour common to all stores.
 """
 
 import json
@@ -16,6 +15,7 @@ from glance_geo.store.ipfs.node import IPFSNode
 from tests.support import ipfs_images, kubo
 from tests.support.ipfs_images import SITES, data_of, held, of
 from tests.support.labs import Client, command, openstack, purge, wait
+from tests.support.unixfs_nodes import add_directory
 
 lab = ipfs_images.lab  # a fixture
 
@@ -339,9 +339,7 @@ def test_p7_locations_that_are_not_ours_are_refused(lab, paris):
 
 def test_a_signed_location_of_something_else_than_a_file(lab, paris):
     """For example from a compromised store: an error, not an empty image."""
-    from glance_geo.core.ipfs import unixfs
-
-    directory = node(lab, 'paris').put_node(unixfs.directory([]))
+    directory = add_directory(node(lab, 'paris'))
     key_id, key = (
         (lab.folder / 'paris' / 'etc' / 'keys' / 'location.keys')
         .read_text()
@@ -380,88 +378,6 @@ def test_an_upload_that_is_cut_short_leaves_nothing(lab, paris):
         )
     wait(lambda: paris.show(image)['status'] in ('queued', 'killed'))
     assert not of(lab, 'paris', image)
-
-
-# -- the geo store's chunks in the swarm ------------------------------------
-def traffic(lab):
-    """Return the bytes that the agent at rennes received from paris."""
-    status = json.loads(
-        command(lab, 'rennes', 'glance-geo', 'status', '-f', 'json')
-    )
-    return status['peers'][0]['bytes_received']
-
-
-def test_p5_chunks_come_from_the_swarm(lab, paris, rennes):
-    data = data_of(10_000_000, 10) + bytes(5_000_000) + data_of(100_000, 11)
-    image = paris.create(data=data)
-    row = wait(lambda: of(lab, 'paris', image, 'geo'))[0]
-    # Any node of the network reads the image by its CID.
-    from glance_geo.core.ipfs import cids
-
-    assert (
-        b''.join(node(lab, 'rennes')._pieces('/cat', f'{row["cid"]}/image'))
-        == data
-    )
-    rennes.wait_active(image)
-    before = traffic(lab)
-    assert rennes.read(image).content == data
-    assert traffic(lab) - before < 1_000_000  # records, no chunks
-    # For an updated image, only new chunks are read from the swarm.
-    changed = bytearray(data)
-    changed[5_000_000:5_000_100] = b'!' * 100
-    second = paris.create(data=bytes(changed))
-    wait(lambda: of(lab, 'paris', second, 'geo'))
-    rennes.wait_active(second)
-    start = lab.bytes()['paris-rennes']
-    assert rennes.read(second).content == bytes(changed)
-    assert lab.bytes()['paris-rennes'] - start < 1_500_000
-    assert cids.parse(row['cid'])
-    for image_id in (image, second):
-        assert paris.delete(image_id).status_code == 204
-    wait(
-        lambda: (
-            not of(lab, 'paris', image, 'geo')
-            and not of(lab, 'rennes', image, 'geo')
-            and not of(lab, 'paris', second, 'geo')
-        )
-    )
-
-
-@pytest.mark.long
-def test_chunks_come_from_peers_when_the_swarm_lacks_them(
-    lab, paris, rennes, mended
-):
-    data = data_of(3_000_000, 12)
-    lab.kill('paris', 'ipfs')
-    image = paris.create(data=data)
-    rennes.wait_active(image)
-    assert rennes.read(image).content == data
-    lab.start('paris', 'ipfs')
-    wait(lambda: of(lab, 'paris', image, 'geo'), 60)
-
-
-@pytest.mark.long
-def test_chunks_come_from_the_swarm_when_agents_do_not_answer(
-    lab, paris, rennes, mended
-):
-    data = data_of(4_000_000, 13)
-    image = paris.create(data=data)
-    rennes.wait_active(image)
-    wait(lambda: of(lab, 'paris', image, 'geo'))
-    lab.kill('paris', 'agent')
-    assert rennes.read(image).content == data
-
-
-@pytest.mark.long
-def test_p7_images_with_local_placement_are_not_published(lab, paris):
-    image = paris.create(data=data_of(2_000_000, 14), geo_policy='local')
-    later = paris.create(data=data_of(2_000_000, 15))
-    wait(lambda: of(lab, 'paris', later, 'geo'))
-    assert not of(lab, 'paris', image, 'geo')
-    paris.set(later, geo_policy='local')
-    wait(lambda: not of(lab, 'paris', later, 'geo'))
-    paris.set(image, geo_policy='on-demand')
-    wait(lambda: of(lab, 'paris', image, 'geo'))
 
 
 # -- commands ----------------------------------------------------------------

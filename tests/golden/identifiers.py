@@ -3,7 +3,7 @@
 
 from geolab import uploads
 
-from glance_geo.core.images import location, manifest, publication
+from glance_geo.core.images import location, manifest
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.placement import replica_set, shards
 from glance_geo.core.records import (
@@ -37,11 +37,9 @@ def _chunking(directory):
         )
     finally:
         store.close()
-    file, _ = publication.build_file([publication.build_segment(extents)[0]])
     return {
         'chunks': [[extent.length, extent.name] for extent in extents],
         'manifest': name,
-        'IPFS publication': publication.build_directory(name, [ref], file)[1],
     }
 
 

@@ -11,14 +11,13 @@ import pytest
 from geolab import uploads
 from glance.context import RequestContext
 
-from glance_geo.core import decisions, errors
+from glance_geo.core import errors
 from glance_geo.core.images import manifest
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.roles import Role
 from glance_geo.db import api
 from glance_geo.operations import referenced_data
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.ipfs_backend import ReplicaPublisher
 from glance_geo.replication.rpc.messages import LeaseResponse
 from glance_geo.store.download import ImageReader
 from tests.support import manual_sync
@@ -156,8 +155,6 @@ def test_p10_an_early_countersigned_alias_grants_nothing(cloud):
     paris.records.update('image', ALIAS, lambda _: {'name': 'countersigned'})
     send(paris, shop, image=ALIAS)
     assert not can_get(thief, shop, ALIAS, root)
-    # The IPFS publisher asks for the site ''.
-    assert not decisions.decide(shop.records, info(shop, ALIAS), '').allowed
     uploads.delete(shop.records, IMAGE)
     assert not can_get(thief, shop, IMAGE, root)
 
@@ -341,14 +338,6 @@ def test_p10_a_malformed_manifest_does_not_block_garbage_collection(cloud):
     try_pull(paris, ALIAS, root)
     assert not paris.store.view([ALIAS], root).missing([root])
     assert not paris.store.collect().blocked
-
-
-@pytest.mark.parametrize('id', [ALIAS, '/../../other'])
-def test_p10_a_path_as_image_id_is_not_published(cloud, runtime, id):
-    site = cloud[0]
-    create_alias(site, site.create(DATA), id=id)
-    publisher = ReplicaPublisher(runtime, site.records, site.store, None)
-    assert bool(publisher._views(info(site, id))) == (id == ALIAS)
 
 
 def odd_images():

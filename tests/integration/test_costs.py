@@ -368,7 +368,7 @@ def new_chunk_backend(node):
         node.agent.storage.leases,
         node.agent.transfers,
         ReplicaSettings(),
-        node.agent.storage.ipfs,
+        node.agent.storage.ipfs.reconcile_soon,
         node.agent.transfers.source_finder,
         node.agent.transfers.traffic,
         'never',

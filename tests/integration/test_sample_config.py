@@ -36,5 +36,5 @@ def test_drivers_options_can_share_a_group():
 
     conf = cfg.ConfigOpts()
     backend.register_opts(conf)
-    assert 'geo_ipfs_api' in conf.glance_store
+    assert 'geo_store_datadir' in conf.glance_store
     assert 'ipfs_api' in conf.glance_store

@@ -22,12 +22,7 @@ def lab(tmp_path_factory):
     ipfs_lab = Lab(tmp_path_factory.mktemp('ipfs') / 'lab')
     ipfs_lab.up(
         SITES,
-        stores=Stores(
-            ('geo', 'swarm'),
-            chunks_in_ipfs=True,
-            prefer_ipfs=True,
-            ipfs_timeout=3.0,
-        ),
+        stores=Stores(('geo', 'swarm'), ipfs_timeout=3.0),
         extra=['show_multiple_locations = true'],
     )
     yield ipfs_lab
@@ -40,12 +35,8 @@ def shown(lab, site):
     )
 
 
-def of(lab, site, image, store='swarm'):
-    return [
-        row
-        for row in shown(lab, site)
-        if row['image'] == image and row['store'] == store
-    ]
+def of(lab, site, image):
+    return [row for row in shown(lab, site) if row['image'] == image]
 
 
 def held(lab, site, image):

@@ -49,7 +49,7 @@ def backend(runtime, records, changes):
         leases=mock.Mock(),
         grantors=mock.Mock(),
         settings=ReplicaSettings(),
-        ipfs=mock.Mock(),
+        released=mock.Mock(),
         sources=mock.Mock(),
         traffic=mock.Mock(),
         default_fill='never',

@@ -1,76 +1,47 @@
 # SPDX-License-Identifier: Apache-2.0
-"""IPFS status, provider order and private network configuration (P7, P9)."""
+"""IPFS status and private network configuration (P7, P9)."""
+
+from unittest import mock
 
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.status import AgentStatus
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.replicas.ipfs_backend import (
-    IPFSBackend,
-    IPFSSource,
-    IPFSStores,
-)
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
 from glance_geo.store.chunks.null_store import NullChunkStore
 from glance_geo.store.ipfs import kubo_config
-
-
-class Provider:
-    def __init__(self, label):
-        self.label = label
-
-
-def test_providers_are_ordered_by_preference():
-    peers = [Candidate(node, Provider(node), None) for node in 'ab']
-    ipfs = Provider('IPFS')
-
-    def order(provider, is_preferred):
-        candidates = IPFSSource(provider, is_preferred).with_candidates(peers)
-        return [candidate.provider.label for candidate in candidates]
-
-    assert order(None, False) == ['a', 'b']
-    assert order(ipfs, False) == ['a', 'b', 'IPFS']
-    assert order(ipfs, True) == ['IPFS', 'a', 'b']
 
 
 def test_p9_unreachable_node_appears_in_status_and_metrics(
     runtime, simulation
 ):
-    def down():
-        raise errors.Unreachable('IPFS node /x can not be reached: refused')
-
-    def up():
-        return {
-            'address': '/y',
-            'repository_bytes': 5,
-            'repository_limit': 10,
-            'peers': 2,
-        }
-
-    def odd():
-        raise KeyError('RepoSize')
-
-    stores = IPFSStores(probes={'swarm': down, 'odd': odd, 'geo': up})
-    ipfs = IPFSBackend(runtime, 'paris', 'paris/paris', None, None, stores, 0)
+    pins = mock.Mock(all=list, unpin_requests=list, repair=list)
+    probe = mock.Mock(side_effect=errors.Unreachable('connection refused'))
+    store = IPFSStore('swarm', pins, probe)
+    ipfs = IPFSBackend(runtime, 'paris', 'paris/paris', None, store, 0)
     for task in ipfs.workers:
         task.start()
-    simulation.run(1)
-    ipfs_status = ipfs.status()
-    assert ipfs_status.traffic == 'unmetered'
-    assert ipfs_status.nodes['geo'].reachable
-    assert not ipfs_status.nodes['swarm'].reachable
-    assert 'refused' in ipfs_status.nodes['swarm'].error
-    assert 'RepoSize' in ipfs_status.nodes['odd'].error
-    status = AgentStatus('paris', ipfs=ipfs_status)
-    samples = {
-        (sample.name, sample.labels.get('store')): sample.value
-        for metric in StatusCollector(lambda: status).collect()
-        for sample in metric.samples
-    }
-    assert samples['glance_geo_ipfs_reachable', 'swarm'] == 0
-    assert samples['glance_geo_ipfs_reachable', 'geo'] == 1
-    assert samples['glance_geo_ipfs_repository_bytes', 'geo'] == 5
+
+    def next_samples():
+        simulation.run(11)
+        status = AgentStatus('paris', ipfs=ipfs.status())
+        return {
+            (sample.name, sample.labels.get('store')): sample.value
+            for metric in StatusCollector(lambda: status).collect()
+            for sample in metric.samples
+        }
+
+    assert next_samples()['glance_geo_ipfs_reachable', 'swarm'] == 0
+    assert 'refused' in ipfs.status().nodes['swarm'].error
+    assert ipfs.status().traffic == 'unmetered'
+    probe.side_effect = KeyError('RepoSize')
+    assert next_samples()['glance_geo_ipfs_reachable', 'swarm'] == 0
+    assert 'RepoSize' in ipfs.status().nodes['swarm'].error
+    probe.side_effect = lambda: {'repository_bytes': 5}
+    samples = next_samples()
+    assert samples['glance_geo_ipfs_reachable', 'swarm'] == 1
+    assert samples['glance_geo_ipfs_repository_bytes', 'swarm'] == 5
     assert samples['glance_geo_ipfs_pending_images', None] == 0
 
 

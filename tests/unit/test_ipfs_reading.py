@@ -6,6 +6,7 @@ import time
 
 from glance_geo.core.ipfs import cids, unixfs
 from glance_geo.store.ipfs.reading import PARALLEL_LEAVES, FileReader
+from tests.support.unixfs_nodes import cid_of, file_node
 
 _LEAVES = [
     bytes([number % 256]) * 100 + number.to_bytes(2, 'big')
@@ -21,10 +22,10 @@ class Node:
 
     def __init__(self, slow):
         self.blocks = {cids.of_leaf(leaf): leaf for leaf in _LEAVES}
-        root = unixfs.file_node(
-            unixfs.Link(cids.of_leaf(leaf), len(leaf)) for leaf in _LEAVES
+        root = file_node(
+            [unixfs.Link(cids.of_leaf(leaf), len(leaf)) for leaf in _LEAVES]
         )
-        self.root = cids.of_node(root)
+        self.root = cid_of(root)
         self.blocks[self.root] = root
         self.by_name = 0
         self._slow = slow

@@ -1,10 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9, P8: progress and capacity checks for IPFS files pinned at a site."""
 
-import contextlib
-
 import pytest
-from geolab import uploads
 from geolab.uploads import KEY
 
 from glance_geo.core import errors
@@ -14,15 +11,10 @@ from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.model import Replica, ReplicaState
-from glance_geo.core.status import to_document
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.replicas.ipfs_backend import (
-    IPFSBackend,
-    IPFSStores,
-)
-from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents import IMAGE
 from tests.support.chunks import OTHER
@@ -86,9 +78,9 @@ def site(runtime):
             },
         },
     )
-    stores = IPFSStores('swarm', node)
+    store = IPFSStore('swarm', node, dict)
     backend = IPFSBackend(
-        runtime, 'rennes', 'rennes/rennes', records, None, stores, 0
+        runtime, 'rennes', 'rennes/rennes', records, store, 0
     )
     watch(runtime, records, backend).start()
     return records, node, backend
@@ -237,54 +229,6 @@ def test_p8_repair_does_not_undo_a_concurrent_unpin():
             pytest.fail('the released file was pinned again')
 
     assert PinReferences(UnpinningNode(), 'swarm').repair() == []
-
-
-class Publisher:
-    """A fake IPFS node for the chunks of a geo store."""
-
-    def __init__(self):
-        self.images, self.is_full = set(), True
-
-    def published(self):
-        return set(self.images)
-
-    def publish(self, image, manifest, view, stopped):
-        if self.is_full:
-            raise errors.StoreFull('the repository is full')
-        self.images.add((image, manifest))
-
-    def withdraw(self, image, manifest):
-        self.images.discard((image, manifest))
-
-    def repair(self):
-        pass
-
-
-@pytest.mark.parametrize('is_freed', [False, True])
-def test_p9_the_state_of_a_publication_ends_with_its_image(
-    runtime, simulation, tmp_path, is_freed
-):
-    records, node = RecordStore(MemoryBackend(), 'paris'), Publisher()
-    with contextlib.closing(ChunkStore(tmp_path)) as store:
-        uploads.create(records, store, 'paris', IMAGE, b'data')
-        stores = IPFSStores(publisher=node)
-        backend = IPFSBackend(
-            runtime, 'paris', 'paris/paris', records, store, stores, 0
-        )
-        watch(runtime, records, backend).start()
-        simulation.run(3)
-        assert to_document(backend.status()) == {
-            'published': 0,
-            'unpublished': {IMAGE: 'the repository is full'},
-        }
-        node.is_full = not is_freed
-        simulation.run(60)
-        assert backend.status().published == len(node.images) == is_freed
-        deletion = {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
-        records.update('image', IMAGE, lambda _: {'deletion': deletion})
-        simulation.run(3)
-    assert to_document(backend.status()) == {'published': 0, 'unpublished': {}}
-    assert not node.images
 
 
 def test_a_changed_record_ends_the_backoff_of_a_pin(site, simulation):

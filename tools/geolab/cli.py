@@ -103,12 +103,6 @@ def _parser():
         'or "make kubo")',
     )
     up.add_argument(
-        '--ipfs-chunks',
-        action='store_true',
-        help='run an IPFS node at each site; the geo store publishes its '
-        'chunks to IPFS and tries IPFS first for downloads',
-    )
-    up.add_argument(
         '--convert',
         action='store_true',
         help='convert imported images to raw (needs qemu-img)',
@@ -199,7 +193,7 @@ def _stores(arguments):
     names = (
         ['geo'] + ['file'] * arguments.file_store + ['swarm'] * arguments.ipfs
     )
-    return Stores(tuple(names), arguments.ipfs_chunks, arguments.ipfs_chunks)
+    return Stores(tuple(names))
 
 
 def _command(lab, arguments):

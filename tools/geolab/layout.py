@@ -56,11 +56,6 @@ sync_interval = {sync_interval:g}
 peer_timeout = 5
 
 """
-_IPFS = """\
-{prefix}ipfs_api = {{ipfs_api}}/http
-{prefix}ipfs_auth_file = {{folder}}/etc/keys/ipfs.auth
-{prefix}ipfs_timeout = {{ipfs_timeout:g}}
-"""
 _STORES = {
     'geo': """\
 [geo]
@@ -75,8 +70,10 @@ filesystem_store_datadir = {folder}/files
     'swarm': """\
 [swarm]
 store_description = IPFS node of site {site}
-"""
-    + _IPFS.format(prefix=''),
+ipfs_api = {ipfs_api}/http
+ipfs_auth_file = {folder}/etc/keys/ipfs.auth
+ipfs_timeout = {ipfs_timeout:g}
+""",
 }
 _KINDS = {'geo': 'geo', 'file': 'file', 'web': 'http', 'swarm': 'ipfs'}
 
@@ -86,21 +83,17 @@ class Stores:
     """The Glance stores that every site has.
 
     :ivar names: any of geo, file, web (read-only HTTP) and swarm (IPFS)
-    :ivar chunks_in_ipfs: the geo store also uses the IPFS node
     :ivar ipfs_timeout: seconds after which a block is considered missing
-    :ivar prefer_ipfs: the geo store tries IPFS before other agents
     :ivar default: the store that receives uploads; None means the first
     """
 
     names: tuple[str, ...] = ('geo',)
-    chunks_in_ipfs: bool = False
-    prefer_ipfs: bool = False
     ipfs_timeout: float = 5.0
     default: str | None = None
 
     @property
     def uses_ipfs(self):
-        return self.chunks_in_ipfs or 'swarm' in self.names
+        return 'swarm' in self.names
 
     @property
     def backends(self):
@@ -108,16 +101,10 @@ class Stores:
 
     def sections(self, **values):
         """Return the stores' sections."""
-        parts = []
-        for name in self.names:
-            text = _STORES[name]
-            if name == 'geo' and self.chunks_in_ipfs:
-                text += (
-                    _IPFS.format(prefix='geo_')
-                    + f'geo_ipfs_prefer = {self.prefer_ipfs}\n'
-                )
-            parts.append(text.format(ipfs_timeout=self.ipfs_timeout, **values))
-        return '\n'.join(parts)
+        return '\n'.join(
+            _STORES[name].format(ipfs_timeout=self.ipfs_timeout, **values)
+            for name in self.names
+        )
 
 
 GEO = Stores()

@@ -13,5 +13,4 @@
 - ``site_local_stores``: locations in stores that only one site can access
 - ``unreferenced``: finds references to data that the metadata no longer needs
 - ``restored``: the metadata of an image that is restored from a backup
-- ``publication``: represents an image as IPFS files
 """

@@ -172,11 +172,6 @@ def parse_remote(uri: str) -> RemoteLocation:
     )
 
 
-def is_image_id(text: str) -> bool:
-    """Return True if ``text`` is a UUID, as Glance requires of an image ID."""
-    return _IMAGE.fullmatch(text) is not None
-
-
 def is_key_id(text: str) -> bool:
     """Return True if ``text`` is a valid ID for a location signing key."""
     return _KEY_ID.fullmatch(text) is not None

@@ -6,7 +6,7 @@
 - ``records``: the replicated metadata records of a site
 - ``chunks``: the chunk store of a node
 - ``sources``: providers of chunks that are missing locally
-- ``pins``: files and chunks that are pinned in an IPFS node
+- ``pins``: files that are pinned in an IPFS node
 - ``nodes``: the nodes of a site and their leader election
 - ``agent``: requests from the other processes of a node to its agent
 - ``progress``: progress reports of long operations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Interfaces for storing image data in an IPFS node.
+"""The interface for storing image data in an IPFS node.
 
 IPFS keeps only the data that is pinned. ``FilePins`` manages the pins of an
-ipfs store's files, and ``ChunkPublisher`` publishes images of the geo store.
+ipfs store's files.
 """
 
 from __future__ import annotations
@@ -10,8 +10,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Protocol
-
-from glance_geo.core.interfaces.chunks import ChunkView
 
 
 @dataclasses.dataclass(frozen=True, order=True)
@@ -91,39 +89,4 @@ class FilePins(Protocol):
         no image references are unpinned.
 
         :returns: the CIDs of referenced files that could no longer be found
-        """
-
-
-class ChunkPublisher(Protocol):
-    """Publishes the chunks of complete images in IPFS, so that other sites can
-    download them.
-
-    Every method raises ``Unreachable`` if the IPFS node does not respond.
-    """
-
-    def published(self) -> set[tuple[str, bytes]]:
-        """Return (image ID, manifest name) of every image that is published in
-        IPFS.
-        """
-
-    def publish(
-        self,
-        image: str,
-        manifest: bytes,
-        view: ChunkView,
-        stopped: Callable[[], bool],
-    ) -> None:
-        """Publish an image's chunks in IPFS. The call is idempotent.
-
-        :param view: reads the chunks from the local chunk store
-        :param stopped: polled during the work; True aborts it
-        """
-
-    def withdraw(self, image: str, manifest: bytes) -> None:
-        """Stop publishing an image in IPFS. The call is idempotent."""
-
-    def repair(self) -> None:
-        """Restore the missing pins of published images.
-
-        An image whose data IPFS has lost no longer counts as published.
         """

@@ -12,6 +12,11 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 from glance_geo.core.images.compression import Payload
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import (
+    Comparison,
+    ComparisonRequest,
+    FirstRequest,
+)
 
 Item = TypeVar('Item')
 
@@ -39,7 +44,7 @@ def batches_of(items: Iterable[Item]) -> Iterator[Sequence[Item]]:
 
 
 class ChunkProvider(Protocol):
-    """A remote source of image chunks, such as another node or IPFS."""
+    """Another node, as a source of image chunks."""
 
     @property
     def label(self) -> str:
@@ -68,12 +73,26 @@ class ChunkProvider(Protocol):
         :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed
         """
 
+    def compare(self, request: ComparisonRequest) -> Comparison:
+        """Ask which images are useful as delta bases for an image."""
+
+    def first_request(
+        self, request: FirstRequest
+    ) -> AbstractContextManager[Iterable[bytes]]:
+        """Request a manifest and the first chunks of a read in one round trip.
+
+        :param request: identifies the image and the byte range to read
+        :returns: a context manager that yields the manifest's root (its
+            top-level list), the segment (sublist of chunks) that covers the
+            start of the range, and the first chunks. An empty item means that
+            the provider lacks it.
+        """
+
 
 class Candidate(NamedTuple):
-    """A node or other source from which an image may be downloaded.
+    """A node from which an image may be downloaded.
 
-    :ivar node: name of the node, or the provider's label if the source is not
-        a node
+    :ivar node: name of the node
     :ivar rank: whether the source is a node of this site, has a complete
         replica or has a partial one; None if that is unknown
     """

@@ -4,11 +4,7 @@
 A version 1 CID consists of the byte 1, a codec (the block's type), a hash
 function and a digest. Its text form is ``b`` followed by lower-case base32
 (see the multiformats specification). Only the types that this package writes
-are supported: raw blocks and dag-pb nodes, with a 32-byte SHA-256 or BLAKE3
-digest.
-
-A chunk's name is the BLAKE3 hash of its content, so ``of_chunk`` can derive
-its CID from the name alone.
+are supported: raw blocks and dag-pb nodes, with a 32-byte SHA-256 digest.
 """
 
 from __future__ import annotations
@@ -17,14 +13,11 @@ import base64
 import dataclasses
 import hashlib
 
-import blake3
-
 from glance_geo.core import errors
 
 RAW = 0x55
 DAG_PB = 0x70
-SHA2_256 = 0x12
-BLAKE3 = 0x1E
+_SHA2_256 = 0x12
 BLOCK_MAXIMUM = 2 * 1024 * 1024
 """The size in bytes of the largest block that IPFS nodes exchange."""
 _VERSION = 1
@@ -37,18 +30,17 @@ class CID:
     """An IPFS content identifier, which names a block by its type and hash.
 
     :ivar codec: multicodec code of the block's type
-    :ivar hash: multihash code of the hash function
+    :ivar digest: SHA-256 hash of the block
     """
 
     codec: int
-    hash: int
     digest: bytes
 
     @property
     def binary(self) -> bytes:
         """The 36-byte binary encoding of the CID."""
         return (
-            bytes((_VERSION, self.codec, self.hash, _DIGEST_BYTES))
+            bytes((_VERSION, self.codec, _SHA2_256, _DIGEST_BYTES))
             + self.digest
         )
 
@@ -65,14 +57,14 @@ def from_binary(data: bytes) -> CID:
         len(data) != _BINARY_BYTES
         or data[0] != _VERSION
         or data[1] not in (RAW, DAG_PB)
-        or data[2] not in (SHA2_256, BLAKE3)
+        or data[2] != _SHA2_256
         or data[3] != _DIGEST_BYTES
     ):
         raise errors.CIDInvalid(
             'unsupported IPFS CID: expected version 1, a raw or dag-pb '
-            'block, and a SHA-256 or BLAKE3 hash'
+            'block, and a SHA-256 hash'
         )
-    return CID(data[1], data[2], data[4:])
+    return CID(data[1], data[4:])
 
 
 def parse(text: str) -> CID:
@@ -100,24 +92,11 @@ def parse(text: str) -> CID:
     return cid
 
 
-def of_chunk(name: bytes) -> CID:
-    """Return the IPFS CID of a chunk or of a part of a manifest.
-
-    :param name: the 32-byte BLAKE3 hash of the content
-    """
-    return CID(RAW, BLAKE3, name)
-
-
-def of_node(block: bytes) -> CID:
-    """Compute the IPFS CID of an encoded dag-pb node, using SHA-256."""
-    return CID(DAG_PB, SHA2_256, hashlib.sha256(block).digest())
-
-
 def of_leaf(block: bytes) -> CID:
     """Compute the IPFS CID of a raw block using SHA-256, as Kubo's ``ipfs
     add`` does.
     """
-    return CID(RAW, SHA2_256, hashlib.sha256(block).digest())
+    return CID(RAW, hashlib.sha256(block).digest())
 
 
 def verify(cid: CID, block: bytes | bytearray | memoryview) -> None:
@@ -125,12 +104,7 @@ def verify(cid: CID, block: bytes | bytearray | memoryview) -> None:
 
     :raises ChunkCorrupt: the hash does not match
     """
-    digest = (
-        blake3.blake3(block).digest()
-        if cid.hash == BLAKE3
-        else hashlib.sha256(block).digest()
-    )
-    if digest != cid.digest:
+    if hashlib.sha256(block).digest() != cid.digest:
         raise errors.ChunkCorrupt(
             f'IPFS block {cid} is corrupt: its content does not match its CID'
         )

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads and writes UnixFS, the format in which IPFS stores files as trees of
-blocks.
+"""Parses UnixFS, the format in which IPFS stores files as trees of blocks.
 
 A node is a dag-pb block: the Protocol Buffers message ``PBNode {Data=1,
 Links=2}``, with the links encoded first, each as ``PBLink {Hash=1, Name=2,
@@ -15,7 +14,7 @@ before parsing it, and the parser checks that the sizes are consistent.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from glance_geo.core import errors
 from glance_geo.core.ipfs import cids
@@ -52,18 +51,6 @@ class FileNode:
     size: int
     data: bytes = b''
     links: tuple[Link, ...] = ()
-
-
-def varint(value: int) -> bytes:
-    """Encode a non-negative integer as a varint, as used by Protocol Buffers
-    and CAR.
-    """
-    out = bytearray()
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-    return bytes(out)
 
 
 def _read_varint(data: bytes, offset: int) -> tuple[int, int]:
@@ -191,58 +178,3 @@ def parse_file(block: bytes) -> FileNode:
         data,
         tuple(Link(*pair) for pair in zip(links, sizes, strict=True)),
     )
-
-
-def _field(number: int, value: bytes) -> bytes:
-    return varint(number << 3 | 2) + varint(len(value)) + value
-
-
-def _pb_link(cid: CID, name: bytes, total: int) -> bytes:
-    return _field(
-        2, _field(1, cid.binary) + _field(2, name) + b'\x18' + varint(total)
-    )
-
-
-def file_node(links: Iterable[Link]) -> bytes:
-    """Encode a UnixFS file node that concatenates the linked parts in order.
-
-    :raises CIDInvalid: the links do not fit in one block
-    """
-    links = list(links)
-    message = (
-        b'\x08'
-        + bytes((_FILE,))
-        + b'\x18'
-        + varint(sum(link.size for link in links))
-        + b''.join(b'\x20' + varint(link.size) for link in links)
-    )
-    return _check_size(
-        b''.join(_pb_link(link.cid, b'', link.size) for link in links)
-        + _field(1, message)
-    )
-
-
-def directory(entries: Iterable[tuple[str, CID]]) -> bytes:
-    """Encode a UnixFS directory node from (name, CID) entries.
-
-    :raises CIDInvalid: the entries do not fit in one block
-    """
-    return _check_size(
-        b''.join(
-            _pb_link(cid, name, 0)
-            for name, cid in sorted(
-                (name.encode(), cid) for name, cid in entries
-            )
-        )
-        + _field(1, b'\x08' + bytes((_DIRECTORY,)))
-    )
-
-
-def _check_size(block: bytes) -> bytes:
-    if len(block) > cids.BLOCK_MAXIMUM:
-        raise errors.CIDInvalid(
-            'cannot build an IPFS block: it has too many links, and its '
-            f'{len(block)} bytes exceed the maximum block size of '
-            f'{cids.BLOCK_MAXIMUM} bytes'
-        )
-    return block

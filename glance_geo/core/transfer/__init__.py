@@ -2,7 +2,7 @@
 """Algorithms that schedule the download of an image's chunks from other nodes.
 
 The modules perform no I/O, and callers pass in the current time. A provider is
-a node, or IPFS, from which chunks can be downloaded.
+a node from which chunks can be downloaded.
 
 - ``schedule``: which chunks to request from which provider next
 - ``demand``: the chunks that readers and background transfers still need

@@ -48,7 +48,7 @@ class SourceRank(enum.IntEnum):
 
 
 class Provider:
-    """The state of one source (a node or IPFS) for the download of an image.
+    """The state of one source node for the download of an image.
 
     Times are in seconds.
 

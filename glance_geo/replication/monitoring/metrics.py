@@ -24,7 +24,6 @@ from glance_geo.core.health import Readiness
 from glance_geo.core.status import (
     AgentStatus,
     IPFSNodeStatus,
-    IPFSStatus,
     PeerStatus,
     TrafficStatus,
 )
@@ -161,14 +160,6 @@ def _rejections(status: AgentStatus) -> Samples:
         for entry in server.rejected:
             by_client.setdefault(entry.client, {})[entry.reason] = entry.count
     return samples
-
-
-def _ipfs_pending(status: AgentStatus) -> Samples:
-    ipfs = status.ipfs
-    if ipfs == IPFSStatus():
-        return None
-    pinning = ipfs.pins.pinning if ipfs.pins else ()
-    return len({*pinning, *(ipfs.unpublished or ())})
 
 
 _HEALTH = MetricFamily(
@@ -604,14 +595,11 @@ _STORE_METRICS = (
         'Number of image files pinned in IPFS.',
     ),
     MetricFamily(
-        'ipfs_published_images',
-        lambda status: status.ipfs.published,
-        'Number of images in the geo store that are published to IPFS.',
-    ),
-    MetricFamily(
         'ipfs_pending_images',
-        _ipfs_pending,
-        'Number of images that are not yet pinned in IPFS or published to it.',
+        lambda status: (
+            len(status.ipfs.pins.pinning) if status.ipfs.pins else None
+        ),
+        'Number of images that are not yet pinned in IPFS.',
     ),
 )
 TOPICS = {

@@ -43,7 +43,6 @@ from glance_geo.replication.replicas.inventory import (
     ReplicaChanges,
     ReplicaInventory,
 )
-from glance_geo.replication.replicas.ipfs_backend import IPFSBackend
 from glance_geo.replication.replicas.leases import LeaseManager
 from glance_geo.replication.replicas.maintenance import (
     BackgroundScrubber,
@@ -139,6 +138,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
     replica.
 
     :param changes: the object in which the fetcher records stored chunks
+    :param released: called in each garbage collection, after unreferenced
+        data has been released
     :param default_fill: the ``geo_fill`` value of images that do not set it
     :ivar controller: decides which images are fetched, and when
     :ivar capacity: tracks the images that do not fit
@@ -161,7 +162,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         leases: LeaseManager,
         grantors: GrantorFinder,
         settings: ReplicaSettings,
-        ipfs: IPFSBackend,
+        released: Callable[[], None],
         sources: SourceFinder,
         traffic: Traffic,
         default_fill: str,
@@ -172,7 +173,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._records = records
         self._store = store
         self._fetcher = fetcher
-        self._ipfs = ipfs
         self._sources = sources
         self._traffic = traffic
         self._default_fill = default_fill
@@ -192,14 +192,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._fetches = self.controller.fetches
         traffic.pauses.changed.subscribe(self._fetches.recheck_pauses)
         self.inventory = ReplicaInventory(
-            runtime.clock,
-            site,
-            node,
-            records,
-            store,
-            changes,
-            self._fetches,
-            changed=ipfs.replica_changed,
+            runtime.clock, site, node, records, store, changes, self._fetches
         )
         self.evictor = Evictor(
             runtime, site, records, store, leases, grantors, self.inventory
@@ -219,7 +212,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             self.capacity,
             self.inventory,
             self._releaser,
-            released=ipfs.reconcile_soon,
+            released=released,
             incomplete=self.controller.enqueue,
         )
         self.maintenance = StoreMaintenance(
@@ -330,8 +323,6 @@ class ChunkBackend(ImageController, ReplicaBackend):
                     f'{first} fetches it first for all nodes of this site',
                     f'waiting for node {first} to fetch the image first',
                 )
-            if self._ipfs.has_chunks:
-                return ()
             return self._sources.reachable_sites(image_info, manifest)
         except (errors.StoreFull, errors.ImageDataUnavailable) as error:
             return self._explain(image_info, request, error)

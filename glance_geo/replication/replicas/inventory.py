@@ -374,7 +374,6 @@ class ReplicaInventory:
 
     :param changes: the chunk counts, and the replicas to report again
     :param fetches: the unfinished downloads, whose state is reported
-    :param changed: called with an image ID when its local data changes
     """
 
     def __init__(
@@ -386,7 +385,6 @@ class ReplicaInventory:
         store: LocalChunks,
         changes: ReplicaChanges,
         fetches: FetchQueue,
-        changed: Callable[[str], None],
     ):
         self._site = site
         self._node = node
@@ -395,7 +393,6 @@ class ReplicaInventory:
         self._changes = changes
         self._counts = changes.counts
         self._fetches = fetches
-        self._changed = changed
         self._reporter = ReplicaReporter(clock, records, node)
         # (Image ID, manifest) -> the shard last found complete, with the
         # store's damage count and the number of chunks present at that time.
@@ -556,7 +553,6 @@ class ReplicaInventory:
             self._reporter.publish(report)
         if not is_stored:
             return False
-        self._changed(image_info.image)
         if report.is_healthy:
             self._damaged.pop((image_info.image, manifest), None)
             return present == total or self.has_complete_shard(
@@ -677,8 +673,7 @@ class ReplicaInventory:
 
         :param manifest: withdraw the report only if it is for this manifest
         """
-        if self._reporter.withdraw(image, manifest):
-            self._changed(image)
+        self._reporter.withdraw(image, manifest)
 
     def images_of(self, name: str) -> Sequence[Record]:
         """Return the records of the images whose data is stored under an ID.

@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Manages image data in IPFS.
+"""Manages the image data of an ``ipfs`` store.
 
-IPFS has two independent uses. An ``ipfs`` store keeps each image as one file,
-which ``PinBackend`` pins where placement requires it. A ``geo`` store can
-exchange its chunks through IPFS: ``ReplicaPublisher`` offers them, and
-``IPFSSource`` adds IPFS to the sources of a download.
+The store keeps each image as one IPFS file, which ``PinBackend`` pins where
+placement requires it.
 
 All state is derived from the records and the IPFS node, and is rebuilt after a
 restart.
@@ -24,16 +22,10 @@ from glance_geo.core.images.image_info import (
     read_image_info,
     read_images_under_id,
 )
-from glance_geo.core.images.location import IPFSLocation, is_image_id
+from glance_geo.core.images.location import IPFSLocation
 from glance_geo.core.images.unreferenced import COPY, obsolete_references
-from glance_geo.core.interfaces.chunks import ChunkReader, ChunkView
-from glance_geo.core.interfaces.pins import (
-    ChunkPublisher,
-    FilePins,
-    PinReference,
-)
-from glance_geo.core.interfaces.records import RecordReader, RecordWriter
-from glance_geo.core.interfaces.sources import Candidate, ChunkProvider
+from glance_geo.core.interfaces.pins import FilePins, PinReference
+from glance_geo.core.interfaces.records import RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.replicas.lookup import read_reports
@@ -41,7 +33,6 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.core.replicas.plan import LocalReplica, StartFetch
 from glance_geo.core.status import IPFSNodeStatus, IPFSStatus, PinsStatus
 from glance_geo.core.topology import NodeName
-from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.controller import (
     ReplicaBackend,
@@ -54,73 +45,31 @@ from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
-from glance_geo.replication.runtime.workqueue import WorkQueue
 
 LOG = logging.getLogger(__name__)
 
 _PROBE_SECONDS = 10.0
 _PIN_BACKOFF = Backoff(5.0)
-_PUBLISH_BACKOFF = Backoff(20.0)
 # Interval for publishing the replica reports that the rate limit deferred.
 _FLUSH_SECONDS = 2.0
 # Maximum age of the cached list of pins.
 _RELOAD_SECONDS = 1.0
 # Replica reports count a file in blocks of this size instead of chunks.
 _BLOCK_BYTES = 1024 * 1024
-# The key in the publisher's queue that stands for a check of all images.
-_ALL_IMAGES = ''
-# A site name that no list contains: if this site is allowed, all sites are.
-_ANY_SITE = ''
-
-Probe = Callable[[], dict[str, Any]]
-"""Returns the status of an IPFS node; raises an error if it is unreachable."""
 
 
 @dataclasses.dataclass(frozen=True)
-class IPFSStores:
-    """The clients for the IPFS nodes of this site's stores.
+class IPFSStore:
+    """The site's ``ipfs`` store, and the access to its IPFS node.
 
-    A client is None if its feature is not configured.
-
-    :ivar file_store: the name of the ``ipfs`` store
-    :ivar pins: pins the image files of that store
-    :ivar publisher: publishes the chunks of the ``geo`` store
-    :ivar chunks: fetches chunks for the ``geo`` store
-    :ivar is_preferred: try IPFS before peer sites when fetching chunks
-    :ivar probes: store name -> the health check of its IPFS node
+    :ivar name: the store's name in ``enabled_backends``
+    :ivar probe: returns the status of the IPFS node, and raises an error if
+        the node is unreachable
     """
 
-    file_store: str = ''
-    pins: FilePins | None = None
-    publisher: ChunkPublisher | None = None
-    chunks: ChunkProvider | None = None
-    is_preferred: bool = False
-    probes: Mapping[str, Probe] = dataclasses.field(default_factory=dict)
-
-
-@dataclasses.dataclass(frozen=True)
-class IPFSSource:
-    """IPFS as a source of chunks, in addition to the peers.
-
-    :ivar provider: None if this node does not fetch chunks from IPFS
-    :ivar is_preferred: peers serve only the chunks that IPFS lacks
-    """
-
-    provider: ChunkProvider | None
-    is_preferred: bool
-
-    def with_candidates(
-        self, peers: Sequence[Candidate]
-    ) -> Sequence[Candidate]:
-        """Return the download sources in ``peers`` plus IPFS, best first.
-
-        If IPFS is preferred, it is ranked like a node of this site.
-        """
-        if self.provider is None:
-            return peers
-        rank = SourceRank.SAME_SITE if self.is_preferred else None
-        ipfs = Candidate(self.provider.label, self.provider, rank)
-        return [ipfs, *peers] if self.is_preferred else [*peers, ipfs]
+    name: str
+    pins: FilePins
+    probe: Callable[[], dict[str, Any]]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -499,107 +448,12 @@ class PinBackend(ReplicaBackend):
         )
 
 
-class ReplicaPublisher:
-    """Offers the chunks of a geo store's complete images through IPFS.
-
-    An image that placement excludes from some sites is never published,
-    because any IPFS peer that knows a chunk's name can download it.
-
-    Publications follow the chunk store and not the placement at this site, so
-    the publisher has a reconcile function of its own and does not use the
-    replica controller's plan.
-
-    :ivar queue: the images to publish or withdraw
-    """
-
-    def __init__(
-        self,
-        runtime: Runtime,
-        records: RecordReader,
-        store: ChunkReader,
-        publisher: ChunkPublisher,
-    ):
-        self._records = records
-        self._store = store
-        self._publisher = publisher
-        # (Image ID, manifest) of each publication; None until first listed.
-        self._published: set[tuple[str, bytes]] | None = None
-        self.queue = WorkQueue[str](
-            runtime, 'publisher', self._reconcile, _PUBLISH_BACKOFF
-        )
-        self.sweep_soon()
-
-    def sweep_soon(self) -> None:
-        """Schedule a repair and a check of all publications."""
-        self.queue.add(_ALL_IMAGES)
-
-    def _reconcile(self, image: str) -> None:
-        if image == _ALL_IMAGES or self._published is None:
-            self._publisher.repair()
-            self._published = self._publisher.published()
-            # The record of a publication may have been deleted long ago.
-            for name, _ in self._published:
-                self.queue.add(name)
-        if image != _ALL_IMAGES:
-            self._update(image, self._published)
-
-    def _update(self, image: str, published: set[tuple[str, bytes]]) -> None:
-        """Publish or withdraw an image's manifests according to its record."""
-        record = self._records.get('image', image)
-        image_info = None if record is None else read_image_info(record)
-        publishable = {} if image_info is None else self._views(image_info)
-        for name, manifest in list(published):
-            if name == image and manifest not in publishable:
-                self._publisher.withdraw(image, manifest)
-                published.discard((image, manifest))
-        for manifest, view in publishable.items():
-            if (image, manifest) not in published:
-                self._publisher.publish(
-                    image, manifest, view, lambda: self.queue.stopping
-                )
-                if not self.queue.stopping:
-                    published.add((image, manifest))
-
-    def _views(self, image_info: ImageInfo) -> dict[bytes, ChunkView]:
-        """Return the replicas of an image that may be published."""
-        # The ID becomes part of a path in the IPFS node.
-        if not (image_info.ready and is_image_id(image_info.image)) or not (
-            decisions.decide(
-                self._records, image_info, _ANY_SITE, include_prefetch=False
-            ).allowed
-        ):
-            return {}
-        views = {}
-        for manifest in image_info.manifests:
-            view = self._store.view(image_info.names, manifest)
-            present, total, _ = view.chunk_counts()
-            if 0 < total == present:
-                views[manifest] = view
-        return views
-
-    def status(self) -> IPFSStatus:
-        """Return the number of publications, and the failed ones."""
-        if self._published is None:
-            return IPFSStatus(published=0, unpublished={})
-        failures = self.queue.failures()
-        failures.pop(_ALL_IMAGES, None)
-        # The failure of a published image concerns its withdrawal.
-        for image, _ in list(self._published) if failures else ():
-            failures.pop(image, None)
-        return IPFSStatus(
-            published=len(self._published),
-            unpublished={
-                image: failure.message for image, failure in failures.items()
-            },
-        )
-
-
 class IPFSBackend(ImageController):
-    """Runs the configured IPFS features, and probes the IPFS nodes' health.
+    """Runs the pin backend, and probes the health of the IPFS node.
 
-    :param chunk_store: the store whose images are published
+    :param store: None if the site has no ``ipfs`` store; the backend then does
+        nothing
     :param trash_days: days for which the data of an image in the trash is kept
-    :ivar has_chunks: whether this node fetches chunks from IPFS
     """
 
     def __init__(
@@ -608,36 +462,28 @@ class IPFSBackend(ImageController):
         site: str,
         node: str,
         records: RecordWriter,
-        chunk_store: ChunkReader,
-        stores: IPFSStores,
+        store: IPFSStore | None,
         trash_days: float,
     ):
         self._clock = runtime.clock
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
-        self.has_chunks = stores.chunks is not None
-        self._probes = stores.probes
         self._nodes: dict[str, IPFSNodeStatus] = {}
         self._tasks: list[PeriodicTask] = []
         self._pins: PinBackend | None = None
-        self._publisher: ReplicaPublisher | None = None
-        if stores.probes:
-            self._tasks.append(runtime.task('ipfs', self._probe_all))
-        if stores.pins is not None:
+        if store is not None:
             self._pins = PinBackend(
                 runtime,
                 site,
                 node,
                 records,
-                stores.file_store,
-                stores.pins,
+                store.name,
+                store.pins,
                 trash_days,
             )
-            self._tasks += self._pins.tasks
-        if stores.publisher is not None:
-            self._publisher = ReplicaPublisher(
-                runtime, records, chunk_store, stores.publisher
-            )
-            self._tasks += self._publisher.queue.tasks
+            self._tasks = [
+                runtime.task('ipfs', lambda: self._check_health(store)),
+                *self._pins.tasks,
+            ]
 
     @property
     def workers(self) -> Sequence[PeriodicTask]:
@@ -652,52 +498,39 @@ class IPFSBackend(ImageController):
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         if self._pins is not None:
             self._pins.image_changed(image_info)
-        self.replica_changed(image_info.image)
-
-    def replica_changed(self, image: str) -> None:
-        """Note that an image's data in the chunk store has changed."""
-        if self._publisher is not None:
-            self._publisher.queue.add(image)
 
     def retry_now(self) -> None:
-        """Retry failed pins and publications soon, as after a reconnect."""
+        """Retry failed pins soon, as after a reconnect."""
         if self._pins is not None:
             self._pins.controller.retry_now()
-        if self._publisher is not None:
-            self._publisher.queue.retry_failed()
 
     def reconcile_soon(self) -> None:
-        """Schedule a check of all pins and publications."""
+        """Schedule a check of all pins."""
         if self._pins is not None:
             self._pins.sweeper.wake()
-        if self._publisher is not None:
-            self._publisher.sweep_soon()
 
     def reconcile(self) -> None:
-        """Check all pins now, and all publications in the background.
+        """Check all pins now.
 
         :raises Unreachable: the IPFS node does not respond
         """
         if self._pins is not None:
             self._pins.sweep()
-        if self._publisher is not None:
-            self._publisher.sweep_soon()
 
     # -- status -----------------------------------------------------------
-    def _probe_all(self) -> float:
-        for store, probe in self._probes.items():
-            before = self._nodes.get(store)
-            after = self._nodes[store] = self._probe(store, probe)
-            if before and not before.reachable and after.reachable:
-                self.retry_now()
+    def _check_health(self, store: IPFSStore) -> float:
+        before, after = self._nodes.get(store.name), self._probe(store)
+        self._nodes = {store.name: after}
+        if before and not before.reachable and after.reachable:
+            self.retry_now()
         return _PROBE_SECONDS
 
-    def _probe(self, store: str, probe: Probe) -> IPFSNodeStatus:
-        operation = f'Health check of the IPFS node of store {store}'
+    def _probe(self, store: IPFSStore) -> IPFSNodeStatus:
+        operation = f'Health check of the IPFS node of store {store.name}'
         try:
-            node_status = IPFSNodeStatus(True, **probe())
+            node_status = IPFSNodeStatus(True, **store.probe())
         except Exception as error:
-            # No error may prevent the other nodes from being probed.
+            # An unexpected response also counts as a failed probe.
             self._incidents.failed(operation, error)
             return IPFSNodeStatus(False, str(error) or type(error).__name__)
         self._incidents.succeeded(operation)
@@ -712,14 +545,7 @@ class IPFSBackend(ImageController):
         return [] if self._pins is None else self._pins.current_reports(image)
 
     def status(self) -> IPFSStatus:
-        """Return the IPFS section of the agent status: nodes, pins and
-        publications.
-        """
-        return dataclasses.replace(
-            self._publisher.status()
-            if self._publisher is not None
-            else IPFSStatus(),
-            traffic='unmetered' if self._probes else None,
-            nodes=dict(self._nodes) if self._probes else None,
-            pins=None if self._pins is None else self._pins.status(),
-        )
+        """Return the IPFS section of the agent status."""
+        if self._pins is None:
+            return IPFSStatus()
+        return IPFSStatus('unmetered', self._nodes, self._pins.status())

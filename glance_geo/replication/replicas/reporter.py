@@ -232,12 +232,11 @@ class ReplicaReporter:
                 images.append(report.image)
         return images
 
-    def withdraw(self, image: str, manifest: bytes | None = None) -> bool:
+    def withdraw(self, image: str, manifest: bytes | None = None) -> None:
         """Report that this node no longer has a replica that it reported
         earlier.
 
         :param manifest: withdraw the report only if it is for this manifest
-        :returns: True if there was a report to withdraw
         """
         self._deferred.pop(image, None)
         manifest_hex = '' if manifest is None else manifest.hex()
@@ -250,10 +249,8 @@ class ReplicaReporter:
                 return None
             return {'holding': published.as_removed().to_document()}
 
-        if change(self._records.get('holding', self._id(image))) is None:
-            return False
-        self._records.update('holding', self._id(image), change)
-        return True
+        if change(self._records.get('holding', self._id(image))) is not None:
+            self._records.update('holding', self._id(image), change)
 
 
 def _with_source(report: Replica, published: Replica | None) -> Replica:

@@ -85,7 +85,6 @@ _TEXT_MAXIMUM = 64 * 1024
 _TEXT_SHOWN = 500
 
 _ERRORS_BY_STATUS: dict[int, type[errors.GeoError]] = {
-    404: errors.UnknownToPeer,
     409: errors.VectorNotCached,
     410: errors.SiteRetired,
     423: errors.TransferPaused,

@@ -2,8 +2,8 @@
 """Transfer image chunks between nodes.
 
 This package adds threads, network requests and storage to the scheduling
-algorithms of the core package. A provider is a node, or IPFS, from which
-chunks can be downloaded.
+algorithms of the core package. A provider is a node from which chunks can be
+downloaded.
 
 - ``fetcher``: the entry point; downloads chunks into the store or into memory
 - ``download``: the state of each image's download, and its running requests

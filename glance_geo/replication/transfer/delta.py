@@ -41,7 +41,7 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.replication.transfer.manifest_index import TableCache
 from glance_geo.replication.transfer.seeder import Seeder
-from glance_geo.replication.transfer.sources import ImageSources, as_peer
+from glance_geo.replication.transfer.sources import ImageSources
 
 LOG = logging.getLogger(__name__)
 
@@ -197,7 +197,7 @@ class DeltaBaseFinder:
         )
         deadline = self._clock.monotonic() + _COMPARISON_SECONDS
         for _ in range(_COMPARISON_ATTEMPTS):
-            similar, layout, _ = as_peer(source.provider).compare(request)
+            similar, layout, _ = source.provider.compare(request)
             if similar is not None:
                 if layout and layout[-1].end <= self._size(target):
                     self._seeder.record_layout(target.manifest, layout)

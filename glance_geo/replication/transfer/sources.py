@@ -6,8 +6,7 @@ record or a verified part of its manifest lists.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
-from typing import Protocol, runtime_checkable
+from typing import Protocol
 
 from glance_geo.core import errors
 from glance_geo.core.images.compression import Payload, StoredChunk
@@ -19,11 +18,7 @@ from glance_geo.core.interfaces.sources import (
     batches_of,
 )
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.requests import (
-    Comparison,
-    ComparisonRequest,
-    FirstRequest,
-)
+from glance_geo.core.transfer.requests import FirstRequest
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.transfer.manifest_index import ManifestTable
 
@@ -80,40 +75,6 @@ class ImageSources(Protocol):
 
     def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
         """Return the possible sources of the image, best first."""
-
-
-@runtime_checkable
-class PeerProvider(Protocol):
-    """The requests that another agent supports in addition to those of every
-    chunk provider.
-    """
-
-    def compare(self, request: ComparisonRequest) -> Comparison:
-        """Ask which images are useful as delta bases for an image."""
-
-    def first_request(
-        self, request: FirstRequest
-    ) -> AbstractContextManager[Iterable[bytes]]:
-        """Request a manifest and the first chunks of a read in one round trip.
-
-        :param request: identifies the image and the byte range to read
-        :returns: a context manager that yields the manifest's root (its
-            top-level list), the segment (sublist of chunks) that covers the
-            start of the range, and the first chunks. An empty item means that
-            the provider lacks it.
-        """
-
-
-def as_peer(provider: ChunkProvider) -> PeerProvider:
-    """Return ``provider`` if it is another agent.
-
-    :raises UnknownToPeer: the provider only sends chunks, as IPFS does
-    """
-    if not isinstance(provider, PeerProvider):
-        raise errors.UnknownToPeer(
-            f'{provider.label} supports only requests for chunks'
-        )
-    return provider
 
 
 def _matches(name: bytes, payload: Payload) -> bool:
@@ -185,8 +146,7 @@ def fetch_manifest(
 
     :param reading: the position of a reading client, or None. If given, the
         same response also carries the first segment and chunk that the client
-        needs, if the provider supports that. Separate requests would cost a
-        round trip each.
+        needs. Separate requests would cost a round trip each.
     :param on_swarm_size: called with the number of other nodes that are
         fetching the image, if the provider reports it
     :param retry_until: monotonic time; the first pass over the candidates that
@@ -240,14 +200,11 @@ def _fetch_from(
             priority,
             on_swarm_size,
         )
-        try:
-            with as_peer(provider).first_request(request) as frames:
-                yield from _verify_frames(
-                    provider.label, manifest, reading.start, frames
-                )
-            return
-        except errors.UnknownToPeer:
-            pass  # For example IPFS: fetch only the manifest.
+        with provider.first_request(request) as frames:
+            yield from _verify_frames(
+                provider.label, manifest, reading.start, frames
+            )
+        return
     for ((name, data),) in fetch_verified(
         provider, image, manifest, [manifest], priority
     ):

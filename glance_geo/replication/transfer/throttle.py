@@ -56,7 +56,6 @@ from glance_geo.replication.rpc.local_messages import (
 )
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.tasks import Signal
-from glance_geo.replication.transfer.sources import as_peer
 from glance_geo.replication.transfer.stats import TransferTracker
 
 STATE_KEY = 'paused'
@@ -536,31 +535,23 @@ class MeteredProvider:
         :param request: identifies the image and the byte range to read
         :returns: a context manager that yields the pieces of the manifest that
             the read needs first, followed by the first chunks
-        :raises UnknownToPeer: the wrapped provider does not support this
-            request
         """
-        provider = as_peer(self._provider)
         with self._open(
             request.image, request.manifest, request.priority
         ) as exchange:
             granted = self._acquire(exchange, (request.limit + 2) * AVERAGE)
             with self._receive(
-                exchange, provider.first_request(request), granted
+                exchange, self._provider.first_request(request), granted
             ) as batches:
                 yield _MeteredBatches(batches)
 
     def compare(self, request: ComparisonRequest) -> Comparison:
-        """Ask for delta bases, and charge the response to the limits.
-
-        :raises UnknownToPeer: the wrapped provider does not support this
-            request
-        """
-        provider = as_peer(self._provider)
+        """Ask for delta bases, and charge the response to the limits."""
         with self._open(
             request.image, request.manifest, request.priority
         ) as exchange:
             self._check_paused(exchange)
-            comparison = provider.compare(request)
+            comparison = self._provider.compare(request)
             if exchange.ticket is not None:
                 self._limiter.record_bytes(exchange.ticket, comparison.size, 0)
             return comparison
@@ -578,8 +569,6 @@ class MeteredProvider:
         ticket = self._limiter.create_ticket(self._site, priority, image)
         try:
             yield _Exchange(image, manifest, priority, ticket)
-        except errors.UnknownToPeer:
-            raise  # The request is unsupported; the link has not failed.
         except errors.GeoError as error:
             # Includes errors of the caller, which verifies the chunks.
             self._limiter.record_failure(self._site, error)
@@ -784,12 +773,6 @@ class Traffic:
         """Abort the downloads that are waiting for bandwidth, at shutdown."""
         self.incoming.stop()
 
-    def measured(self, provider: ChunkProvider) -> ChunkProvider:
-        """Wrap a chunk provider so that the bytes received from it are
-        counted.
-        """
-        return MeteredProvider(provider, None, self.incoming, self.tracker)
-
     def limited(self, provider: ChunkProvider, site: str) -> ChunkProvider:
         """Wrap a provider at ``site`` to count its traffic and enforce limits
         and pauses.
@@ -797,7 +780,7 @@ class Traffic:
         A provider at this node's own site is only counted.
         """
         if site == self._site:
-            return self.measured(provider)
+            return MeteredProvider(provider, None, self.incoming, self.tracker)
         return MeteredProvider(
             provider, site, self.incoming, self.tracker, self._encoding
         )

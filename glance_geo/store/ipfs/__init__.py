@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Storage of images and chunks in an IPFS node (Kubo).
+"""Storage of images in an IPFS node (Kubo).
 
 - ``writing``, ``reading``: upload and download an image as a verified file
 - ``pins``: records in the IPFS node which images need each file
-- ``chunks``: publishes and downloads the geo store's chunks as IPFS blocks
 - ``node``: the operations on an IPFS node
 - ``rpc``: the HTTP transport, and the only user of the client library
 - ``kubo_config``: generates the configuration of a private IPFS network

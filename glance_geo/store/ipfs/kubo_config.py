@@ -19,10 +19,7 @@ from glance_geo.core import errors
 RPC_PATHS = (
     'add',
     'block/get',
-    'block/put',
     'cat',
-    'dag/export',
-    'dag/import',
     'files/cp',
     'files/ls',
     'files/mkdir',

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The operations that glance_geo performs on an IPFS node (Kubo).
 
-Callers must verify the output of ``stream`` and ``export``: if a block is
-missing, Kubo ends the stream early without an error.
+Callers must verify the output of ``stream``: if a block is missing, Kubo ends
+the stream early without an error.
 """
 
 from __future__ import annotations
@@ -151,39 +151,32 @@ class IPFSNode(NodeRPC):
         return self._pieces('/cat', str(cid), offset=offset, length=length)
 
     # -- blocks -----------------------------------------------------------
-    def block(self, cid: CID, offline: bool = False) -> bytes:
+    def block(self, cid: CID) -> bytes:
         """Return the data of an IPFS block, verified against its CID.
 
-        :param offline: read only the node's own repository, without asking
-            peers
         :raises ChunkMissing: the block was not found before the timeout
         :raises ChunkCorrupt: the data does not match the CID
         """
         if cid == _EMPTY:
             return b''
         missing: Exception | None = None
-        for attempt_timeout in _attempt_timeouts(
-            0.0 if offline else self.timeout
-        ):
+        for attempt_timeout in _attempt_timeouts(self.timeout):
             try:
-                return self._get(cid, offline, attempt_timeout or self.timeout)
+                return self._get(cid, attempt_timeout)
             except errors.ChunkMissing as error:
                 missing = error
         raise errors.ChunkMissing(
-            str(missing)
-            if offline
-            else f'IPFS node {self.address}: block {cid} was not found '
+            f'IPFS node {self.address}: block {cid} was not found '
             f'within {self.timeout:g} s'
         ) from missing
 
-    def _get(self, cid: CID, offline: bool, attempt_timeout: float) -> bytes:
+    def _get(self, cid: CID, attempt_timeout: float) -> bytes:
         """Make one request for a block, and verify the result."""
         data = bytearray()
         try:
             for piece in self._pieces(
                 '/block/get',
                 str(cid),
-                offline=offline,
                 extra_timeout=_MARGIN,
                 timeout=f'{attempt_timeout:g}s',
             ):
@@ -201,35 +194,6 @@ class IPFSNode(NodeRPC):
             raise errors.ChunkMissing(str(error)) from error
         cids.verify(cid, data)
         return bytes(data)
-
-    def put_node(self, block: bytes) -> CID:
-        """Store an encoded dag-pb block without pinning it, and return its
-        CID.
-        """
-        return cids.parse(
-            self._upload(
-                '/block/put', [block], cid_codec='dag-pb', mhtype='sha2-256'
-            )[0]['Key']
-        )
-
-    def import_car(self, pieces: Iterable[bytes]) -> None:
-        """Store the blocks of a CAR (content archive) stream without pinning
-        them.
-        """
-        self._upload(
-            '/dag/import',
-            pieces,
-            pin_roots=False,
-            stats=True,
-            timeout=_UPLOAD_TIMEOUT_FACTOR * self.timeout,
-        )
-
-    def export(self, root: CID) -> Generator[bytes, None, None]:
-        """Yield a block and its descendants as a CAR (content archive) stream.
-
-        The stream is unverified and may end early.
-        """
-        return self._pieces('/dag/export', str(root), progress=False)
 
     # -- pins -------------------------------------------------------------
     def pin(
