@@ -13,7 +13,7 @@ from oslo_config import cfg
 from glance_geo.assembly import metadata, site_local_stores, stores
 from glance_geo.conf import location_keys, placement_options, store_options
 from glance_geo.core import errors
-from glance_geo.db.calls.placement import ImagePlacement, PlacementSettings
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.source_store import (
@@ -122,10 +122,7 @@ def open_adoption(
     source = GlanceStore(conf, old)
     records = metadata.installed_data_api(conf).records
     signing_key = location_keys.of(conf).signing
-    placement_settings = PlacementSettings(
-        placement_options.default_placement(conf),
-        placement_options.replica_quotas(conf),
-    )
+    default_placement = placement_options.default_placement(conf)
     with contextlib.closing(stores.chunk_store(conf)) as chunks:
         geo = GeoStore(name, chunks, conf[name].geo_dedup_scope == 'site')
         yield (
@@ -134,7 +131,7 @@ def open_adoption(
                 source,
                 geo,
                 signing_key,
-                ImagePlacement(records, placement_settings),
+                ImagePlacement(records, default_placement),
             ),
             OldCopyDeleter(
                 records, source, geo, site_local_stores.default_store(conf)

@@ -46,7 +46,6 @@ from glance_geo.core.interfaces.keys import RecordKeys
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
-    from glance_geo.db.calls.placement import PlacementSettings
     from glance_geo.db.records.record_store import RecordStore
 
 LOG = logging.getLogger(__name__)
@@ -101,7 +100,7 @@ class ProcessDataAPI:
                     self._data_api = sql.open_data_api(
                         conf,
                         lambda: self.records(conf),
-                        _placement_settings(conf),
+                        placement_options.default_placement(conf),
                     )
                     self._remember_config(conf)
                 else:
@@ -226,16 +225,7 @@ def _data_api_over(records: RecordStore, conf: cfg.ConfigOpts) -> DataAPI:
         local_agent(conf),
         lambda: store_options.enabled_scheme(conf),
         location_keys.of(conf).verify,
-        _placement_settings(conf),
-    )
-
-
-def _placement_settings(conf: cfg.ConfigOpts) -> PlacementSettings:
-    from glance_geo.db.calls.placement import PlacementSettings
-
-    return PlacementSettings(
         placement_options.default_placement(conf),
-        placement_options.replica_quotas(conf),
     )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
@@ -18,7 +18,7 @@ from glance_geo.core import errors
 
 if TYPE_CHECKING:
     from glance_geo.core.interfaces.keys import RecordKeys
-    from glance_geo.db.calls.placement import PlacementSettings
+    from glance_geo.core.placement.defaults import DefaultPlacement
     from glance_geo.db.records.record_store import RecordStore
 
 
@@ -84,7 +84,7 @@ def count_events(conf: cfg.ConfigOpts) -> None:
 def open_data_api(
     conf: cfg.ConfigOpts,
     records: Callable[[], RecordStore],
-    placement_settings: PlacementSettings,
+    default_placement: Sequence[DefaultPlacement],
 ) -> Any:
     """Return Glance's SQL data API, wrapped to limit list queries and verify
     location signatures. On CockroachDB, it also retries transactions and
@@ -115,7 +115,7 @@ def open_data_api(
             ),
             group.site_name,
             functools.cache(
-                lambda: ImagePlacement(records(), placement_settings)
+                lambda: ImagePlacement(records(), default_placement)
             ),
         )
     return BoundedAPI(LocationCheckingAPI(api, location_keys.of(conf).verify))

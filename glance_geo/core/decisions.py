@@ -11,7 +11,6 @@ from __future__ import annotations
 import dataclasses
 import functools
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images import aliases
@@ -21,20 +20,12 @@ from glance_geo.core.images.image_info import (
     read_image_info,
 )
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.placement import (
-    defaults,
-    policy,
-    prefetch,
-    quota,
-    replica_set,
-)
+from glance_geo.core.placement import policy, prefetch, replica_set
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.core.placement.quota import ReplicaDemand
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.collisions import MOVED_FROM
-from glance_geo.core.records.families import PREFETCHES, PROPERTIES
-from glance_geo.core.records.image_fields import present_properties
+from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.roles import Role
@@ -65,30 +56,6 @@ def replica_set_of(record: Record | None) -> ReplicaSet | None:
         None
         if record is None
         else resolved_values(record).get(replica_set.FIELD)
-    )
-
-
-def replica_demand(values: Mapping[str, Any]) -> ReplicaDemand | None:
-    """Return the replica storage that an image counts against a quota.
-
-    This is the storage that the image's placement policy demands at sites
-    other than its home site.
-
-    :param values: the fields of the image's metadata record, after conflicts
-        between concurrent writes have been resolved
-    :returns: None if the image demands no replicas, is deleted, or has been
-        denied by a quota
-    """
-    default = values.get(defaults.FIELD)
-    has_policy = PROPERTIES.field('geo_policy') in values
-    if not (has_policy or default):
-        return None  # the common case
-    if values.get(quota.FIELD) or (values.get('deletion') or {}).get('status'):
-        return None
-    return quota.replica_demand(
-        defaults.apply_default(default, present_properties(values)),
-        values.get('home'),
-        (values.get('data') or {}).get('size'),
     )
 
 
@@ -179,16 +146,6 @@ class Placement:
             self._zone(site),
             selection,
         )
-        if (
-            self._image_info.quota_denial
-            and decision.allowed
-            and site != self._image_info.home
-        ):
-            decision = Decision(
-                False,
-                True,
-                f'{self._image_info.quota_denial}; downloaded on demand',
-            )
         if self._image_info.default_origin is not None:
             decision = dataclasses.replace(
                 decision,

@@ -7,7 +7,7 @@ the same signatures.
 """
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import webob.exc
@@ -15,6 +15,7 @@ import webob.exc
 from glance_geo import green
 from glance_geo.core import errors
 from glance_geo.core.interfaces.agent import NodeAgent
+from glance_geo.core.placement.defaults import DefaultPlacement
 from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.db.calls import error_mapping
 from glance_geo.db.calls.image_cache import ImageCacheCalls
@@ -34,11 +35,7 @@ from glance_geo.db.calls.new_locations import (
     LocationVerifier,
     skip_verification,
 )
-from glance_geo.db.calls.placement import (
-    NO_PLACEMENT_SETTINGS,
-    ImagePlacement,
-    PlacementSettings,
-)
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.calls.resource_types import ResourceTypeCalls
 from glance_geo.db.calls.tasks import TaskCalls
 from glance_geo.db.records.record_store import RecordStore
@@ -129,7 +126,7 @@ class DataAPI:
 
     :ivar records: the site's record store
     :ivar placement: validates the placement properties of images, and applies
-        default placements and replica quotas
+        default placements
     """
 
     def __init__(
@@ -138,10 +135,10 @@ class DataAPI:
         node_agent: NodeAgent,
         scheme: Callable[[], str | None] = lambda: None,
         verify: LocationVerifier = skip_verification,
-        placement_settings: PlacementSettings = NO_PLACEMENT_SETTINGS,
+        default_placement: Sequence[DefaultPlacement] = (),
     ):
         self.records = records
-        self.placement = ImagePlacement(records, placement_settings)
+        self.placement = ImagePlacement(records, default_placement)
         for call_class in _CALL_CLASSES:
             calls = call_class(
                 records, node_agent, scheme, verify, self.placement
@@ -192,7 +189,7 @@ def load(
     scheme: Callable[[], str | None] = lambda: None,
     limits: MetadataLimits | None = None,
     verify: LocationVerifier = skip_verification,
-    placement_settings: PlacementSettings = NO_PLACEMENT_SETTINGS,
+    default_placement: Sequence[DefaultPlacement] = (),
     **options: Any,
 ) -> DataAPI:
     """Open a metadata backend and return Glance's data API on top of it.
@@ -211,8 +208,7 @@ def load(
     :param limits: limits on the metadata that users store; None selects the
         defaults
     :param verify: verifies each geo location before it is stored
-    :param placement_settings: the operator's default placements and replica
-        quotas
+    :param default_placement: the operator's default placements
     :param options: passed to the backend
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
@@ -220,4 +216,4 @@ def load(
     records = open_records(
         url, site, node, node_agent, fence_dir, has_peers, limits, **options
     )
-    return DataAPI(records, node_agent, scheme, verify, placement_settings)
+    return DataAPI(records, node_agent, scheme, verify, default_placement)

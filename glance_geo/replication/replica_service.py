@@ -112,7 +112,6 @@ class ReplicaService:
             contacts.peers,
             contacts.heartbeat,
             sync,
-            settings.replica_quotas,
             self.health,
         )
         self.events = Events(runtime.clock, contacts.peers)

@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from glance_geo.core.placement import policy
-from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
 from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.core.transfer.rates import RateSchedule
@@ -47,9 +46,6 @@ class AgentSettings:
     )
     transfer_encoding: EncodingMode = EncodingMode.AUTO
     default_fill: str = policy.DEFAULT_FILL
-    replica_quotas: ReplicaQuotas = dataclasses.field(
-        default_factory=ReplicaQuotas
-    )
     site_dead_after: float = 86_400.0
     read_stall_timeout: float = 30.0
     retired_marker: Path | None = None

@@ -159,8 +159,7 @@ def set_placement(call: Call) -> Document:
 
     A null or empty field is unset, and an omitted field is unchanged. The
     request is one Glance update of the image's ``geo_*`` properties, so it
-    also requires ``modify_image`` and ``geo:set_placement``, and the project's
-    replica quota applies.
+    also requires ``modify_image`` and ``geo:set_placement``.
     """
     return _change(call, call.body)
 

@@ -50,7 +50,7 @@ EXPLAIN = Rule(
     'geo:explain_placement',
     _OWNER,
     "Show the reasons for an image's placement. They can reveal the "
-    "project's replica quota and the operator's defaults.",
+    "operator's defaults.",
 )
 GET_DETAILS = Rule(
     'geo:get_details',
@@ -76,7 +76,7 @@ MANAGE_TRANSFERS = Rule(
 MANAGE_REPLICAS = Rule(
     'geo:manage_replicas',
     _ADMIN,
-    'Pull an image to this site, regardless of quotas, or evict its replica.',
+    'Pull an image to this site, or evict its replica.',
 )
 GET_CONFLICTS = Rule(
     'geo:get_conflicts',

@@ -15,11 +15,6 @@ from tests.support.backend_features import BACKENDS, FEATURES
 from tests.support.backend_labs import has_replica
 from tests.support.labs import Client, Stores, wait
 
-# The option is in GiB, which would take too long to upload.
-_QUOTA_IN_KIB = """\
-from glance_geo.conf import placement_options
-placement_options._GIB = 1024
-"""
 _NEEDS_RECORDS = 'requires a glance_geo metadata backend'
 
 
@@ -34,7 +29,6 @@ def lab(request, tmp_path_factory):
         folder,
         options=[
             'default_placement = purpose=base geo_policy=everywhere',
-            f'project_replica_quotas = {tokens.project_id("small")}:1',
             'metadata_project_limit = 1',
             *backend_labs.SHORT_SQL_TIMEOUTS,
         ],
@@ -109,16 +103,6 @@ def test_default_placement(supported, lab, paris):
     wait(lambda: has_replica(lab, 'rennes', image), 60)
     if lab.backend == 'sql':
         geo(lab, 'db', 'check')
-
-
-def test_replica_quota(supported, lab):
-    labs.restart_with(lab, 'paris', 'glance-api', _QUOTA_IN_KIB)
-    user = Client(lab, 'paris', 'carol:small:member')
-    first, second = (user.create(data=bytes([n]) * 600) for n in range(2))
-    assert set_policy(user, first, 'everywhere').status_code == 200
-    refused = set_policy(user, second, 'everywhere')
-    assert supported and refused.status_code == 403
-    assert 'replica quota' in refused.text
 
 
 def test_prefetch(supported, lab, paris):

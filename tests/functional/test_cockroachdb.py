@@ -22,7 +22,7 @@ from oslo_config import cfg
 from sqlalchemy.engine import make_url
 
 from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS, ImagePlacement
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.cockroachdb import plugin
 from glance_geo.db.glance_sql.placement import PlacementAPI
 from glance_geo.db.records.record_store import RecordStore
@@ -432,9 +432,7 @@ def count_round_trips(api, proxy):
 )
 def test_round_trips_are_fewer_than_stock(connect, database, proxy):
     """``doc/source/cockroachdb.rst`` has the table that this prints."""
-    rules = ImagePlacement(
-        RecordStore(MemoryBackend(), 'paris'), NO_PLACEMENT_SETTINGS
-    )
+    rules = ImagePlacement(RecordStore(MemoryBackend(), 'paris'))
     api = PlacementAPI(
         connect(through(database, proxy)), 'paris', lambda: rules
     )

@@ -108,9 +108,9 @@ def test_p4_a_greedy_project_does_not_block_other_projects(lab):
         assert {done.result() for done in busy} <= {200, 204, 409}
 
 
-def test_placement_denied_by_policy_returns_403(lab):
+def test_a_policy_rule_restricts_placement_to_administrators(lab):
     (lab.folder / 'paris' / 'etc' / 'policy.yaml').write_text(
-        '"geo:set_placement": "role:curator"\n'
+        '"geo:set_placement": "rule:context_is_admin"\n'
     )
     configure(
         lab,
@@ -135,7 +135,11 @@ def test_placement_denied_by_policy_returns_403(lab):
         .status_code
         == 200
     )
-    wait(lambda: rennes.show(image))
+    # The owner can still upload the image, but not remove its placement.
+    assert paris.upload(image, b'data').status_code == 204
+    removal = {'op': 'remove', 'path': '/geo_policy'}
+    assert paris.patch(image, removal).status_code == 403
+    wait(lambda: (rennes.show(image) or {}).get('status') == 'active')
     assert rennes.patch(image, {**change, 'value': 'local'}).status_code == 200
 
 

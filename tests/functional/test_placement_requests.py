@@ -8,9 +8,7 @@ from glance.tests import functional
 
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
-from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.records.resolution import COMPUTED
-from glance_geo.db.calls.placement import PlacementSettings
 from tests.support.agents import wait
 from tests.support.glance_tests import OnGeo
 
@@ -25,14 +23,13 @@ SITES = ('local', 'rennes', 'lyon')
 
 
 class Placed(OnGeo, functional.SynchronousAPIBase):
-    """A user at one of three sites, with a replica quota of ten bytes."""
+    """A user at one of three sites."""
 
     __test__ = False
     metadata_engine = 'memory'
-    placement_settings = PlacementSettings(
-        [defaults.parse('image_type=snapshot geo_policy=everywhere')],
-        ReplicaQuotas(10),
-    )
+    default_placement = [
+        defaults.parse('image_type=snapshot geo_policy=everywhere')
+    ]
     case = staticmethod(lambda it: None)
 
     def runTest(self):
@@ -74,30 +71,7 @@ class Placed(OnGeo, functional.SynchronousAPIBase):
         return read_image_info(self.records.get('image', image))
 
 
-def too_much_is_403(it):
-    image = it.create()
-    it.upload(image, b'12345678')
-    answer = it.patch(image, 'add', 'geo_policy', 'everywhere')
-    assert answer.status_int == 403
-    assert (
-        'replica quota of 10 bytes is exceeded: its other images use 0 '
-        'bytes, and this image needs 16 bytes more' in answer.text
-    )
-    assert it.patch(image, 'add', 'geo_policy', 'replicas').status_int == 200
-    assert it.patch(image, 'add', 'geo_replicas', '3').status_int == 403
-    assert it.patch(image, 'replace', 'geo_policy', 'local').status_int == 200
-    assert it.patch(image, 'remove', 'geo_policy').status_int == 200
-    assert not it.bits(image).quota_denial
-
-
-def an_upload_that_is_too_much_goes_on(it):
-    image = it.create(geo_policy='everywhere')
-    it.upload(image, b'12345678')
-    assert it.show(image)['status'] == 'active'
-    assert 'image needs 16 bytes more' in it.bits(image).quota_denial
-
-
-def an_import_that_is_too_much_goes_on(it):
+def an_import_keeps_the_default_placement(it):
     """Glance runs the import with an administrator's context."""
     image = it.create(image_type='snapshot')
     it.upload(image, b'12345678', 'stage')
@@ -108,7 +82,6 @@ def an_import_that_is_too_much_goes_on(it):
     )
     assert answer.status_int == 202, answer.text
     wait(lambda: it.show(image)['status'] == 'active')
-    assert 'image needs 16 bytes more' in it.bits(image).quota_denial
     assert it.bits(image).default_origin == (
         'geo_policy: default of site local for image_type=snapshot'
     )
@@ -139,12 +112,7 @@ def names_of_ours_can_not_be_set(it):
 
 @pytest.mark.parametrize(
     'case',
-    [
-        too_much_is_403,
-        an_upload_that_is_too_much_goes_on,
-        an_import_that_is_too_much_goes_on,
-        names_of_ours_can_not_be_set,
-    ],
+    [an_import_keeps_the_default_placement, names_of_ours_can_not_be_set],
     ids=lambda case: case.__name__,
 )
 def test_p9_placement_requests_report_their_outcome(

@@ -41,12 +41,7 @@ def lab(riak, tmp_path_factory):
 
     deployment = Lab(tmp_path_factory.mktemp('riak') / 'lab')
     with mock.patch.object(databases, 'url', url):
-        deployment.up(
-            list(NODES),
-            metadata=riak.url(),
-            cores=list(NODES),
-            extra=['[glance_geo]', 'project_replica_quota = 1', '[DEFAULT]'],
-        )
+        deployment.up(list(NODES), metadata=riak.url(), cores=list(NODES))
     yield deployment
     deployment.down()
 

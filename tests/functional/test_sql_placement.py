@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Placement rules apply to writes through Glance's own SQL data API."""
 
-import uuid
 from unittest import mock
 
 import pytest
@@ -14,11 +13,10 @@ from oslo_config import cfg
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.placement import defaults, quota
+from glance_geo.core.placement import defaults
 from glance_geo.core.records import validation
-from glance_geo.core.records.record import REMOVED
 from glance_geo.db.backends import open_backend
-from glance_geo.db.calls.placement import ImagePlacement, PlacementSettings
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql.placement import PlacementAPI
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
@@ -35,7 +33,6 @@ RULES = (
     'tag=gold geo_policy=everywhere',
     'visibility=public geo_policy=replicas geo_replicas=3',
 )
-QUOTA = 100
 
 
 @pytest.fixture
@@ -53,11 +50,8 @@ def start(api, records):
     """Return a function that gives the data API of a new process."""
 
     def new_process(rules=RULES):
-        settings = PlacementSettings(
-            [defaults.parse(rule) for rule in rules],
-            quota.ReplicaQuotas(QUOTA),
-        )
-        placement = ImagePlacement(records, settings)
+        default_placement = [defaults.parse(rule) for rule in rules]
+        placement = ImagePlacement(records, default_placement)
         return PlacementAPI(api, 'paris', lambda: placement)
 
     return new_process
@@ -188,24 +182,12 @@ def test_a_slow_request_keeps_a_concurrent_change_of_placement(
         assert info(records, image).properties == narrowed
 
 
-def test_the_replica_quota_counts_existing_images(paris, start, records):
-    owner = uuid.uuid4().hex
-    everywhere = {'geo_policy': 'everywhere'}
-    first, second = (
-        new_image(paris, owner=owner, properties=everywhere) for _ in range(2)
-    )
-    third = new_image(paris, owner=owner)
-    for image in (first, second, third):
-        upload(start(), image, QUOTA - 1)
-    assert info(records, first).quota_denial is None
-    assert 'quota' in info(records, second).quota_denial
-    with pytest.raises(webob.exc.HTTPForbidden, match='quota'):
-        start().image_update(ADMIN, third, {'properties': everywhere})
-    paris.image_destroy(ADMIN, first)
-    start().image_update(ADMIN, third, {'properties': everywhere})
-    # The agent approves an image when it fits.
-    records.update('image', second, lambda present: {quota.FIELD: REMOVED})
-    assert info(records, second).quota_denial is None
+def test_a_reserved_property_of_another_release_is_hidden(api, paris, records):
+    properties = {'geo_policy': 'everywhere', 'os_glance_geo_unknown': '"x"'}
+    image = new_image(api, properties=properties)
+    shown = paris.image_get(ADMIN, image)['properties']
+    assert 'os_glance_geo_unknown' not in [row['name'] for row in shown]
+    assert info(records, image).properties == {'geo_policy': 'everywhere'}
 
 
 def test_a_home_that_a_drain_moved_survives_later_saves(paris, records):

@@ -18,7 +18,7 @@ from oslo_config import cfg
 from oslo_db import options
 
 from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS, ImagePlacement
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.cockroachdb import calls
 from glance_geo.db.glance_sql.placement import PlacementAPI
 from glance_geo.db.records.record_store import RecordStore
@@ -55,9 +55,7 @@ class OnCockroachDB:
             config(debug=False)
             sql_api.clear_db_env()
             self.addCleanup(lambda: sql_api.get_engine().dispose())
-            rules = ImagePlacement(
-                RecordStore(MemoryBackend(), 'paris'), NO_PLACEMENT_SETTINGS
-            )
+            rules = ImagePlacement(RecordStore(MemoryBackend(), 'paris'))
             return PlacementAPI(
                 calls.RetryingAPI(sql_api), 'paris', lambda: rules
             )

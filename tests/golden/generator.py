@@ -189,7 +189,6 @@ def _write_exports(release, site):
             'SQL properties': extra_fields.to_properties(
                 {
                     'home': 'rennes',
-                    'placement_refused': 'over quota',
                     'placement_default': {'site': 'paris', 'sets': {}},
                 }
             ),

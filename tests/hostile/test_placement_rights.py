@@ -12,7 +12,6 @@ from glance_geo.core.placement import defaults, inheritance
 from glance_geo.core.placement.policy import PROPERTIES, decide
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.db import api, policies
-from glance_geo.db.calls.placement import PlacementSettings
 from tests.histories.world import ADMIN
 from tests.support.locations import announce
 
@@ -121,9 +120,7 @@ def test_denied_user_gets_403_and_nothing_is_written(
 
 def test_denied_user_gets_the_default_placement(ruled):
     lines = [defaults.parse('image_type=snapshot geo_policy=local')]
-    data_api = api.load(
-        'memory://', site='paris', placement_settings=PlacementSettings(lines)
-    )
+    data_api = api.load('memory://', site='paris', default_placement=lines)
     refused = ruled('role:curator')
     create(data_api, refused, image_type='snapshot')
     update(data_api, refused, image_type='snapshot', os='linux')
@@ -270,8 +267,10 @@ def test_stored_unknown_property_can_be_kept_or_removed(data_api, ruled):
 
 
 def test_inherited_zones_need_no_permission_and_widen_nothing(ruled):
-    settings = PlacementSettings([defaults.parse('geo_zones=eu-*')])
-    data_api = api.load('memory://', site='paris', placement_settings=settings)
+    default_placement = [defaults.parse('geo_zones=eu-*')]
+    data_api = api.load(
+        'memory://', site='paris', default_placement=default_placement
+    )
     wanted = {'geo_policy': 'everywhere', 'geo_zones': '*'}
     forged = inheritance.fingerprint(wanted)
     create(data_api, ruled('!'), **wanted, os_geo_fingerprint=forged)
@@ -280,8 +279,10 @@ def test_inherited_zones_need_no_permission_and_widen_nothing(ruled):
 
 
 def inherit_zones(default, context, zones):
-    settings = PlacementSettings([defaults.parse(default)])
-    data_api = api.load('memory://', site='paris', placement_settings=settings)
+    default_placement = [defaults.parse(default)]
+    data_api = api.load(
+        'memory://', site='paris', default_placement=default_placement
+    )
     forged = inheritance.fingerprint({'geo_zones': zones})
     create(data_api, context, geo_zones=zones, os_geo_fingerprint=forged)
     return data_api

@@ -15,11 +15,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.db import api
-from glance_geo.db.calls.placement import (
-    NO_PLACEMENT_SETTINGS,
-    ImagePlacement,
-    PlacementSettings,
-)
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.migration.sources import open_source
 from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier, migrate
@@ -44,7 +40,7 @@ class Site:
         self.data, self.file = data, directory / 'old'
         self.file.write_bytes(data)
         parts = self.records, Files(), GeoStore('geo', self.chunks, False)
-        placement = ImagePlacement(self.records, NO_PLACEMENT_SETTINGS)
+        placement = ImagePlacement(self.records)
         self.copier = ImageCopier(*parts, lambda: ('k1', KEY), placement)
         self.deleter = OldCopyDeleter(*parts)
 
@@ -242,11 +238,9 @@ def test_copies_that_guests_are_cloned_from_stay(site):
 
 def test_an_adopted_image_gets_the_default_placement(site):
     image = site.image()
-    settings = PlacementSettings(
-        [defaults.parse('owner=demo geo_policy=everywhere')]
-    )
+    default_placement = [defaults.parse('owner=demo geo_policy=everywhere')]
     site.copier = dataclasses.replace(
-        site.copier, placement=ImagePlacement(site.records, settings)
+        site.copier, placement=ImagePlacement(site.records, default_placement)
     )
     site.copy()
     assert site.bits(image).properties['geo_policy'] == 'everywhere'

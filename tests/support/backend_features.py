@@ -38,7 +38,6 @@ FEATURES = {
     'placement': Feature('Placement properties, with validation'),
     'placement_rights': Feature('Policy rule ``geo:set_placement``'),
     'default_placement': Feature('``default_placement``'),
-    'replica_quota': Feature('``project_replica_quota``'),
     'prefetch': Feature('``prefetch``'),
     'drain': Feature('``site drain``'),
     'merged_saves': Feature(

@@ -8,7 +8,6 @@ from oslo_config import cfg
 
 from glance_geo.conf import options, registration, store_options
 from glance_geo.db import api
-from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS
 from tests.support import metadata_backends
 
 CONF = cfg.CONF
@@ -18,7 +17,7 @@ class OnGeo:
     """Overrides the two hooks of Glance's base class, and nothing else."""
 
     metadata_engine = 'sqlite'
-    placement_settings = NO_PLACEMENT_SETTINGS
+    default_placement = ()
 
     def setup_database(self):
         registration.register(CONF)
@@ -35,7 +34,7 @@ class OnGeo:
             self.config(**{name: value}, group=options.GROUP)
         data_api = api.load(
             metadata_backends.url(self.metadata_engine, self.test_dir),
-            placement_settings=self.placement_settings,
+            default_placement=self.default_placement,
         )
         self.records = data_api.records
         self.addCleanup(data_api.close)

@@ -5,14 +5,12 @@ import time
 
 from studylib.clock import Clock
 
-from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
 from tests.support.peers import peer_table
 from tests.support.report_helpers import watch
 
 MINUTE, DAY = 60, 86_400
-UNLIMITED = ReplicaQuotas()
 
 
 class PlacementNode:
@@ -25,7 +23,7 @@ class PlacementNode:
     :ivar writes: number of records that the controller has changed
     """
 
-    def __init__(self, site, records, silent=(), quotas=UNLIMITED, **rtts):
+    def __init__(self, site, records, silent=(), **rtts):
         self.simulation = Clock(seed=1)
         runtime = self.simulation.runtime()
         self.clock = runtime.clock
@@ -39,7 +37,7 @@ class PlacementNode:
         self.writes = 0
         self.health = ReplicaHealthMonitor(self.clock, records, self.peers)
         self.controller = PlacementController(
-            runtime, records, self.peers, self, self, quotas, self.health
+            runtime, records, self.peers, self, self, self.health
         )
         self._watcher = watch(runtime, records, self.controller)
         self._echo = runtime.task('watcher', self.watch, debounce=0.05)

@@ -8,13 +8,12 @@ import webob.exc
 from oslo_config import cfg
 
 from glance_geo.assembly import glance
-from glance_geo.conf import placement_options, registration
+from glance_geo.conf import registration
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import defaults
 from glance_geo.core.records import validation
 from glance_geo.db import api
-from glance_geo.db.calls.placement import PlacementSettings
 from glance_geo.operations import trash
 from glance_geo.operations.images import list_replicas
 from tests.support import locations
@@ -32,9 +31,7 @@ def load(site='paris', lines=LINES):
     return api.load(
         'memory://',
         site=site,
-        placement_settings=PlacementSettings(
-            [defaults.parse(line) for line in lines]
-        ),
+        default_placement=[defaults.parse(line) for line in lines],
     )
 
 
@@ -228,12 +225,8 @@ def test_default_from_a_peer_sets_only_placement_properties(paris):
             },
             'default_placement is set, but .* only if .* cockroachdb://',
         ),
-        (
-            {'project_replica_quotas': {'one': 1}, 'metadata_backend': 'sql'},
-            'project_replica_quota is set',
-        ),
     ],
-    ids=['a line', 'a line for SQL', 'a limit for SQL'],
+    ids=['a line', 'a line for SQL'],
 )
 def test_unenforceable_options_are_rejected(options, wrong):
     conf = cfg.ConfigOpts()
@@ -245,18 +238,6 @@ def test_unenforceable_options_are_rejected(options, wrong):
         conf.set_override(name, value, 'glance_geo')
     with pytest.raises(errors.ConfigurationInvalid, match=wrong):
         glance.check(conf)
-
-
-def test_limits_are_read_in_gib():
-    conf = cfg.ConfigOpts()
-    registration.register(conf)
-    conf([], default_config_files=[])
-    conf.set_override('project_replica_quota', 2, 'glance_geo')
-    conf.set_override('project_replica_quotas', 'one:3,two:0', 'glance_geo')
-    result = placement_options.replica_quotas(conf)
-    assert [
-        result.for_project(project) >> 30 for project in ('one', 'two', 'x')
-    ] == [3, 0, 2]
 
 
 @pytest.mark.parametrize(

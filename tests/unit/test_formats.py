@@ -13,7 +13,7 @@ import webob
 from geolab import uploads
 
 from glance_geo.conf import location_keys
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import name_of
@@ -61,6 +61,8 @@ from tests.support import (
     backups,
     bundles,
     chunks,
+    conflicts,
+    locations,
     metadata_backends,
     qcow2_images,
 )
@@ -160,6 +162,28 @@ def test_p1_a_database_is_read_and_written(release, backend):
         site.records.rollbacks.force_writes()
         site.api.image_update(ADMIN, IMAGE, {'name': 'renamed'})
         assert site.api.image_get(ADMIN, IMAGE)['name'] == 'renamed'
+
+
+def test_p4_a_field_that_is_no_longer_used_merges_and_has_no_effect():
+    """Release 0.9.0 did not replicate an image that had this field."""
+    paris, rennes = (
+        api.load('memory://', site=site) for site in ('paris', 'rennes')
+    )
+    everywhere = {'geo_policy': 'everywhere'}
+    locations.create(paris, locations.GEO, properties=everywhere)
+    conflicts.merge_all(paris, rennes)
+    for site in (paris, rennes):
+        marked = {'placement_refused': site.records.site}
+        site.records.update('image', conflicts.ID, lambda _, new=marked: new)
+    conflicts.merge_all(paris, rennes)
+    rennes.image_update(ADMIN, conflicts.ID, {'name': 'renamed'})
+    conflicts.merge_all(paris, rennes)
+    record = paris.records.get('image', conflicts.ID)
+    validation.check_record(record)
+    assert record == rennes.records.get('image', conflicts.ID)
+    assert len(record.fields['placement_refused']) == 2
+    image_info = read_image_info(record)
+    assert decisions.decide(rennes.records, image_info, 'rennes').required
 
 
 def test_p4_records_keep_their_encoding_and_digest(release, paris):
@@ -301,11 +325,7 @@ def test_the_properties_in_glances_own_database_are_read(release):
     properties = load(release / 'values.json')['SQL properties']
     assert extra_fields.from_properties(
         {'name': name, 'value': value} for name, value in properties.items()
-    ) == {
-        'home': 'rennes',
-        'placement_refused': 'over quota',
-        'placement_default': {'site': 'paris', 'sets': {}},
-    }
+    ) == {'home': 'rennes', 'placement_default': {'site': 'paris', 'sets': {}}}
 
 
 def test_p2_the_chunk_store_is_read_and_written(paris):

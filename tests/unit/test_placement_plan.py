@@ -11,7 +11,6 @@ from glance_geo.core.placement import plan
 from glance_geo.core.placement.plan import ImageSpec, ImageState, Observation
 from glance_geo.core.placement.planner import Planner, PlannerSite
 from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.core.placement.quota import ReplicaDemand, ReplicaQuotas
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.rules import PlacementRule
 
@@ -104,24 +103,6 @@ def test_stalled_site_is_excluded(idle, unfinished, timeout, is_excluded):
     state = Observation(cluster(), backlogs=[backlog], stall_timeout=timeout)
     expected = [plan.ExcludeSite(backlog)] if is_excluded else []
     assert plan.plan_placement(state, NOW) == expected
-
-
-def test_smallest_images_of_the_own_site_are_approved_first():
-    claims = [
-        plan.QuotaClaim(image, home, 'p', ReplicaDemand(size, 2), is_denied)
-        for image, home, size, is_denied in [
-            ('approved', 'lyon', 4, False),
-            ('large', 'paris', 5, True),
-            ('medium', 'paris', 3, True),
-            ('small', 'paris', 2, True),
-            ('remote', 'lyon', 1, True),
-        ]
-    ]
-    state = Observation(cluster(), (), claims, ReplicaQuotas(10))
-    assert plan.plan_placement(state, NOW) == [
-        plan.ApproveQuota('small'),
-        plan.ApproveQuota('medium'),
-    ]
 
 
 @given(places)

@@ -14,7 +14,7 @@ from glance_geo.core.images.site_local_stores import (
     SiteLocalLocation,
     site_local_locations,
 )
-from glance_geo.core.placement import defaults, policy, quota
+from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import trash
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import LOCATIONS
@@ -42,8 +42,6 @@ class ImageInfo:
         to store it
     :ivar default_origin: text that states which placement properties come from
         a default, and from which default; None if none do
-    :ivar quota_denial: the reason why a quota prevents the replication that
-        the placement policy requests, or None
     :ivar moved_from: the image's ID before a collision or a restore, or None
     """
 
@@ -62,7 +60,6 @@ class ImageInfo:
     site_local: tuple[SiteLocalLocation, ...] = ()
     has_http_location: bool = False
     default_origin: str | None = None
-    quota_denial: str | None = None
     moved_from: str | None = None
 
     @property
@@ -70,10 +67,7 @@ class ImageInfo:
         """Whether sites must be selected for the image, because its policy
         specifies a number of replicas of the image or of each chunk.
         """
-        return (
-            self.properties.get('geo_policy') in policy.PLANNED_POLICIES
-            and not self.quota_denial
-        )
+        return self.properties.get('geo_policy') in policy.PLANNED_POLICIES
 
     @property
     def listed(self) -> frozenset[tuple[bytes, str]]:
@@ -191,7 +185,6 @@ def read_image_info(
             for _, data in LOCATIONS.of(values)
         ),
         defaults.describe_origin(default, properties),
-        values.get(quota.FIELD),
         record.extra.get(MOVED_FROM),
     )
 

@@ -4,7 +4,6 @@
 - ``policy``: the placement properties, and the decision for a single site
 - ``defaults``: operator-defined placement for images that specify none
 - ``inheritance``: the placement that snapshots copy from their base image
-- ``quota``: limits on the replicas that a project may request at other sites
 - ``capacity``: the division of a chunk store's space
 - ``replica_set``: the stored list of sites that were selected for an image
 - ``prefetch``: requests to replicate an image to a site before it is read

@@ -2,25 +2,19 @@
 """Decides the actions of the placement controller for a batch of images.
 
 ``plan_placement`` compares an observation of the records with the placement
-policies. It selects sites with ``planner``, approves images that fit their
-replica quota again, removes expired prefetch requests and orphaned placement
-records, and excludes sites that do not replicate their images.
+policies. It selects sites with ``planner``, removes expired prefetch requests
+and orphaned placement records, and excludes sites that do not replicate their
+images.
 """
 
 from __future__ import annotations
 
-import collections
 import dataclasses
 import functools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from glance_geo.core.placement.planner import Plan, Planner, PlannerImage
 from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.core.placement.quota import (
-    DemandCounter,
-    ReplicaDemand,
-    ReplicaQuotas,
-)
 from glance_geo.core.placement.replica_set import ReplicaSet, coordinator_site
 from glance_geo.core.placement.rules import PlacementRule
 
@@ -104,7 +98,7 @@ class ImageSpec:
     """The facts in an image record that determine its replica set.
 
     :ivar size: logical size in bytes
-    :ivar rule: None if the image's policy or quota calls for no replica set
+    :ivar rule: None if the image's policy calls for no replica set
     :ivar has_data: the upload has finished, so the image can be replicated
     """
 
@@ -138,20 +132,6 @@ class ImageState:
     replicas: CompleteReplicas | None = None
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class QuotaClaim:
-    """The replicas that one image requests from its project's quota.
-
-    :ivar is_denied: the image is marked as over quota, and is not replicated
-    """
-
-    image: str
-    home: str | None
-    project: str
-    demand: ReplicaDemand
-    is_denied: bool
-
-
 @dataclasses.dataclass(frozen=True)
 class SiteBacklog:
     """The under-replicated images that one site could replicate, but has not.
@@ -170,15 +150,12 @@ class SiteBacklog:
 class Observation:
     """The input of ``plan_placement``.
 
-    :ivar quota_claims: either none or all of the claims of each project
     :ivar stall_timeout: seconds without progress after which a site with a
         backlog is excluded; 0 means never
     """
 
     cluster: ClusterState
     images: Sequence[ImageState] = ()
-    quota_claims: Sequence[QuotaClaim] = ()
-    quotas: ReplicaQuotas = dataclasses.field(default_factory=ReplicaQuotas)
     backlogs: Sequence[SiteBacklog] = ()
     stall_timeout: float = 0.0
 
@@ -236,13 +213,6 @@ class ClearOrphan:
 
 
 @dataclasses.dataclass(frozen=True)
-class ApproveQuota:
-    """Remove an image's over-quota mark, so that the image is replicated."""
-
-    image: str
-
-
-@dataclasses.dataclass(frozen=True)
 class ExcludeSite:
     """Replace a stalled site in its backlog, and assign it no new images."""
 
@@ -262,7 +232,6 @@ Action = (
     | ClearReplicaSet
     | RemovePrefetches
     | ClearOrphan
-    | ApproveQuota
     | ExcludeSite
     | ProbeSite
 )
@@ -279,7 +248,6 @@ def plan_placement(observation: Observation, now: int) -> list[Action]:
     """
     return [
         *_exclude_stalled_sites(observation),
-        *_approve_quotas(observation),
         *(
             action
             for image in observation.images
@@ -297,32 +265,6 @@ def _exclude_stalled_sites(observation: Observation) -> Iterator[Action]:
             or backlog.unfinished_seconds >= _SLOW_SITE_FACTOR * timeout
         ):
             yield ExcludeSite(backlog)
-
-
-def _approve_quotas(observation: Observation) -> Iterator[Action]:
-    """Approve the over-quota images that now fit their project's quota.
-
-    glance-api checks the quota only when an image changes, but quota also
-    becomes available when another image is deleted or the limit is raised.
-    """
-    cluster = observation.cluster
-    counter = DemandCounter(cluster.zones)
-    used = collections.Counter[str]()
-    denied = []
-    for claim in observation.quota_claims:
-        requested = counter.bytes(claim.demand)
-        if not claim.is_denied:
-            used[claim.project] += requested
-        elif cluster.coordination.is_regular_coordinator(
-            claim.image, claim.home
-        ):
-            denied.append((requested, claim.image, claim.project))
-    # Smallest first, which approves as many images as possible.
-    for requested, image, project in sorted(denied):
-        limit = observation.quotas.for_project(project)
-        if not limit or used[project] + requested <= limit:
-            used[project] += requested
-            yield ApproveQuota(image)
 
 
 def _remove_obsolete(image: ImageState, now: int) -> Iterator[Action]:

@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from glance_geo.core.placement import defaults, quota, replica_set
+from glance_geo.core.placement import defaults, replica_set
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.families import (
     LOCATIONS,
@@ -267,7 +267,6 @@ _FIELDS: dict[str, dict[str, Check]] = {
         defaults.FIELD: _optional(
             _map({'sets': _texts}, site=is_name, asks=is_name)
         ),
-        quota.FIELD: _optional(is_name),
     },
     'namespace': {
         'id': _integer,

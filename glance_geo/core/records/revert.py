@@ -10,7 +10,6 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from glance_geo.core.placement import quota
 from glance_geo.core.records import access, authority, trash
 from glance_geo.core.records.families import PREFETCHES, TAGS
 from glance_geo.core.records.record import (
@@ -132,7 +131,7 @@ class _Merge:
         is_ordinary = (
             self._after.kind != 'image'
             or (
-                name.startswith((TAGS.prefix, quota.FIELD))
+                name.startswith(TAGS.prefix)
                 and self.change('updated_at').added
             )
             or _are_tombstones(removed)

@@ -7,7 +7,7 @@
 - ``image_access``: permission checks for images
 - ``image_lookup``: waits for an image that was just created at another site
 - ``image_home``: restricts the upload of an image to its home site
-- ``placement``: placement validation, default placements and replica quotas
+- ``placement``: placement validation and default placements
 - ``image_values``: validation and conversion of image attributes
 - ``baselines``: the three-way merge that prevents lost updates
 - ``location_changes``: field changes that add, update and remove locations

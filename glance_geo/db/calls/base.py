@@ -17,7 +17,7 @@ from glance_geo.db.calls.new_locations import (
     LocationVerifier,
     skip_verification,
 )
-from glance_geo.db.calls.placement import NO_PLACEMENT_SETTINGS, ImagePlacement
+from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.records.record_store import Change, RecordStore
 
 # Glance's API rejects 4-byte characters because MySQL's utf8 cannot store
@@ -55,11 +55,9 @@ class DataAPICalls:
             None if this site has no store driver for them
         :param verify: verifies each geo location before it is stored
         :param placement: applies the placement rules to writes; by default
-            there are no default placements and no replica quotas
+            there are no default placements
         """
-        self._placement = placement or ImagePlacement(
-            records, NO_PLACEMENT_SETTINGS
-        )
+        self._placement = placement or ImagePlacement(records)
         self._verify = verify
         self._records = records
         self._node_agent = node_agent

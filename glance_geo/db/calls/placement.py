@@ -2,11 +2,9 @@
 """Applies the placement rules to users' image writes.
 
 A write with invalid or forbidden placement properties is rejected. Other
-writes are extended with the operator's default placement and the result of the
-replica quota check.
+writes are extended with the operator's default placement.
 """
 
-import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -15,9 +13,8 @@ from oslo_utils import uuidutils
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.placement import defaults, inheritance, policy, quota
+from glance_geo.core.placement import defaults, inheritance, policy
 from glance_geo.core.placement.defaults import DefaultPlacement
-from glance_geo.core.placement.quota import DemandCounter, ReplicaQuotas
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.image_fields import (
     image_columns,
@@ -30,40 +27,10 @@ from glance_geo.core.records.resolution import FINGERPRINT, resolved_values
 from glance_geo.db import policies
 from glance_geo.db.calls.image_values import stored_properties
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.db.records.usage import create_tracker
 
 # The default placement is selected again when these fields change, because
 # images are often made public after they have been tested.
 _DEFAULT_TRIGGERS = ('owner', 'visibility')
-
-
-@dataclasses.dataclass(frozen=True)
-class PlacementSettings:
-    """The operator's configuration for the placement of users' images.
-
-    :ivar defaults: placements for images that specify none; the first matching
-        rule applies
-    :ivar quotas: limits on the bytes of replicas that each project may request
-        at other sites
-    """
-
-    defaults: Sequence[DefaultPlacement] = ()
-    quotas: ReplicaQuotas = ReplicaQuotas()
-
-
-NO_PLACEMENT_SETTINGS = PlacementSettings()
-"""Settings without default placements and without replica quotas."""
-
-
-class _ReplicaQuotaExceeded(Exception):
-    """A project's images request more replica bytes than its quota allows.
-
-    :ivar is_new: the current write, not an earlier one, increased the request
-    """
-
-    def __init__(self, reason: str, is_new: bool):
-        super().__init__(reason)
-        self.is_new = is_new
 
 
 def _triggers(rules: Sequence[DefaultPlacement]) -> set[str]:
@@ -101,16 +68,20 @@ def _exceeds_zones(fields: Mapping[str, Any], limits: list[str]) -> bool:
 
 class ImagePlacement:
     """Validates the placement properties in image writes, and applies default
-    placements and replica quotas.
+    placements.
+
+    :param default_placement: placements for images that specify none; the
+        first matching rule applies
     """
 
-    def __init__(self, records: RecordStore, settings: PlacementSettings):
+    def __init__(
+        self,
+        records: RecordStore,
+        default_placement: Sequence[DefaultPlacement] = (),
+    ):
         self._records = records
-        self._settings = settings
-        self._quota_usage = create_tracker(
-            records.backend, 'replicas', self._requested_bytes
-        )
-        self._triggers = _triggers(settings.defaults)
+        self._defaults = default_placement
+        self._triggers = _triggers(default_placement)
 
     @property
     def depends_on_tags(self) -> bool:
@@ -207,7 +178,7 @@ class ImagePlacement:
         changes: Mapping[str, Any],
     ) -> dict[str, Any]:
         """Validate an image write, and return the extra field changes for its
-        default placement and replica quota status.
+        default placement.
 
         :param context: Glance's request context; may be None for an
             operator's write that changes no placement property
@@ -215,8 +186,7 @@ class ImagePlacement:
             image
         :param changes: the field changes of the write
         :raises HTTPBadRequest: a placement property is invalid
-        :raises HTTPForbidden: the caller may not set the placement, or the new
-            placement exceeds the project's replica quota
+        :raises HTTPForbidden: the caller may not set the placement
         """
         placement_changes = {
             PROPERTIES.name(field): data
@@ -233,22 +203,7 @@ class ImagePlacement:
             # The zones that override the new default may have been inherited
             # without permission.
             _authorize(context, image_columns(image_id, current))
-        try:
-            return {
-                **default_changes,
-                **self._check_quota(current, {**changes, **default_changes}),
-            }
-        except _ReplicaQuotaExceeded as error:
-            # Reject only a write that explicitly requests more replicas of an
-            # existing image. Otherwise, for example for an image restored from
-            # the trash, accept the write and record that its placement is over
-            # quota.
-            if not (current and placement_changes and error.is_new):
-                return {**default_changes, quota.FIELD: str(error)}
-            raise webob.exc.HTTPForbidden(
-                explanation=f'Image {image_id}: {error}. Request fewer '
-                'replicas'
-            ) from error
+        return default_changes
 
     def check_upload(self, record: Record) -> None:
         """Check that this site may accept new data for an image.
@@ -301,7 +256,7 @@ class ImagePlacement:
         current: Mapping[str, Any],
         changes: Mapping[str, Any],
     ) -> dict[str, Any]:
-        if not self._settings.defaults or (
+        if not self._defaults or (
             current and self._triggers.isdisjoint(changes)
         ):
             return {}
@@ -311,7 +266,7 @@ class ImagePlacement:
             if value is not REMOVED
         }
         default = defaults.select_default(
-            self._settings.defaults,
+            self._defaults,
             {
                 **present_properties(after),
                 **image_columns(image_id, after),
@@ -323,49 +278,3 @@ class ImagePlacement:
         if (default or {}).get('sets') == before.get('sets'):
             return {}
         return {defaults.FIELD: default}
-
-    def _check_quota(
-        self, current: Mapping[str, Any], changes: Mapping[str, Any]
-    ) -> dict[str, Any]:
-        """Check the replica quota, and return the change that clears an
-        earlier over-quota mark, if any.
-
-        :raises _ReplicaQuotaExceeded: the image requests more replicas than
-            its project's quota allows
-        """
-        earlier_rejection = current.get(quota.FIELD)
-        if not (earlier_rejection or self._settings.quotas.is_enabled):
-            return {}
-        after = {**current, **changes, quota.FIELD: None}
-        owner = after.get('owner')
-        old_demand = (
-            decisions.replica_demand(current)
-            if current.get('owner') == owner
-            else None
-        )
-        new_demand = decisions.replica_demand(after)
-        limit = self._settings.quotas.for_project(owner)
-        if owner and limit and new_demand != old_demand:
-            counter = DemandCounter(self._site_zones())
-            extra_bytes = counter.bytes(new_demand) - counter.bytes(old_demand)
-            used = (
-                self._quota_usage.add(owner, extra_bytes, limit)
-                if extra_bytes > 0
-                else None
-            )
-            if used is not None:
-                earlier_demand = decisions.replica_demand(
-                    {**current, quota.FIELD: None}
-                )
-                raise _ReplicaQuotaExceeded(
-                    quota.quota_exceeded_message(limit, used, extra_bytes),
-                    counter.bytes(new_demand) > counter.bytes(earlier_demand),
-                )
-        return {quota.FIELD: REMOVED} if earlier_rejection else {}
-
-    def _requested_bytes(self, owner: str) -> int:
-        """Return the bytes of replicas that a project's images request at
-        other sites.
-        """
-        counter = DemandCounter(self._site_zones())
-        return sum(map(counter.bytes, self._records.replica_demands(owner)))

@@ -10,23 +10,24 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from glance_geo.core.placement import defaults, quota
+from glance_geo.core.placement import defaults
 from glance_geo.core.records.record import REMOVED
 
 HOME = 'home'
 """Stored only after a drain has moved the image's home to another site."""
-PROPERTY_NAMES = {
-    field: f'os_glance_geo_{field}'
-    for field in (defaults.FIELD, quota.FIELD, HOME)
-}
+_PREFIX = 'os_glance_geo_'
+PROPERTY_NAMES = {field: _PREFIX + field for field in (defaults.FIELD, HOME)}
 """The name of the image property that stores each field."""
 _FIELDS = {name: field for field, name in PROPERTY_NAMES.items()}
-_TYPES = {defaults.FIELD: dict, quota.FIELD: str, HOME: str}
+_TYPES = {defaults.FIELD: dict, HOME: str}
 
 
 def is_reserved(name: str) -> bool:
-    """Return True if the image property of this name stores a field."""
-    return name in _FIELDS
+    """Return True if the image property of this name stores a field.
+
+    This includes the fields of other releases, which must stay hidden too.
+    """
+    return name.startswith(_PREFIX)
 
 
 def to_properties(fields: Mapping[str, Any]) -> dict[str, str]:

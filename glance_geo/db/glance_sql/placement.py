@@ -12,7 +12,7 @@ from typing import Any
 from glance.db import utils as db_utils
 
 from glance_geo.core import errors
-from glance_geo.core.placement import defaults, policy, quota
+from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import PROPERTIES, TAGS
 from glance_geo.core.records.site_properties import property_fields
@@ -21,7 +21,7 @@ from glance_geo.db.calls.image_values import column_values, stored_properties
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql import extra_fields, records
 
-_DERIVED_FIELDS = (defaults.FIELD, quota.FIELD)
+_DERIVED_FIELDS = (defaults.FIELD,)
 _DELETED_STATUSES = ('deleted', 'pending_delete')
 
 
@@ -54,7 +54,7 @@ def _upload_site(image: Mapping[str, Any]) -> str | None:
 
 class PlacementAPI:
     """Proxy for Glance's SQL data API that validates placement properties, and
-    applies default placements and replica quotas.
+    applies default placements.
 
     Writes raise the HTTP errors of ``ImagePlacement.derive_changes``, and
     ``HTTPServiceUnavailable`` if the list of sites cannot be read.

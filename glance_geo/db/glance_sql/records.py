@@ -16,14 +16,12 @@ from typing import Any
 import sqlalchemy as sa
 from glance.db.sqlalchemy import models
 
-from glance_geo.core import decisions, errors
+from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.core.interfaces.keys import RecordKeys
-from glance_geo.core.placement.quota import ReplicaDemand
 from glance_geo.core.records import codec, image_fields
 from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.record import Context, Record, Unreadable, write
-from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records import index_terms
@@ -207,14 +205,6 @@ class SQLRecords(RecordStore):
     def images_of(self, id: str) -> Sequence[Record]:
         record = self.get('image', id)
         return [] if record is None else [record]
-
-    def replica_demands(self, owner: str) -> Iterator[ReplicaDemand]:
-        table = models.Image.__table__
-        for record in self.images_where(
-            sa.and_(table.c.owner == owner, table.c.deleted.is_(False))
-        ):
-            if demand := decisions.replica_demand(resolved_values(record)):
-                yield demand
 
     def list(self, kind: str) -> Iterator[Record]:
         if kind != 'image':

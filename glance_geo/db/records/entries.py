@@ -11,7 +11,6 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
-from glance_geo.core.placement import quota
 from glance_geo.core.records import codec, collisions, trash, validation
 from glance_geo.core.records.record import (
     Context,
@@ -399,13 +398,6 @@ class RecordEntries:
                 yield record
 
     # -- images -----------------------------------------------------------
-    def replica_demands(self, owner: str) -> Iterator[quota.ReplicaDemand]:
-        """Yield the replicas that each image of a project requests."""
-        for term, _ in self.backend.scan(
-            index_terms.replica_demand_index(owner)
-        ):
-            yield quota.from_term(term)
-
     def images_of(self, id: str) -> Sequence[Record]:
         """Return the image records that may use data stored under an image ID.
 

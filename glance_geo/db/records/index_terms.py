@@ -13,9 +13,8 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from glance_geo import logs
-from glance_geo.core import decisions
 from glance_geo.core.interfaces.backend import Term
-from glance_geo.core.placement import quota, replica_set
+from glance_geo.core.placement import replica_set
 from glance_geo.core.records import (
     clock,
     codec,
@@ -112,16 +111,6 @@ def project_index(owner: str, is_deleted: bool = False) -> str:
     :param is_deleted: select the index of the deleted records instead
     """
     return f'{"deleted" if is_deleted else "project"}/{owner}'
-
-
-def replica_demand_index(owner: str) -> str:
-    """Return the name of the index used for a project's replica quota.
-
-    The index lists the project's images whose placement requests replicas.
-
-    :param owner: ID of the project
-    """
-    return f'copies/{owner}'
 
 
 MARKERS = kind_index('marker')
@@ -386,14 +375,6 @@ def _image(record: Record) -> Iterator[Term]:
         if field_gc.has_field_tombstones(record):
             yield Term(REMOVED, record.id.encode())
         yield from _listed(record.id, values, members)
-        demand = (
-            decisions.replica_demand(resolved) if values['owner'] else None
-        )
-        if demand is not None:
-            yield Term(
-                replica_demand_index(values['owner']),
-                quota.to_term(demand, record.id),
-            )
         for field, value in _equal(values, resolved):
             yield Term(
                 EQUAL,

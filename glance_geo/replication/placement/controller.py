@@ -22,14 +22,12 @@ from glance_geo import logs
 from glance_geo.core import coordinates, decisions, errors, units
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import LocalState, SiteRecords
-from glance_geo.core.placement import plan, quota, replica_set
+from glance_geo.core.placement import plan, replica_set
 from glance_geo.core.placement.planner import Planner, PlannerSite
-from glance_geo.core.placement.quota import ReplicaQuotas
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.site_info import SiteInfo
@@ -96,7 +94,6 @@ class _Summary(NamedTuple):
     """The facts that show, without a read, whether an image needs a plan.
 
     :ivar is_multi_site: the policy requires the image at several sites
-    :ivar claim: None unless a replica quota applies to the image
     :ivar prefetch_expires_at: the earliest expiry of a prefetch request, in
         microseconds since 1970
     :ivar missing_since: monotonic time at which the placement record arrived,
@@ -107,7 +104,6 @@ class _Summary(NamedTuple):
     is_deleted: bool = False
     is_multi_site: bool = False
     needs_replica_set: bool = False
-    claim: plan.QuotaClaim | None = None
     has_replica_set: bool = False
     has_shortfall: bool = False
     prefetch_expires_at: int | None = None
@@ -268,8 +264,6 @@ class PlacementController(ImageController):
 
     :param records: record store that applies updates only while this node is
         its site's leader
-    :param quotas: the bytes of replicas that each project may store at other
-        sites
     :param health: tracks the under-replicated images; ``task`` runs its checks
     """
 
@@ -280,7 +274,6 @@ class PlacementController(ImageController):
         peers: PeerTable,
         leadership: Leadership,
         notifier: WriteNotifier,
-        quotas: ReplicaQuotas,
         health: ReplicaHealthMonitor,
     ):
         self._clock = runtime.clock
@@ -288,14 +281,12 @@ class PlacementController(ImageController):
         self._peers = peers
         self._leadership = leadership
         self._notifier = notifier
-        self._quotas = quotas
         self._health = health
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         # Guards the updates of ``_summaries`` and ``_queue``.
         self._lock = threading.Lock()
         self._summaries: dict[str, _Summary] = {}
         self._queue = collections.OrderedDict[str, None]()
-        self._has_all_summaries = False
         self._exclusions = _ExclusionList(self._clock, records.local_state)
         self._reservations: dict[str, _Reservations] = {}
         # The sites as of the last pass: their records, (zone, is draining),
@@ -318,8 +309,6 @@ class PlacementController(ImageController):
         return [self.task]
 
     # -- change notifications ---------------------------------------------
-    def all_images_seen(self) -> None:
-        self._has_all_summaries = True
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         image = image_info.image
@@ -333,7 +322,6 @@ class PlacementController(ImageController):
             is_deleted=is_deleted,
             is_multi_site=is_multi_site,
             needs_replica_set=is_multi_site and image_info.needs_replica_set,
-            claim=self._quota_claim(image_info) if is_multi_site else None,
             missing_since=None,
         )
         if is_multi_site:
@@ -399,23 +387,6 @@ class PlacementController(ImageController):
                 self._summaries.pop(image, None)
         return before, after
 
-    def _quota_claim(self, image_info: ImageInfo) -> plan.QuotaClaim | None:
-        is_denied = bool(image_info.quota_denial)
-        if image_info.owner is None or not (
-            is_denied or self._quotas.is_enabled
-        ):
-            return None
-        demand = quota.replica_demand(
-            image_info.properties, image_info.home, image_info.size
-        )
-        return demand and plan.QuotaClaim(
-            image_info.image,
-            image_info.home,
-            image_info.owner,
-            demand,
-            is_denied,
-        )
-
     def _enqueue(self, images: Iterable[str]) -> None:
         with self._lock:
             self._queue.update(dict.fromkeys(images))
@@ -469,7 +440,7 @@ class PlacementController(ImageController):
         self._check_at = self._sweep_at = -math.inf
 
     def _check(self) -> None:
-        """Act on quotas and stalled sites, and queue unconverged images."""
+        """Act on stalled sites, and queue unconverged images."""
         summaries = dict(self._summaries)
         now, monotonic_now = self._clock.time_us(), self._clock.monotonic()
         self._enqueue(
@@ -477,22 +448,10 @@ class PlacementController(ImageController):
             for image, summary in summaries.items()
             if summary.is_unconverged(now, monotonic_now)
         )
-        claims = [each.claim for each in summaries.values() if each.claim]
-        # A project's usage is unknown until all its images have been seen.
-        projects = {
-            claim.project
-            for claim in claims
-            if claim.is_denied and self._has_all_summaries
-        }
-        backlogs = self._health.backlogs()
-        if projects or backlogs:
+        if backlogs := self._health.backlogs():
             self._execute(
                 plan.Observation(
                     self._cluster_state(),
-                    quota_claims=[
-                        claim for claim in claims if claim.project in projects
-                    ],
-                    quotas=self._quotas,
                     backlogs=backlogs,
                     stall_timeout=self._peers.dead_after,
                 )
@@ -787,13 +746,11 @@ class PlacementController(ImageController):
                 case plan.AssignSites():
                     self._assign_sites(action)
                 case plan.ClearReplicaSet(image):
-                    self._write('placement', image, _clear_replica_set)
+                    self._write(image, _clear_replica_set)
                 case plan.RemovePrefetches(image, expired_at):
                     self._remove_prefetches(image, expired_at)
                 case plan.ClearOrphan(image):
                     self._clear_orphan(image)
-                case plan.ApproveQuota(image):
-                    self._approve_quota(image)
                 case plan.ExcludeSite(backlog):
                     self._exclude_site(backlog)
                 case plan.ProbeSite(site):
@@ -803,12 +760,9 @@ class PlacementController(ImageController):
         return unread
 
     def _write(
-        self,
-        kind: str,
-        image: str,
-        change: Callable[[Record | None], _Changes],
+        self, image: str, change: Callable[[Record | None], _Changes]
     ) -> _Changes:
-        """Update a record atomically, and return the changes that were made.
+        """Update a placement record atomically, and return the changes made.
 
         :param change: checks the current record again, which may be newer than
             the observation, and returns the changes or None
@@ -821,7 +775,7 @@ class PlacementController(ImageController):
             return changes
 
         try:
-            self._records.update(kind, image, tracked)
+            self._records.update('placement', image, tracked)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             self._incidents.failed(f'Placement of image {image}', error)
             return None
@@ -832,9 +786,7 @@ class PlacementController(ImageController):
     def _assign_sites(self, action: plan.AssignSites) -> None:
         image, selected = action.image, action.replica_set
         if not self._write(
-            'placement',
-            image,
-            lambda present: _store_replica_set(present, selected),
+            image, lambda present: _store_replica_set(present, selected)
         ):
             return
         LOG.info(
@@ -857,9 +809,7 @@ class PlacementController(ImageController):
         if self._prefetch_removals >= _MAX_PREFETCH_REMOVALS:
             return  # The next check queues the image again.
         removed = self._write(
-            'placement',
-            image,
-            lambda present: _remove_requests(present, expired_at),
+            image, lambda present: _remove_requests(present, expired_at)
         )
         self._prefetch_removals += bool(removed)
         if removed and expired_at is not None:
@@ -873,18 +823,10 @@ class PlacementController(ImageController):
     def _clear_orphan(self, image: str) -> None:
         # A deletion marker normally clears the placement record. An image that
         # never existed, such as one invented by a faulty peer, has no marker.
-        if self._write('placement', image, _clear_placement):
+        if self._write(image, _clear_placement):
             LOG.info(
                 'Cleared the placement record of image %s, which does not '
                 'exist',
-                image,
-            )
-
-    def _approve_quota(self, image: str) -> None:
-        if self._write('image', image, _remove_quota_mark):
-            LOG.info(
-                "Image %s is now within its project's replica quota and "
-                'will be replicated',
                 image,
             )
 
@@ -952,11 +894,3 @@ def _clear_placement(placement: Record | None) -> _Changes:
         **(_remove_requests(placement, None) or {}),
         **(_clear_replica_set(placement) or {}),
     } or None
-
-
-def _remove_quota_mark(image: Record | None) -> _Changes:
-    values = {} if image is None else resolved_values(image)
-    deletion = values.get('deletion') or {}
-    if deletion.get('deleted') or deletion.get('status'):
-        return None
-    return {quota.FIELD: REMOVED} if values.get(quota.FIELD) else None

@@ -73,9 +73,6 @@ class ImageController(ABC):
         at least once. Called after every pass over the changed records.
         """
 
-    def all_images_seen(self) -> None:  # noqa: B027
-        """Note that a pass has ended without any postponed image record."""
-
     def report_changed(self, report: Replica | None) -> None:  # noqa: B027
         """Handle a node's new or changed replica report. Must be idempotent.
 
@@ -203,11 +200,8 @@ class ImageWatcher:
         self._cursor = vector
         seen += self._retry_postponed()
         self._cache.caught_up()
-        is_complete = not any(k.startswith('image/') for k in self._postponed)
         for controller in self._controllers:
             controller.caught_up()
-            if is_complete:
-                controller.all_images_seen()
         return seen
 
     def _retry_postponed(self) -> int:
