@@ -117,7 +117,7 @@ def test_p2_provider_of_missing_or_wrong_chunks_is_bypassed(
         ],
     )
     rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    rennes.agent.transfers.fetcher._dispatcher.downloads.clear()
+    rennes.agent.transfers.fetcher._dispatcher._downloads.clear()
     try:
         assert read(rennes, manifest) == data
         assert has_complete_replica(rennes, manifest)

@@ -205,7 +205,7 @@ def test_p6_a_fill_stops_when_it_is_no_longer_required(sites, how):
         lambda: all(
             transfer.is_idle and not transfer.schedule._requests
             for transfer in (
-                rennes.agent.transfers.fetcher._dispatcher.downloads.values()
+                rennes.agent.transfers.fetcher._dispatcher._downloads.values()
             )
         )
     )

@@ -142,7 +142,9 @@ def test_a_new_source_is_used_after_a_failed_read(sites, monkeypatch):
     monkeypatch.setattr(sources, 'candidates', lambda *image: [])
     with pytest.raises(errors.ImageDataUnavailable):
         read(rennes, manifest)
-    (transfer,) = rennes.agent.transfers.fetcher._dispatcher.downloads.values()
+    (transfer,) = (
+        rennes.agent.transfers.fetcher._dispatcher._downloads.values()
+    )
     assert transfer.is_idle
     monkeypatch.setattr(sources, 'candidates', find)
     assert read(rennes, manifest) == data
@@ -267,14 +269,14 @@ def test_p2_a_read_survives_a_change_of_dedup_scope(sites, monkeypatch):
     )
     reading.start()
     fetcher = rennes.agent.transfers.fetcher
-    (transfer,) = fetcher._dispatcher.downloads.values()
+    (transfer,) = fetcher._dispatcher._downloads.values()
     wait(lambda: transfer._waiters)
     monkeypatch.setattr(fetcher._sources, 'permit', lambda *image: 'another')
     rennes.store.drop_replica(IMAGE, manifest)
     # A new replica would need the manifest from paris, which is blocked.
     rennes.store.add_replica(IMAGE, manifest, 'another')
     fetcher.ensure(IMAGE, manifest, [manifest])
-    assert transfer not in fetcher._dispatcher.downloads.values()
+    assert transfer not in fetcher._dispatcher._downloads.values()
     release.set()
     reading.join(20)
     assert results == [data]

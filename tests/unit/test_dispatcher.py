@@ -74,14 +74,13 @@ class Node:
             None,
         )
         download.add_candidates([Candidate(source, self, SourceRank.COMPLETE)])
-        self.dispatcher.downloads[image, image.encode(), False] = download
-        return download
+        return self.dispatcher.open(download.key, lambda _: download)
 
     def request(self, download, chunks, priority=Priority.READ):
         waiter = Waiter(
             dict(itertools.islice(PLACES.items(), chunks)), priority
         )
-        download.add_waiter(waiter)
+        self.dispatcher.add_waiter(download, waiter)
         self.dispatcher.schedule_waiter(download, waiter)
         return waiter
 
@@ -148,7 +147,7 @@ def test_stalled_members_at_the_swarm_limit_do_not_block_the_origin(
         waiters.append(node.request(download, 500))
     for _ in range(20):
         simulation.run(1)
-        node.dispatcher.dispatch()  # as a waiting caller does
+        node.dispatcher.poll(download, Waiter({}))  # as a waiting caller does
     assert cut_off.open_requests == MAX_SWARM_REQUESTS
     assert not any(waiter.remaining for waiter in waiters)
 
@@ -161,8 +160,8 @@ def test_abandoned_read_ahead_does_not_keep_a_download(runtime, simulation):
     download.remove_waiter(*download._waiters)
     node.frames = lambda names: ()
     download.set_read_ahead('reader', PLACES)
-    node.dispatcher.dispatch()
+    node.dispatcher.poll(download, Waiter({}))
     simulation.run(61)
     assert download.schedule.demand
     node.dispatcher.discard_idle(60)
-    assert not node.dispatcher.downloads
+    assert not node.dispatcher._downloads

@@ -142,8 +142,9 @@ class Download:
     chunks.
 
     The class converts between chunk names, which callers use, and positions,
-    which the schedule uses. Only ``build_request`` may be called without the
-    dispatcher's lock.
+    which the schedule uses. Not thread-safe: once a download is open, only the
+    ``Dispatcher`` changes it. Any thread may read ``key``, ``tables`` and
+    ``refreshed_at``, and a request's own thread calls ``build_request``.
 
     :param tables: the image's manifest in the local store; None for a download
         into memory, which requests chunks by name and takes no part in a swarm
@@ -420,11 +421,9 @@ class Download:
             if not self.is_pending(name):
                 del self._positions[name]
 
-    def mark_received(self, name: bytes) -> None:
-        """Record that a chunk was received and is about to be written to the
-        store.
-        """
-        self._storing.add(name)
+    def mark_received(self, names: Iterable[bytes]) -> None:
+        """Record that chunks were received and are about to be stored."""
+        self._storing.update(names)
 
     @property
     def is_commit_urgent(self) -> bool:
@@ -457,14 +456,15 @@ class Download:
             waiter.mark_stored(names)
         return positions
 
-    def deliver(self, name: bytes, data: bytes) -> None:
-        """Hand a chunk of a download into memory to the callers awaiting
-        it.
+    def deliver(self, chunks: Mapping[bytes, bytes]) -> None:
+        """Hand the chunks of a download into memory to their waiters.
+
+        :param chunks: the data of each chunk by hash
         """
         for waiter in self._waiters:
-            if name in waiter.remaining:
-                waiter.data[name] = data
-        self.mark_stored([name])
+            for name in chunks.keys() & waiter.remaining.keys():
+                waiter.data[name] = chunks[name]
+        self.mark_stored(chunks)
 
     def fail(self, error: Exception) -> None:
         """Abort this image download, for example because the disk is full.
@@ -520,6 +520,7 @@ class Download:
         request = self.schedule.next_request(node, limit, now)
         if request is None:
             return None
+        request.excluded_nodes |= self._unknown_nodes
         # Exclude the nodes of earlier referrals: they did not deliver the
         # chunks.
         for part, mask in request.positions.items():
@@ -565,7 +566,6 @@ class Download:
         if len(self._unknown_nodes) <= _MAX_UNKNOWN_NODES:
             seen = self._seen.get(request.provider, 0)
         rank = self.schedule.providers[request.provider].rank
-        request.excluded_nodes |= self._unknown_nodes
         # Segments get no delta bases: they are needed to find similar images.
         is_of_segments = not any(map(bitmaps.table_of, request.positions))
         return PositionedNames(
@@ -649,13 +649,14 @@ class _Assignment(NamedTuple):
 
 
 class Dispatcher:
-    """Starts and runs the chunk requests of all downloads.
+    """Owns all downloads, and runs their chunk requests. Thread-safe.
 
-    Callers must hold ``lock`` to use this object or any ``Download``.
+    The downloads share the connections to each node, so one lock protects them
+    all. A method that has the name of a ``Download`` method calls that method
+    with the lock held.
 
     :param on_chunks: called without the lock for each batch of verified
         chunks, with (download, provider label, (name, data) pairs)
-    :ivar downloads: by (image ID, manifest hash, True if into memory)
     """
 
     def __init__(
@@ -668,18 +669,190 @@ class Dispatcher:
         self._clock = runtime.clock
         self._scheduler = runtime.scheduler
         self._on_chunks = on_chunks
-        self.lock = threading.Lock()
-        self.downloads: dict[tuple[str, bytes, bool], Download] = {}
+        self._lock = threading.Lock()
+        # By (image ID, manifest hash, True if into memory).
+        self._downloads: dict[tuple[str, bytes, bool], Download] = {}
         self._connections = Connections()
 
-    def schedule_waiter(self, download: Download, waiter: Waiter) -> None:
-        """Start downloading the chunks for which a caller is still waiting.
+    # -- downloads --------------------------------------------------------
+    def open(
+        self, key: DownloadKey, create: Callable[[DownloadKey], Download]
+    ) -> Download:
+        """Return the download with the given key.
+
+        :param create: builds the download if there is none; must not block
+        """
+        slot = key.image, key.manifest, key.project is None
+        with self._lock:
+            download = self._downloads.get(slot)
+            if download is not None and download.key != key:
+                # The chunks are now stored under another project. Waiters
+                # would never be notified of the old ones, so they must retry.
+                download.fail(
+                    errors.ImageDataUnavailable(
+                        f'image {key.image} moved to another project during '
+                        'the download: try again'
+                    )
+                )
+                download = None
+            if download is None:
+                download = self._downloads[slot] = create(key)
+            download.used_at = self._clock.monotonic()
+        return download
+
+    def find(self, image: str, manifest: bytes) -> Download | None:
+        """Return the download of an image into the store, or None."""
+        with self._lock:
+            return self._downloads.get((image, manifest, False))
+
+    def abort(self, image: str, manifest: bytes, error: Exception) -> None:
+        """Fail and discard the download of an image into the store, if any."""
+        with self._lock:
+            if download := self._downloads.pop((image, manifest, False), None):
+                download.fail(error)
+
+    def discard_idle(self, seconds: float) -> None:
+        """Discard the downloads that have been idle for at least
+        ``seconds``.
+        """
+        with self._lock:
+            now = self._clock.monotonic()
+            for key, download in list(self._downloads.items()):
+                if download.is_idle and now - download.used_at >= seconds:
+                    del self._downloads[key]
+            self._connections.discard_unused(now)
+
+    # -- sources ----------------------------------------------------------
+    def claim_refresh(self, download: Download) -> bool:
+        with self._lock:
+            return download.claim_refresh()
+
+    def add_candidates(
+        self, download: Download, candidates: Sequence[Candidate]
+    ) -> bool:
+        with self._lock:
+            return download.add_candidates(candidates)
+
+    def candidates(self, download: Download) -> list[Candidate]:
+        with self._lock:
+            return download.candidates
+
+    def record_swarm_size(self, download: Download, others: int) -> None:
+        with self._lock:
+            download.record_swarm_size(others)
+
+    # -- waiters ----------------------------------------------------------
+    def add_waiter(self, download: Download, waiter: Waiter) -> None:
+        with self._lock:
+            download.add_waiter(waiter)
+
+    def remove_waiter(self, download: Download, waiter: Waiter) -> None:
+        with self._lock:
+            download.remove_waiter(waiter)
+
+    def schedule_waiter(
+        self,
+        download: Download,
+        waiter: Waiter,
+        stored: Iterable[bytes] = (),
+        received: Iterable[bytes] = (),
+    ) -> None:
+        """Start downloading the chunks that a registered waiter still needs.
+
+        :param stored: chunks that are already in the store
+        :param received: chunks that the caller is about to store
+        """
+        with self._lock:
+            waiter.mark_stored(stored)
+            download.mark_received(received)
+            self._schedule(download, waiter)
+
+    def request_by_name(
+        self, download: Download, names: Sequence[bytes], priority: Priority
+    ) -> Waiter:
+        """Start downloading chunks into memory, and return their waiter."""
+        with self._lock:
+            waiter = Waiter(download.assign_positions(names), priority)
+            download.add_waiter(waiter)
+            self._schedule(download, waiter)
+        return waiter
+
+    def poll(self, download: Download, waiter: Waiter) -> None:
+        """Start the requests that have become possible during a wait."""
+        with self._lock:
+            if waiter.elsewhere:
+                self._schedule(download, waiter)
+            self._dispatch()
+
+    def read_ahead_due(
+        self, download: Download, reader: str, start: int
+    ) -> int:
+        with self._lock:
+            return download.read_ahead_due(reader, start)
+
+    def set_read_ahead(
+        self,
+        download: Download,
+        reader: str,
+        positions: ChunkPositions,
+        priority: Priority,
+        until: float,
+    ) -> None:
+        with self._lock:
+            download.set_read_ahead(reader, positions, priority, until)
+            self._dispatch()
+
+    # -- chunks -----------------------------------------------------------
+    def count_requests(self, download: Download) -> int:
+        """Return the number of a download's open requests."""
+        with self._lock:
+            return download.schedule.count_requests()
+
+    def pending_in_memory(
+        self, image: str, manifest: bytes, names: Iterable[bytes]
+    ) -> set[bytes]:
+        """Return the named chunks that are being downloaded into memory."""
+        with self._lock:
+            download = self._downloads.get((image, manifest, True))
+            return {*filter(download.is_pending, names)} if download else set()
+
+    def is_commit_urgent(self, download: Download) -> bool:
+        with self._lock:
+            return download.is_commit_urgent
+
+    def mark_received(
+        self, download: Download, names: Iterable[bytes]
+    ) -> None:
+        with self._lock:
+            download.mark_received(names)
+
+    def deliver(
+        self, download: Download, chunks: Mapping[bytes, bytes]
+    ) -> None:
+        with self._lock:
+            download.deliver(chunks)
+
+    def mark_stored(
+        self, project: str, names: Collection[bytes]
+    ) -> list[tuple[bytes, ChunkBitmaps]]:
+        """Tell all downloads of a project that chunks are on disk.
+
+        :returns: the manifest hash of each download, and the positions of the
+            chunks that it needed
+        """
+        with self._lock:
+            return [
+                (download.key.manifest, download.mark_stored(names))
+                for download in self._downloads.values()
+                if download.key.project == project
+            ]
+
+    # -- scheduling, with the lock held -----------------------------------
+    def _schedule(self, download: Download, waiter: Waiter) -> None:
+        """Request a waiter's remaining chunks. Idempotent.
 
         For a background caller, chunks that another image's download is
-        already fetching into the store are not requested again. Idempotent.
-
-        :param download: the download of the image that contains the chunks
-        :param waiter: the caller's priority and remaining chunks
+        already fetching into the store are not requested again.
         """
         positions = {
             name: position
@@ -690,7 +863,7 @@ class Dispatcher:
         if not waiter.is_reader and project is not None:
             others = [
                 other
-                for other in self.downloads.values()
+                for other in self._downloads.values()
                 if other is not download and other.key.project == project
             ]
             waiter.elsewhere = {
@@ -701,22 +874,12 @@ class Dispatcher:
             for name in waiter.elsewhere:
                 del positions[name]
         download.request_chunks(waiter, positions)
-        self.dispatch()
+        self._dispatch()
 
-    def dispatch(self) -> None:
+    def _dispatch(self) -> None:
         """Start as many chunk requests as the connection limits allow."""
         for assignment in self._assign():
             self._spawn(assignment)
-
-    def discard_idle(self, seconds: float) -> None:
-        """Discard the downloads that have been idle for at least
-        ``seconds``.
-        """
-        now = self._clock.monotonic()
-        for key, download in list(self.downloads.items()):
-            if download.is_idle and now - download.used_at >= seconds:
-                del self.downloads[key]
-        self._connections.discard_unused(now)
 
     def _assign(self) -> list[_Assignment]:
         """Schedule all requests that may start now, those of readers first.
@@ -731,7 +894,7 @@ class Dispatcher:
             return not is_read, schedule.count_requests() if is_read else 0
 
         assignments = []
-        for download in sorted(self.downloads.values(), key=turn):
+        for download in sorted(self._downloads.values(), key=turn):
             for node in download.schedule.providers.names:
                 while assignment := self._assign_next(download, node):
                     assignments.append(assignment)
@@ -778,10 +941,11 @@ class Dispatcher:
     def _count_swarm_requests(self) -> int:
         return sum(
             download.schedule.count_requests()
-            for download in self.downloads.values()
+            for download in self._downloads.values()
             if download.schedule.providers.shared
         )
 
+    # -- requests ---------------------------------------------------------
     def _spawn(self, assignment: _Assignment) -> None:
         self._scheduler.spawn(
             'fetch', functools.partial(self._run_requests, assignment)
@@ -797,7 +961,7 @@ class Dispatcher:
             download, candidate, request = assignment
             cause = self._attempt(assignment)
             now = self._clock.monotonic()
-            with self.lock:
+            with self._lock:
                 self._connections.close(
                     candidate.node, request.received, request.started_at, now
                 )
@@ -818,14 +982,14 @@ class Dispatcher:
             self._send_request(download, candidate, request)
         except errors.PeerBusy as error:
             # Use fewer connections, and fail only if there was only one.
-            with self.lock:
+            with self._lock:
                 count = self._connections.count(candidate.node)
                 self._connections.control(candidate.node).record_rejection(
                     count
                 )
             return error if count == 1 else None
         except errors.DeltaUnusable as error:
-            with self.lock:
+            with self._lock:
                 download.disable_deltas(request, str(error))
         except FAILURES as error:
             return error
@@ -847,14 +1011,14 @@ class Dispatcher:
         key, (node, provider, _) = download.key, candidate
 
         def on_swarm_info(swarm_info: SwarmInfo) -> None:
-            with self.lock:
+            with self._lock:
                 download.apply_swarm_info(request, swarm_info)
 
         try:
             names = download.build_request(request, on_swarm_info)
         except errors.GeoError as error:
             # The cause is local, so another provider would not help.
-            with self.lock:
+            with self._lock:
                 download.interrupt(
                     errors.ImageDataUnavailable(
                         f'image {key.image}: cannot read the local manifest; '
@@ -878,7 +1042,7 @@ class Dispatcher:
                 else:
                     bitmaps.add(skipped, *position)
             now, should_abort = self._clock.monotonic(), False
-            with self.lock:
+            with self._lock:
                 for position in skipped.items():
                     download.schedule.record_skipped(request, *position, now)
                 if not chunks:
@@ -892,8 +1056,7 @@ class Dispatcher:
                     should_abort = download.schedule.record_received(
                         request, *position, now
                     )
-                for name, _ in chunks:
-                    download.mark_received(name)
+                download.mark_received(name for name, _ in chunks)
             self._on_chunks(download, provider.label, chunks)
             if should_abort:
                 return

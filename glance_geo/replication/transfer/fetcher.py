@@ -12,9 +12,11 @@ read).
 
 import contextlib
 import dataclasses
+import functools
 import logging
 import math
 import random
+import threading
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Protocol
@@ -159,7 +161,11 @@ class Fetcher:
             runtime, _MEMORY_BYTES, _IDLE_DOWNLOAD_SECONDS, len
         )
         self._dispatcher = Dispatcher(runtime, self._on_chunks)
-        self._lock = self._dispatcher.lock
+        # Protects the counters, and makes a chunk's move from a download to
+        # ``_memory`` atomic, so that no reader misses it in both. Take it
+        # before the locks of the dispatcher and the cache, which never call
+        # this object while they hold theirs.
+        self._lock = threading.Lock()
         self._manifest_requests = runtime.limit(math.inf, per_owner=1)
         self.chunks_received = self.chunks_passed_through = 0
 
@@ -247,7 +253,7 @@ class Fetcher:
         for _ in range(_ATTEMPTS):
             missing = view.missing(names)
             if not missing:
-                current = self._existing_download(image_id, manifest)
+                current = self._dispatcher.find(image_id, manifest)
                 if reading is not None and current is not None:
                     self._read_ahead(current, view, reading, priority)
                 if not names or self._retain_present(
@@ -269,7 +275,7 @@ class Fetcher:
                     self._wait_for_chunks_in_flight(download)
                 raise
             except errors.ImageDataUnavailable:
-                current = self._existing_download(image_id, manifest)
+                current = self._dispatcher.find(image_id, manifest)
                 # Retry if the download was replaced or has new sources.
                 if current is download and not self._has_new_candidates(
                     download, started_at
@@ -329,9 +335,8 @@ class Fetcher:
                 self._wait(download, waiting[0], stopped)
                 waiting.popleft()
         finally:
-            with self._lock:
-                for waiter in waiting:
-                    download.remove_waiter(waiter)
+            for waiter in waiting:
+                self._dispatcher.remove_waiter(download, waiter)
         for number in segments.values():
             if stopped():
                 return
@@ -370,31 +375,10 @@ class Fetcher:
             downloads, as at shutdown
         """
         self.tracker.log_ended(force)
-        with self._lock:
-            self._dispatcher.discard_idle(_IDLE_DOWNLOAD_SECONDS)
+        self._dispatcher.discard_idle(_IDLE_DOWNLOAD_SECONDS)
         self._writer.close_idle_sessions(force)
 
     # -- downloads --------------------------------------------------------
-    def _open_download(self, key: DownloadKey) -> Download:
-        """Return the download with the given key, creating it if necessary."""
-        slot = key.image, key.manifest, key.project is None
-        with self._lock:
-            download = self._dispatcher.downloads.get(slot)
-            if download is not None and download.key != key:
-                # The chunks are now stored under another project. Waiters
-                # would never be notified of the old ones, so they must retry.
-                download.fail(
-                    errors.ImageDataUnavailable(
-                        f'image {key.image} moved to another project during '
-                        'the download: try again'
-                    )
-                )
-                download = None
-            if download is None:
-                download = self._create_download(key)
-                self._dispatcher.downloads[slot] = download
-            download.used_at = self._clock.monotonic()
-        return download
 
     def _create_download(self, key: DownloadKey) -> Download:
         image, manifest, project = key
@@ -421,12 +405,9 @@ class Fetcher:
 
     def _refresh_candidates(self, download: Download) -> list[Candidate]:
         """Return the possible sources of an image, looking them up if due."""
-        with self._lock:
-            is_due = download.claim_refresh()
-        if is_due:
+        if self._dispatcher.claim_refresh(download):
             self._look_up_candidates(download)
-        with self._lock:
-            return download.candidates
+        return self._dispatcher.candidates(download)
 
     def _has_new_candidates(self, download: Download, since: float) -> bool:
         """Look up the sources of an image; return True if one is new.
@@ -441,8 +422,7 @@ class Fetcher:
     def _look_up_candidates(self, download: Download) -> bool:
         key = download.key
         candidates = self._sources.candidates(key.image, key.manifest)
-        with self._lock:
-            return download.add_candidates(candidates)
+        return self._dispatcher.add_candidates(download, candidates)
 
     def _wait(
         self,
@@ -464,13 +444,9 @@ class Fetcher:
             ):
                 self._refresh_candidates(download)
                 on_poll()
-                with self._lock:
-                    if waiter.elsewhere:
-                        self._dispatcher.schedule_waiter(download, waiter)
-                    self._dispatcher.dispatch()
+                self._dispatcher.poll(download, waiter)
         finally:
-            with self._lock:
-                download.remove_waiter(waiter)
+            self._dispatcher.remove_waiter(download, waiter)
         if waiter.error is not None:
             raise waiter.error
 
@@ -500,7 +476,9 @@ class Fetcher:
             'locally',
             reason,
         )
-        download = self._open_download(DownloadKey(image, manifest, None))
+        download = self._dispatcher.open(
+            DownloadKey(image, manifest, None), self._create_download
+        )
         started_at = self._clock.monotonic()
         while True:
             try:
@@ -520,8 +498,7 @@ class Fetcher:
         """
         deadline = self._clock.monotonic() + _IN_FLIGHT_SECONDS
         while self._clock.monotonic() < deadline:
-            with self._lock:
-                requests = download.schedule.count_requests()
+            requests = self._dispatcher.count_requests(download)
             if not requests and not self._writer.is_busy:
                 return
             self._clock.sleep(_IN_FLIGHT_POLL_SECONDS)
@@ -548,22 +525,18 @@ class Fetcher:
                     chunks[name] = data
             missing = [name for name in names if name not in chunks]
             required, later = (
-                Waiter(download.assign_positions(group), priority)
+                self._dispatcher.request_by_name(download, group, priority)
                 for group in (
                     [name for name in missing if name not in optional],
                     [name for name in missing if name in optional],
                 )
             )
-            for waiter in (required, later):
-                download.add_waiter(waiter)
-                self._dispatcher.schedule_waiter(download, waiter)
         try:
             self._wait(download, required)
             with contextlib.suppress(errors.ImageDataUnavailable):
                 self._wait(download, later)
         finally:
-            with self._lock:
-                download.remove_waiter(later)
+            self._dispatcher.remove_waiter(download, later)
         return chunks | required.data | later.data
 
     # -- downloads into the store -----------------------------------------
@@ -582,13 +555,6 @@ class Fetcher:
             # Garbage collection cannot run on an unwritable store.
             return True
 
-    def _existing_download(
-        self, image: str, manifest: bytes
-    ) -> Download | None:
-        """Return the download of an image into the store, or None."""
-        with self._lock:
-            return self._dispatcher.downloads.get((image, manifest, False))
-
     def _download_to_store(
         self, image: str, manifest: bytes, is_new: bool = False
     ) -> Download:
@@ -603,7 +569,9 @@ class Fetcher:
         project = self._sources.permit(image, manifest)
         if not is_new:
             project = self._store.add_replica(image, manifest, project)
-        return self._open_download(DownloadKey(image, manifest, project))
+        return self._dispatcher.open(
+            DownloadKey(image, manifest, project), self._create_download
+        )
 
     def _absent(
         self, download: Download, missing: Iterable[bytes]
@@ -663,8 +631,7 @@ class Fetcher:
         with self._manifest_requests.slot(self._clock, owner):
             if not view.missing([key.manifest]):
                 return
-            with self._lock:
-                download.add_waiter(waiter)
+            self._dispatcher.add_waiter(download, waiter)
             try:
                 received = list(
                     fetch_manifest(
@@ -674,7 +641,9 @@ class Fetcher:
                         self._refresh_candidates(download),
                         reading,
                         priority,
-                        download.record_swarm_size,
+                        functools.partial(
+                            self._dispatcher.record_swarm_size, download
+                        ),
                         retry_until,
                     )
                 )
@@ -682,17 +651,16 @@ class Fetcher:
                 self._download_to_store(key.image, key.manifest)
                 # Readers request the other chunks as soon as the manifest is
                 # stored, so mark all of them as received before storing any.
-                with self._lock:
-                    for _, name, _ in received:
-                        download.mark_received(name)
+                self._dispatcher.mark_received(
+                    download, [name for _, name, _ in received]
+                )
                 self._on_chunks(
                     download,
                     received[0][0],
                     [(name, data) for _, name, data in received],
                 )
             except BaseException:
-                with self._lock:
-                    download.remove_waiter(waiter)
+                self._dispatcher.remove_waiter(download, waiter)
                 raise
             self._wait(download, waiter)
 
@@ -739,8 +707,7 @@ class Fetcher:
         them.
         """
         waiter = Waiter(positions, priority)
-        with self._lock:
-            download.add_waiter(waiter)
+        self._dispatcher.add_waiter(download, waiter)
         # Some chunks may have arrived before the waiter was registered.
         missing = view.missing(positions)
         # Others arrived while the store was full, and are still in memory.
@@ -750,11 +717,9 @@ class Fetcher:
             for name in missing
             if (data := self._memory.get((image, manifest, name)))
         }
-        with self._lock:
-            waiter.mark_stored(positions.keys() - set(missing))
-            for name in held:
-                download.mark_received(name)
-            self._dispatcher.schedule_waiter(download, waiter)
+        self._dispatcher.schedule_waiter(
+            download, waiter, positions.keys() - set(missing), held
+        )
         if held:
             self._on_chunks(download, None, list(held.items()))
         return waiter
@@ -769,8 +734,9 @@ class Fetcher:
         """Schedule the chunks that a reader will need after its current
         ones.
         """
-        with self._lock:
-            ahead = download.read_ahead_due(reading.reader, reading.start)
+        ahead = self._dispatcher.read_ahead_due(
+            download, reading.reader, reading.start
+        )
         if ahead:
             # Chunks in flight that do not fit would be downloaded again by the
             # pass-through read that follows.
@@ -786,13 +752,13 @@ class Fetcher:
             # A reader keeps the chunks that it requested while the store was
             # full.
             with self._lock:
-                unstored = self._dispatcher.downloads.get(
-                    (image, manifest, True)
+                pending = self._dispatcher.pending_in_memory(
+                    image, manifest, missing
                 )
                 missing = [
                     name
                     for name in missing
-                    if not (unstored and unstored.is_pending(name))
+                    if name not in pending
                     and self._memory.get((image, manifest, name)) is None
                 ]
             return self._absent(download, missing) if missing else ()
@@ -800,9 +766,9 @@ class Fetcher:
         positions, until = scan_read_ahead(
             download.tables, reading, ahead, absent
         )
-        with self._lock:
-            download.set_read_ahead(reading.reader, positions, priority, until)
-            self._dispatcher.dispatch()
+        self._dispatcher.set_read_ahead(
+            download, reading.reader, positions, priority, until
+        )
 
     def _plan(
         self,
@@ -837,8 +803,7 @@ class Fetcher:
         """Pass verified chunks to the destination of their download."""
         key = download.key
         if key.project is not None:
-            with self._lock:
-                is_urgent = download.is_commit_urgent
+            is_urgent = self._dispatcher.is_commit_urgent(download)
             self._writer.put(chunks, key.project, (key, source), is_urgent)
             return
         contents = {name: data_of(name, payload) for name, payload in chunks}
@@ -846,14 +811,15 @@ class Fetcher:
             self.chunks_passed_through += len(chunks)
             for name, data in contents.items():
                 self._memory.put((key.image, key.manifest, name), data)
-                download.deliver(name, data)
+            self._dispatcher.deliver(download, contents)
 
     def _on_batch_stored(self, chunks: Sequence[ReceivedChunk]) -> None:
         """Notify listeners and waiters that chunks of one project are
         durable.
         """
         names = [chunk.name for chunk in chunks]
-        self.chunks_received += len(names)
+        with self._lock:
+            self.chunks_received += len(names)
         sizes_by_source: dict[tuple[DownloadKey, str | None], list[int]] = {}
         for chunk in chunks:
             sizes_by_source.setdefault(chunk.owner, []).append(
@@ -861,12 +827,10 @@ class Fetcher:
             )
         for (key, source), sizes in sizes_by_source.items():
             self._report_stored(key, len(sizes), sum(sizes), source)
-        with self._lock:
-            for download in self._dispatcher.downloads.values():
-                if download.key.project == chunks[0].project:
-                    self._seeder.record_received(
-                        download.key.manifest, download.mark_stored(names)
-                    )
+        for manifest, positions in self._dispatcher.mark_stored(
+            chunks[0].project, names
+        ):
+            self._seeder.record_received(manifest, positions)
 
     def _on_batch_failed(
         self, chunks: Sequence[ReceivedChunk], error: Exception
@@ -886,12 +850,8 @@ class Fetcher:
             )
         with self._lock:
             self.chunks_passed_through += len(chunks)
-            for key in {chunk.owner[0] for chunk in chunks}:
-                download = self._dispatcher.downloads.pop(
-                    (key.image, key.manifest, False), None
-                )
-                if download is not None:
-                    download.fail(error)
+        for key in {chunk.owner[0] for chunk in chunks}:
+            self._dispatcher.abort(key.image, key.manifest, error)
 
     def _report_stored(
         self,
