@@ -12,6 +12,7 @@ few new sites are contacted at a time, so that they cannot delay other work.
 
 import itertools
 import logging
+import threading
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -73,6 +74,8 @@ class Discovery:
     ):
         self._clock = runtime.clock
         self._fixed = {peers.site, *peers}
+        # Protects ``_callers``, to which request threads add entries.
+        self._lock = threading.Lock()
         self._callers: dict[str, _Called] = {}
         self._admission = admission
         self._peers = peers
@@ -86,7 +89,8 @@ class Discovery:
     def called(self, site: str, address: Address) -> None:
         """Record the address that a trusted site advertised in a request."""
         if site not in self._fixed:
-            self._callers[site] = _Called(address, self._clock.monotonic())
+            with self._lock:
+                self._callers[site] = _Called(address, self._clock.monotonic())
             if self._discovered.get(site) != address and not self._has_node(
                 site, address
             ):
@@ -105,10 +109,13 @@ class Discovery:
         new or moved site cannot be pulled until the site is reached.
         """
         since = self._clock.monotonic() - 2 * self._interval
-        calls = self._callers.copy()  # other threads add entries
-        for site in [site for site, call in calls.items() if call.at < since]:
-            del calls[site], self._callers[site]
-        return {site: call.address for site, call in calls.items()}
+        with self._lock:
+            self._callers = {
+                site: call
+                for site, call in self._callers.items()
+                if call.at >= since
+            }
+            return {site: call.address for site, call in self._callers.items()}
 
     def _run(self) -> float:
         return self._interval if self.run_once() else _NEXT_SECONDS

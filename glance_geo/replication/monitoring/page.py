@@ -13,6 +13,7 @@ import ipaddress
 import json
 import logging
 import math
+import threading
 from collections.abc import Iterator, Sequence
 from importlib import resources
 from pathlib import Path
@@ -85,6 +86,8 @@ class Board:
     def __init__(self, runtime: Runtime, model: PageModel):
         self._clock = runtime.clock
         self._model = model
+        # Protects ``_watchers``, which request threads change.
+        self._lock = threading.Lock()
         self._watchers: set[Watcher] = set()
         self._parts: dict[Key, _Part] = {}
         self._rest_until = -math.inf
@@ -105,18 +108,18 @@ class Board:
         :returns: an event stream that the caller must close, or None if
             ``WATCHERS_MAXIMUM`` browsers are already connected
         """
-        # Adding before counting keeps concurrent callers within the limit.
         watcher = Watcher(self, view)
-        self._watchers.add(watcher)
-        if len(self._watchers) > WATCHERS_MAXIMUM:
-            self.leave(watcher)
-            return None
+        with self._lock:
+            if len(self._watchers) >= WATCHERS_MAXIMUM:
+                return None
+            self._watchers.add(watcher)
         self._task.wake()
         return watcher
 
     def leave(self, watcher: 'Watcher') -> None:
         """Unsubscribe a browser from status page updates. Idempotent."""
-        self._watchers.discard(watcher)
+        with self._lock:
+            self._watchers.discard(watcher)
 
     def events(self, view: View) -> dict[Key, bytes]:
         """Return the current status page content to send to one browser.
@@ -143,7 +146,8 @@ class Board:
         # A newly connected browser must not shorten the rest.
         if started < self._rest_until:
             return self._rest_until - started
-        views = {watcher.view for watcher in self._watchers.copy()}
+        with self._lock:
+            views = {watcher.view for watcher in self._watchers}
         # New sections take priority over most others, but a stream of new
         # searches must not starve the existing sections.
         new = _Part(started - _LONGEST_REST)

@@ -172,19 +172,21 @@ class _ExclusionList:
     def __init__(self, clock: Clock, local_state: LocalState):
         self._clock = clock
         self._local_state = local_state
-        # By image and site. The watcher's task also writes here, so the inner
-        # mappings are replaced instead of modified.
-        self._by_image: dict[str, Mapping[str, _Exclusion]] = {}
+        # The watcher's task and the controller's task both change the list.
+        self._lock = threading.Lock()
+        # By image and site.
+        self._by_image: dict[str, dict[str, _Exclusion]] = {}
         self.stalled_sites: Collection[str] = ()
 
     def add_full_site(self, image: str, site: str) -> None:
         """Exclude a site for an image that did not fit, with backoff."""
-        sites, now = self._by_image.get(image, {}), self._clock.monotonic()
-        expires_at, failures = sites.get(site, _Exclusion())
-        if expires_at <= now:
-            seconds = _NO_SPACE_BACKOFF.delay(failures + 1)
-            exclusion = _Exclusion(now + seconds, failures + 1)
-            self._by_image[image] = {**sites, site: exclusion}
+        now = self._clock.monotonic()
+        with self._lock:
+            sites = self._by_image.setdefault(image, {})
+            expires_at, failures = sites.get(site, _Exclusion())
+            if expires_at <= now:
+                seconds = _NO_SPACE_BACKOFF.delay(failures + 1)
+                sites[site] = _Exclusion(now + seconds, failures + 1)
 
     def add_stalled_site(self, site: str, images: Iterable[str]) -> None:
         """Exclude a site for a week, for some images and for all new ones."""
@@ -193,23 +195,23 @@ class _ExclusionList:
             _STALLED_SITES_KEY, lambda present: {**present, site: until}
         )
         exclusion = _Exclusion(self._clock.monotonic() + _STALLED_SECONDS)
-        for image in images:
-            sites = self._by_image.get(image, {})
-            self._by_image[image] = {**sites, site: exclusion}
+        with self._lock:
+            for image in images:
+                self._by_image.setdefault(image, {})[site] = exclusion
 
     def for_image(self, image: str) -> frozenset[str]:
         """Return the sites that are currently excluded for an image."""
-        if not (sites := self._by_image.get(image)):
-            return frozenset()
-        return frozenset(
-            site
-            for site, exclusion in sites.items()
-            if exclusion.expires_at > self._clock.monotonic()
-        )
+        with self._lock:
+            return frozenset(
+                site
+                for site, exclusion in self._by_image.get(image, {}).items()
+                if exclusion.expires_at > self._clock.monotonic()
+            )
 
     def discard(self, image: str) -> None:
         """Forget the exclusions of an image."""
-        self._by_image.pop(image, None)
+        with self._lock:
+            self._by_image.pop(image, None)
 
     def refresh(self, members: Collection[str]) -> None:
         """Load the stalled sites, and forget exclusions that have ended."""
@@ -226,12 +228,13 @@ class _ExclusionList:
             self._local_state.change(_STALLED_SITES_KEY, lambda _: current)
         # An expired exclusion is kept for a while, so that its backoff grows.
         ended = self._clock.monotonic() - _NO_SPACE_BACKOFF.maximum
-        for image, sites in list(self._by_image.items()):
-            if all(
-                site not in members or exclusion.expires_at < ended
-                for site, exclusion in sites.items()
-            ):
-                self.discard(image)
+        with self._lock:
+            for image, sites in list(self._by_image.items()):
+                if all(
+                    site not in members or exclusion.expires_at < ended
+                    for site, exclusion in sites.items()
+                ):
+                    del self._by_image[image]
 
 
 class _Reservations(NamedTuple):

@@ -11,6 +11,7 @@ why. Each image is monitored by the site that coordinates it.
 import collections
 import dataclasses
 import itertools
+import threading
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
@@ -110,6 +111,8 @@ class ReplicaHealthMonitor:
         self._clock = clock
         self._records = records
         self._peers = peers
+        # Protects ``_queue`` and ``_tracked``.
+        self._lock = threading.Lock()
         # The images to check, in order, with their home sites.
         self._queue = collections.OrderedDict[str, str | None]()
         self._nodes: Nodes = {}
@@ -119,18 +122,21 @@ class ReplicaHealthMonitor:
 
     def enqueue(self, image: str, home: str | None) -> None:
         """Count an image's replicas again in one of the next checks."""
-        self._queue[image] = home
+        with self._lock:
+            self._queue[image] = home
 
     def discard(self, image: str) -> None:
         """Stop reporting an image that no longer needs several sites."""
-        self._tracked.pop(image, None)
+        with self._lock:
+            self._tracked.pop(image, None)
         # A check that is running now could still add the image.
         self.enqueue(image, None)
 
     def reset(self) -> None:
         """Forget all images, because this node has none to monitor."""
-        self._queue.clear()
-        self._tracked, self._stall_timers, self._nodes = {}, {}, {}
+        with self._lock:
+            self._queue.clear()
+            self._tracked, self._stall_timers, self._nodes = {}, {}, {}
 
     def set_sites(
         self, sites: Mapping[str, Record], dead_sites: Mapping[str, float]
@@ -155,13 +161,15 @@ class ReplicaHealthMonitor:
 
         :returns: True if the queue is now empty
         """
-        for image, (home, _) in list(self._tracked.items()):
-            if not coordination.coordinates(image, home):
-                self._tracked.pop(image, None)  # The home site is back.
+        with self._lock:
+            for image, (home, _) in list(self._tracked.items()):
+                if not coordination.coordinates(image, home):
+                    del self._tracked[image]  # The home site is back.
         deadline = self._clock.monotonic() + _TIME_SLICE_SECONDS
         while self._queue and self._clock.monotonic() < deadline:
             # Dequeue first, so that a concurrent report requeues the image.
-            image, home = self._queue.popitem(last=False)
+            with self._lock:
+                image, home = self._queue.popitem(last=False)
             shortfall = (
                 self._find(image, self._nodes, self._dead_sites)
                 if coordination.coordinates(image, home)
@@ -194,7 +202,8 @@ class ReplicaHealthMonitor:
         self, image: str, home: str | None, shortfall: UnderReplication | None
     ) -> None:
         """Store the result of a check, and credit the sites' progress."""
-        tracked = self._tracked.get(image)
+        with self._lock:
+            tracked = self._tracked.get(image)
         for site, present in (
             tracked.shortfall.sites.items() if tracked else ()
         ):
@@ -207,19 +216,28 @@ class ReplicaHealthMonitor:
                     progressed_at=self._clock.monotonic()
                 )
         if shortfall is None:
-            self._tracked.pop(image, None)
+            with self._lock:
+                self._tracked.pop(image, None)
             return
         if tracked is not None:
             since = min(tracked.shortfall.since, shortfall.since)
             shortfall = dataclasses.replace(shortfall, since=since)
-        self._tracked[image] = _Tracked(home, shortfall)
+        with self._lock:
+            self._tracked[image] = _Tracked(home, shortfall)
+
+    def _shortfalls(self) -> dict[str, UnderReplication]:
+        with self._lock:
+            return {
+                image: tracked.shortfall
+                for image, tracked in self._tracked.items()
+            }
 
     def backlogs(self) -> list[SiteBacklog]:
         """Return the images that each other site should be replicating, and
         start the stall timers of the sites that had none.
         """
         images_by_site = collections.defaultdict[str, list[str]](list)
-        for image, (_, shortfall) in list(self._tracked.items()):
+        for image, shortfall in self._shortfalls().items():
             # A site is not at fault if no healthy source exists.
             for site in shortfall.sites if shortfall.healthy else ():
                 if site not in self._dead_sites and site != self._peers.site:
@@ -262,10 +280,7 @@ class ReplicaHealthMonitor:
         """Return counts of under-replicated images, and details of the oldest
         100.
         """
-        shortfalls = {
-            image: tracked.shortfall
-            for image, tracked in list(self._tracked.items())
-        }
+        shortfalls = self._shortfalls()
         before = self._clock.time_us() - _OVERDUE_SECONDS * 1_000_000
         overdue = [
             each for each in shortfalls.values() if each.since <= before

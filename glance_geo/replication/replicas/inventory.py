@@ -10,6 +10,7 @@ import contextlib
 import dataclasses
 import itertools
 import logging
+import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
 
@@ -299,14 +300,14 @@ class ReplicaChanges:
     """Collects the changes of the local replicas until they are reported.
 
     The fetcher writes to this object, and the inventory and the running
-    fetches read it. There is no lock: the methods rely on CPython's global
-    interpreter lock, which makes each dictionary or set operation atomic.
+    fetches read it. Thread-safe.
 
     :ivar counts: the chunk counts, which include all recorded arrivals
     """
 
     def __init__(self, runtime: Runtime, store: ChunkCounts):
         self.counts = ChunkCountCache(runtime, store)
+        self._lock = threading.Lock()
         self._sequence = itertools.count(1)
         self._arrivals = collections.OrderedDict[bytes, _Arrival]()
         self._unreported: set[tuple[str, bytes]] = set()
@@ -327,36 +328,42 @@ class ReplicaChanges:
             chunks were not downloaded
         """
         self.counts.add_received(image, manifest, chunks, stored)
-        previous = self._arrivals.pop(manifest, _Arrival())
-        self._arrivals[manifest] = _Arrival(
-            next(self._sequence),
-            source.removeprefix('site ') if source else previous.source,
-        )
-        if len(self._arrivals) > _CACHE_SIZE:
-            self._arrivals.popitem(last=False)
+        with self._lock:
+            previous = self._arrivals.pop(manifest, _Arrival())
+            self._arrivals[manifest] = _Arrival(
+                next(self._sequence),
+                source.removeprefix('site ') if source else previous.source,
+            )
+            if len(self._arrivals) > _CACHE_SIZE:
+                self._arrivals.popitem(last=False)
         self.mark_changed(image, manifest)
 
     def latest_source(self, manifest: bytes) -> str | None:
         """Return the sender of a manifest's latest chunks, if it is known."""
-        return self._arrivals.get(manifest, _Arrival()).source
+        with self._lock:
+            return self._arrivals.get(manifest, _Arrival()).source
 
     def latest_arrival(self, manifest: bytes) -> int:
         """Return a number that increases when chunks of a manifest arrive, or
         0 if none have arrived recently.
         """
-        return self._arrivals.get(manifest, _Arrival()).sequence
+        with self._lock:
+            return self._arrivals.get(manifest, _Arrival()).sequence
 
     def mark_changed(self, image: str, manifest: bytes) -> None:
         """Note that a replica must be reported again."""
-        self._unreported.add((image, manifest))
+        with self._lock:
+            self._unreported.add((image, manifest))
 
     def unreported(self) -> set[tuple[str, bytes]]:
         """Return (image ID, manifest) of each changed replica."""
-        return self._unreported.copy()
+        with self._lock:
+            return self._unreported.copy()
 
     def pop_unreported(self) -> set[tuple[str, bytes]]:
         """Return the same as ``unreported``, and forget those changes."""
-        changed, self._unreported = self._unreported, set()
+        with self._lock:
+            changed, self._unreported = self._unreported, set()
         return changed
 
 
@@ -394,6 +401,8 @@ class ReplicaInventory:
         self._counts = changes.counts
         self._fetches = fetches
         self._reporter = ReplicaReporter(clock, records, node)
+        # Protects ``_shards``, ``_reported`` and ``_damaged``.
+        self._lock = threading.Lock()
         # (Image ID, manifest) -> the shard last found complete, with the
         # store's damage count and the number of chunks present at that time.
         self._shards: dict[tuple[str, bytes], tuple[Shard, int, int]] = {}
@@ -515,7 +524,8 @@ class ReplicaInventory:
         ):
             return None  # skip the slow lookup of millions of chunks
         key, damage = (image_info.image, manifest), self._store.damage_count()
-        cached = self._shards.get(key)
+        with self._lock:
+            cached = self._shards.get(key)
         if cached and cached[:2] == (shard, damage) and cached[2] <= present:
             return shard  # chunks were only added since the last check
         counted = self._store.view(image_info.names, manifest).chunk_counts(
@@ -523,9 +533,10 @@ class ReplicaInventory:
         )
         if not counted[0] == counted[1] > 0:
             return None
-        if len(self._shards) > _CACHE_SIZE:
-            self._shards.clear()
-        self._shards[key] = shard, damage, present
+        with self._lock:
+            if len(self._shards) > _CACHE_SIZE:
+                self._shards.clear()
+            self._shards[key] = shard, damage, present
         return shard
 
     # -- reports ----------------------------------------------------------
@@ -542,7 +553,8 @@ class ReplicaInventory:
         """
         key = _packed(image_info.image, manifest)
         is_stored = self.has_replica(image_info, manifest)
-        (self._reported.add if is_stored else self._reported.discard)(key)
+        with self._lock:
+            (self._reported.add if is_stored else self._reported.discard)(key)
         tally = present, total, _ = (count or self._counts.get_counts)(
             image_info.names, manifest
         )
@@ -554,7 +566,8 @@ class ReplicaInventory:
         if not is_stored:
             return False
         if report.is_healthy:
-            self._damaged.pop((image_info.image, manifest), None)
+            with self._lock:
+                self._damaged.pop((image_info.image, manifest), None)
             return present == total or self.has_complete_shard(
                 image_info, manifest
             )
@@ -618,10 +631,11 @@ class ReplicaInventory:
         :returns: (image, manifest hash) of each replica that is incomplete
         """
         # A new replica can be damaged before its first report.
-        self._reported |= {
-            _packed(*replica) for replica in self._changes.unreported()
-        }
-        for key in sorted(self._reported):
+        new = {_packed(*replica) for replica in self._changes.unreported()}
+        with self._lock:
+            self._reported |= new
+            keys = sorted(self._reported)
+        for key in keys:
             image, manifest = key[:-NAME_BYTES].decode(), key[-NAME_BYTES:]
             try:
                 record = self._records.get('image', image)
@@ -629,7 +643,8 @@ class ReplicaInventory:
                 continue  # already logged; must not block other images
             image_info = None if record is None else read_image_info(record)
             if image_info is None or manifest not in image_info.manifests:
-                self._reported.discard(key)
+                with self._lock:
+                    self._reported.discard(key)
             elif not self.report(image_info, manifest):
                 yield image_info, manifest
 
@@ -650,7 +665,10 @@ class ReplicaInventory:
         for record in self.images_of(name):
             image_info = read_image_info(record)
             for manifest in image_info.manifests:
-                if _packed(image_info.image, manifest) in self._reported:
+                key = _packed(image_info.image, manifest)
+                with self._lock:
+                    is_reported = key in self._reported
+                if is_reported:
                     self.report(image_info, manifest, count)
         return seen
 
@@ -693,20 +711,21 @@ class ReplicaInventory:
     @property
     def damaged(self) -> dict[str, str]:
         """Image ID -> description of the data that its replica has lost."""
-        return {
-            image: text for (image, _), text in self._damaged.copy().items()
-        }
+        with self._lock:
+            return {image: text for (image, _), text in self._damaged.items()}
 
     def mark_damaged(self, image: str, manifest: bytes, text: str) -> None:
         """Flag a local replica as damaged, and log an error the first time.
 
         :param text: description of the lost data, for operators
         """
-        if (image, manifest) not in self._damaged:
+        with self._lock:
+            is_new = (image, manifest) not in self._damaged
+            self._damaged[image, manifest] = text
+        if is_new:
             LOG.error(
                 'The local replica of image %s is damaged: %s', image, text
             )
-        self._damaged[image, manifest] = text
 
     def _recheck_damage(self) -> None:
         """Compare the next few damage flags with the records and the store.
@@ -714,7 +733,8 @@ class ReplicaInventory:
         Damage can end without a notification, for example when a disk comes
         back or the image's record is purged.
         """
-        pending = self._damage_rechecks or list(self._damaged)
+        with self._lock:
+            pending = self._damage_rechecks or list(self._damaged)
         self._damage_rechecks = pending[_DAMAGE_RECHECKS:]
         for replica in pending[:_DAMAGE_RECHECKS]:
             # An unreadable record is no evidence that the damage has ended.
@@ -722,7 +742,8 @@ class ReplicaInventory:
                 errors.RecordCorrupt, errors.RecordTooNew
             ):
                 if not self._is_still_damaged(*replica):
-                    self._damaged.pop(replica, None)
+                    with self._lock:
+                        self._damaged.pop(replica, None)
 
     def _is_still_damaged(self, image: str, manifest: bytes) -> bool:
         image_info = find_by_manifest(self._records.images_of(image), manifest)

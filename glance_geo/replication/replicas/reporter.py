@@ -6,6 +6,7 @@ Every report is replicated to all sites, so minor changes are deferred.
 
 import contextlib
 import dataclasses
+import threading
 from typing import Any, NamedTuple
 
 from glance_geo.core import errors
@@ -96,6 +97,8 @@ class ReplicaReporter:
         self._clock = clock
         self._records = records
         self._owner = f'{node}{suffix}'
+        # Protects the following attributes. Never held during a write.
+        self._lock = threading.Lock()
         self._limiter = EventRateLimiter(clock, _BURST, _SECONDS)
         self._deferred: dict[str, _DeferredReport] = {}
         # Image ID -> earliest time for its next progress update.
@@ -120,10 +123,9 @@ class ReplicaReporter:
 
     def _write(self, report: Replica) -> None:
         image = report.image
-        before, since = (
-            self._deferred.pop(image, None),
-            self._clock.monotonic(),
-        )
+        with self._lock:
+            before = self._deferred.pop(image, None)
+        since = self._clock.monotonic()
         if before is not None and before.report == report:
             since = before.since
 
@@ -142,19 +144,23 @@ class ReplicaReporter:
             urgency = change_urgency(published, new)
             if urgency is ReportUrgency.NOTHING:
                 return None
-            if urgency in _RESERVED_TOKENS and not self._acquire_token(
-                image, urgency, since
-            ):
-                self._deferred[image] = _DeferredReport(urgency, report, since)
-                return None
+            with self._lock:
+                if urgency in _RESERVED_TOKENS and not self._acquire_token(
+                    image, urgency, since
+                ):
+                    self._deferred[image] = _DeferredReport(
+                        urgency, report, since
+                    )
+                    return None
             return {'holding': new.to_document()}
 
         try:
             self._records.update('holding', self._id(image), change)
         except errors.BackendUnavailable:
-            self._deferred[image] = _DeferredReport(
-                ReportUrgency.STATE_CHANGE, report, since
-            )
+            with self._lock:
+                self._deferred[image] = _DeferredReport(
+                    ReportUrgency.STATE_CHANGE, report, since
+                )
             raise
 
     def _acquire_token(
@@ -171,7 +177,7 @@ class ReplicaReporter:
         self._next_step = {
             **{
                 image_id: at
-                for image_id, at in list(self._next_step.items())
+                for image_id, at in self._next_step.items()
                 if at > now
             },
             image: now + _STEP_SECONDS,
@@ -221,8 +227,12 @@ class ReplicaReporter:
             starts with another one
         """
         images: list[str] = []
-        for urgency, report, _ in list(self._deferred.values()):
-            if self._limiter.has_token(_RESERVED_TOKENS[urgency]):
+        with self._lock:
+            deferred = list(self._deferred.values())
+        for urgency, report, _ in deferred:
+            with self._lock:
+                has_token = self._limiter.has_token(_RESERVED_TOKENS[urgency])
+            if has_token:
                 try:
                     self._write(report)
                 except errors.BackendUnavailable:
@@ -238,7 +248,8 @@ class ReplicaReporter:
 
         :param manifest: withdraw the report only if it is for this manifest
         """
-        self._deferred.pop(image, None)
+        with self._lock:
+            self._deferred.pop(image, None)
         manifest_hex = '' if manifest is None else manifest.hex()
 
         def change(present: Record | None) -> dict[str, Any] | None:

@@ -7,6 +7,8 @@ those of the vector that the server sent in its last response. The caller
 therefore sends the digest of that vector, and only the entries that differ.
 """
 
+import threading
+
 from glance_geo.core import errors
 from glance_geo.core.records import validation, vectors
 from glance_geo.core.records.record import Context
@@ -58,9 +60,9 @@ class SentVectorCache:
 
     def __init__(self) -> None:
         # (digest, vector), newest first. The tuple is replaced and never
-        # changed. If two threads replace it at once, one entry is lost, and
-        # the affected peer sends its next vector in full.
+        # changed.
         self._recent: tuple[tuple[bytes, Context], ...] = ()
+        self._lock = threading.Lock()
 
     def remember(self, vector: Context) -> None:
         """Cache a version vector that is being sent to a peer, evicting the
@@ -70,7 +72,8 @@ class SentVectorCache:
         if recent and recent[0][1] == vector:
             return  # the common case
         entry = vectors.digest(vector), vector
-        self._recent = (entry, *self._recent[: _MAX_CACHED - 1])
+        with self._lock:
+            self._recent = (entry, *self._recent[: _MAX_CACHED - 1])
 
     def decode_request(self, request: RecordsRequest) -> tuple[Context, bool]:
         """Decode the caller's version vector from a request for records.

@@ -12,6 +12,7 @@ An attestation is a signed statement by which a site confirms the number of its
 latest write. Attestations are forwarded with the records.
 """
 
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
@@ -86,13 +87,16 @@ class Attestations:
         self._site = site
         self._records = records
         self._keys = keys
+        # Protects the changes of ``_cache``.
+        self._lock = threading.Lock()
         self._cache: dict[str, _CachedAttestation] = {}
         self._own: tuple[LatestWrite, Signer, bytes] | None = None
 
     def forget(self, sites: Iterable[str]) -> None:
         """Drop the cached statements of some sites."""
         for site in sites:
-            self._cache.pop(site, None)
+            with self._lock:
+                self._cache.pop(site, None)
 
     def of(self, site: str) -> LatestWrite | None:
         """Return a site's latest write according to its signed statement.
@@ -180,10 +184,10 @@ class Attestations:
         except errors.PeerRefused:
             # The sender may trust a CA that this site does not trust.
             return
-        # If two pulls race here, the older statement may win. It is still
-        # true, and the next pull replaces it.
-        if _is_newer(latest, self.of(site)):
-            self._cache[site] = _CachedAttestation(latest, frame)
+        # Another thread may have cached a newer one during the verification.
+        with self._lock:
+            if _is_newer(latest, self.of(site)):
+                self._cache[site] = _CachedAttestation(latest, frame)
 
 
 def _text(latest: LatestWrite) -> bytes:

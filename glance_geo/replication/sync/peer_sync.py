@@ -13,6 +13,7 @@ import dataclasses
 import functools
 import logging
 import math
+import threading
 from collections.abc import Callable, Mapping
 
 from glance_geo import logs
@@ -112,8 +113,8 @@ class PendingPulls:
 
     def __init__(self, clock: Clock):
         self._clock = clock
-        # Copy-on-write. A lost update costs only a duplicate pull.
-        self._until: Mapping[str, tuple[int, float]] = {}
+        self._lock = threading.Lock()
+        self._until: dict[str, tuple[int, float]] = {}
 
     def pause(self, wanted: Mapping[str, int]) -> float:
         """Return the seconds to wait before pulling some writes from a peer.
@@ -126,21 +127,21 @@ class PendingPulls:
         :param wanted: version vector of the writes to pull
         """
         now = self._clock.monotonic()
-        until = {
-            name: entry
-            for name, entry in self._until.items()
-            if entry[1] > now
-        }
-        deadlines = [
-            until[name][1]
-            for name, number in wanted.items()
-            if until.get(name, (-1, 0.0))[0] >= number
-        ]
-        if deadlines and len(deadlines) == len(wanted):
-            return max(deadlines) - now
-        for name, number in wanted.items():
-            until[name] = number, now + _PULL_TIMEOUT_SECONDS
-        self._until = until
+        with self._lock:
+            self._until = until = {
+                name: entry
+                for name, entry in self._until.items()
+                if entry[1] > now
+            }
+            deadlines = [
+                until[name][1]
+                for name, number in wanted.items()
+                if until.get(name, (-1, 0.0))[0] >= number
+            ]
+            if deadlines and len(deadlines) == len(wanted):
+                return max(deadlines) - now
+            for name, number in wanted.items():
+                until[name] = number, now + _PULL_TIMEOUT_SECONDS
         return 0.0
 
 

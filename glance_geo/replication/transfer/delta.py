@@ -295,6 +295,8 @@ class DeltaBaseSelector:
         self._is_disabled = False
         self._wait_until: float | None = None
         self._prepared = threading.Event()
+        # Ensures that concurrent requests queue only one search.
+        self._lock = threading.Lock()
         self._is_search_queued = False
         # Only searches change these, and they run one at a time.
         self._matches: Sequence[SimilarImage] = ()
@@ -332,8 +334,12 @@ class DeltaBaseSelector:
                 if encoding.awaits_deltas
                 else _REQUEST_WAIT_SECONDS
             )
-        if not self._is_search_queued and self._is_search_due(may_compare):
-            self._is_search_queued = True
+        with self._lock:
+            is_due = not self._is_search_queued and self._is_search_due(
+                may_compare
+            )
+            self._is_search_queued |= is_due
+        if is_due:
             self._finder.searches.spawn(
                 'delta-bases',
                 functools.partial(self._search, source, priority, may_compare),
@@ -381,7 +387,8 @@ class DeltaBaseSelector:
                 self._clock.monotonic()
                 + _SEARCH_BACKOFF.delay(self._search_count)
             )
-            self._is_search_queued = False
+            with self._lock:
+                self._is_search_queued = False
             self._prepared.set()
 
     def _compare(self, source: Candidate, priority: Priority) -> None:
