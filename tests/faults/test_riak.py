@@ -6,8 +6,10 @@ The tests use the cluster in ``tests/riak``, which models five real nodes.
 """
 
 import contextlib
+import itertools
 import re
 import time
+import types
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -357,14 +359,26 @@ def test_larger_side_of_a_partition_reads_all_advisory_keys(riak):
     assert entries.keys() == {*keys} and not failures
 
 
-def test_optional_read_is_not_repeated_after_a_timeout(riak, monkeypatch):
-    monkeypatch.setattr(nodes, '_HANGING_SECONDS', 0.0)
-    made = open_riak(riak, 0)
-    riak.ring.hung = {1, 2, 3, 4}
+@pytest.mark.parametrize('hung', [{1, 2, 3, 4}, {0}], ids=['riak', 'socket'])
+def test_optional_read_is_not_repeated_after_a_timeout(riak, hung):
+    made = open_riak(riak, 0, options='timeout=1')
+    riak.ring.hung = hung
     assert made.get_available(['key'])[1]
+    riak.ring.hung = set()
     asked = len(riak.calls)
     assert made.get_available(['key'])[1]
     assert len(riak.calls) == asked
+
+
+def test_optional_read_is_repeated_after_a_slow_refusal(riak, monkeypatch):
+    fill(riak)
+    made, keys = open_riak(riak, 0), [f'image/{n}' for n in range(COUNT)]
+    riak.ring.apart = {3, 4}
+    # Each request now seems to take two seconds.
+    clock = types.SimpleNamespace(monotonic=itertools.count(0, 2).__next__)
+    monkeypatch.setattr(nodes, 'time', clock)
+    key = next(key for key in keys if made.get_available([key])[1])
+    assert key in made.get_available([key], allow_stale=True)[0]
 
 
 def test_sites_are_listed_by_key_during_faults(riak):

@@ -348,6 +348,9 @@ class Connection(socketserver.BaseRequestHandler):
 class _Node(socketserver.ThreadingTCPServer):
     allow_reuse_address = True
     daemon_threads = True
+    # A batch opens 16 connections at once. With the default of 5, the kernel
+    # drops some of them, and the client tries again only after a second.
+    request_queue_size = socket.SOMAXCONN
 
     def __init__(self, cluster, node):
         super().__init__(('127.0.0.1', 0), Connection)

@@ -7,6 +7,10 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
+class _Server(ThreadingHTTPServer):
+    request_queue_size = 128  # the default of 5 delays parallel requests
+
+
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = 'HTTP/1.1'
 
@@ -62,7 +66,7 @@ class Proxy:
         self.port = kubo.port
         self.change = change or (lambda path, pieces: pieces)
         self.calls = []
-        self._server = ThreadingHTTPServer(('127.0.0.1', 0), _Handler)
+        self._server = _Server(('127.0.0.1', 0), _Handler)
         self._server.proxy = self
         if tls is not None:
             self._server.socket = tls.wrap_socket(

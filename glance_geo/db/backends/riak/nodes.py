@@ -4,6 +4,7 @@
 import concurrent.futures
 import itertools
 import logging
+import re
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -25,9 +26,11 @@ CONCURRENCY = 16
 """Maximum number of parallel requests in a batch operation."""
 _FIRST_BACKOFF = 5.0
 _MAX_BACKOFF = 60.0
-# A request that takes longer than this is taken to wait for a hung node.
+# A scan that takes longer than this is taken to wait for a hung node.
 _HANGING_SECONDS = 1.0
 _SKIPPED_SECONDS = 15.0
+# The client passes on the text of Riak's own timeout, or of the socket's.
+_TIMEOUT = re.compile("'timeout'|timed out")
 
 
 class RiakNode:
@@ -173,16 +176,17 @@ class RiakNodePool:
 
         :raises BackendUnavailable: this read failed, or a recent one timed out
         """
-        started = time.monotonic()
-        if started < self._skipped_until.get(key, 0.0):
+        if time.monotonic() < self._skipped_until.get(key, 0.0):
             raise errors.BackendUnavailable(
                 f'Riak: a recent read of {key} timed out'
             )
         try:
             return self.call(call, 2)
-        except errors.BackendUnavailable:
-            now = time.monotonic()
-            if now - started >= _HANGING_SECONDS:
+        except errors.BackendUnavailable as error:
+            # The duration is no evidence: a slow connection can precede an
+            # immediate refusal, after which another quorum would succeed.
+            if _TIMEOUT.search(str(error)):
+                now = time.monotonic()
                 with self._lock:
                     self._skipped_until = {
                         other: until
