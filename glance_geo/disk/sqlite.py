@@ -317,27 +317,11 @@ class ConnectionPool:
             for data that only running processes need
         :raises sqlite3.Error: the transaction failed and changed nothing
         """
-        with self.turn(durable) as connection, transaction(connection):
-            yield connection
-
-    @contextmanager
-    def turn(
-        self, durable: bool = True, on_wait: Callable[[], None] | None = None
-    ) -> Iterator[sqlite3.Connection]:
-        """Borrow a connection, and wait for the caller's turn to write.
-
-        The database's writers take turns in order of arrival, across threads
-        and processes. The turn lasts for the ``with`` block. No transaction is
-        started.
-
-        :param durable: make commits wait until they are on stable storage
-        :param on_wait: called before waiting, if another writer is ahead
-        """
         with self.lend() as connection:
             connection.execute(
                 f'PRAGMA synchronous={"FULL" if durable else "NORMAL"}'
             )
-            with self._queue.turn(on_wait):
+            with self._queue.turn(), transaction(connection):
                 yield connection
 
     def acquire(self) -> sqlite3.Connection:

@@ -15,7 +15,7 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import Future
 
 from glance_geo import green
@@ -42,13 +42,10 @@ class _ProcessQueue:
         self._helper_running = False
         self._since: float | None = None
 
-    def acquire(
-        self, timeout: float, on_wait: Callable[[], None] | None = None
-    ) -> int | None:
+    def acquire(self, timeout: float) -> int | None:
         """Acquire the lock file.
 
         :param timeout: maximum wait in seconds
-        :param on_wait: called before waiting, if the lock is not free
         :returns: the descriptor to pass to ``release``, or None after a
             timeout
         :raises OSError: the lock file cannot be created or locked
@@ -57,9 +54,6 @@ class _ProcessQueue:
             if not self._waiting:
                 with contextlib.suppress(BlockingIOError):
                     return self._lock(fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if on_wait is not None:
-            on_wait()
-        with self._changed:
             if self._is_stuck(timeout):
                 return None
             turn: Future[int] = Future()
@@ -163,26 +157,22 @@ class WriteQueue:
         self._locks_supported = True
 
     @contextlib.contextmanager
-    def turn(
-        self, on_wait: Callable[[], None] | None = None
-    ) -> Iterator[None]:
+    def turn(self) -> Iterator[None]:
         """Wait for the caller's turn to write, and hold it for the duration of
         the ``with`` block. Calls must not be nested.
-
-        :param on_wait: called before waiting, if another writer is ahead
         """
-        file = self._enter(on_wait)
+        file = self._enter()
         try:
             yield
         finally:
             if file is not None:
                 _ProcessQueue.release(file)
 
-    def _enter(self, on_wait: Callable[[], None] | None = None) -> int | None:
+    def _enter(self) -> int | None:
         if not self._locks_supported:
             return None
         try:
-            return self._queues.get().acquire(self._timeout, on_wait)
+            return self._queues.get().acquire(self._timeout)
         except OSError as error:
             if error.errno in _NO_LOCKS:
                 self._locks_supported = False

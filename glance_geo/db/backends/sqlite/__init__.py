@@ -4,5 +4,5 @@
 - ``backend``: the backend class
 - ``file``: creates, validates and connects to the database file
 - ``rows``: row encoding and checksums
-- ``puts``, ``pending_writes``: group commit across threads and processes
+- ``writes``: writes an entry together with its index rows
 """

@@ -25,8 +25,8 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
-from glance_geo.db.backends.sqlite import puts
 from glance_geo.db.backends.sqlite import rows as sqlite_rows
+from glance_geo.db.backends.sqlite import writes
 from glance_geo.db.backends.sqlite.file import (
     SQLiteFile,
     check_file,
@@ -106,13 +106,10 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
         numbered: bool = False,
         generation: str | None = None,
     ) -> PutResult:
-        with self._translate_errors():
-            number = self._puts.commit(
-                puts.Put.of(key, value, token, terms, numbered, generation)
+        with self._transaction() as connection:
+            return writes.put(
+                connection, key, value, token, terms, numbered, generation
             )
-        if number == puts.STALE:
-            raise errors.StaleToken(key)
-        return PutResult(number)
 
     def delete(self, key: str, token: Any = None) -> None:
         with self._transaction() as connection:
@@ -124,7 +121,7 @@ class SQLiteBackend(SQLiteFile, MetadataBackend):
             if row is None:
                 return
             connection.execute('DELETE FROM entries WHERE key = ?', (key,))
-            puts.unindex(connection, key, row[1], set())
+            writes.unindex(connection, key, row[1], set())
 
     @staticmethod
     def _select(range: Range) -> tuple[str, list[Any]]:

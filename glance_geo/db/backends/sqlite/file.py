@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.db.backends.sqlite import puts, rows
+from glance_geo.db.backends.sqlite import rows
 from glance_geo.disk import ownership, sqlite
 
 LOG = logging.getLogger(__name__)
@@ -100,7 +100,6 @@ class SQLiteFile:
         self.data_location: str | None = f'sqlite:{self.file}'
         self._closed = False
         self._connections = sqlite.ConnectionPool(path, self._connect)
-        self._puts = puts.GroupCommitter(path, self._connections)
         if disk_read_only:
             LOG.error(
                 '%s: its disk is read-only. Metadata can be read but not '
