@@ -55,7 +55,8 @@ class Audit(output.Lister):
 
     The row for the local site shows the result of checking its search index.
     Merged counts missing entries that were added. Removed counts stale entries
-    that were deleted.
+    that were deleted. If all sites share one metadata backend, this is the
+    only row.
 
     Exits with status 1 if the audit of any site failed.
     """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: on every metadata backend, an audit finds the records that a site
+"""P4: on every backend per site, an audit finds the records that a site
 lost.
 """
 
@@ -13,8 +13,11 @@ from tests.property.sync import Peer, pull
 from tests.support import audits, metadata_backends
 from tests.support.stored_records import digest_of
 
+# Sites that share one of the other backends have nothing to compare.
+PER_SITE = ('memory', 'sqlite', 'redis', 'redis-sentinel', 'redis-cluster')
 
-@pytest.mark.parametrize('name', metadata_backends.NAMES)
+
+@pytest.mark.parametrize('name', PER_SITE)
 def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
     paris = RecordStore(
         open_backend(metadata_backends.url(name, tmp_path)), 'paris'
@@ -22,17 +25,6 @@ def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
     digest_cache = DigestCache(paris)
     for number in range(30):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})
-    if paris.replicates:
-        # A self-replicating backend has one change feed consumer, which an
-        # audit must not disturb.
-        maintenance = audits.maintenance(
-            paris, Peer(paris), digests=digest_cache
-        )
-        assert not maintenance.audit() and maintenance.last.compared == 30
-        assert (
-            len({record.key for record in paris.replication.newer({})}) == 30
-        )
-        return
     rennes = RecordStore(MemoryBackend(), 'rennes')
     pull(rennes, paris)
     maintenance = audits.maintenance(paris, Peer(rennes), digests=digest_cache)

@@ -16,8 +16,9 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import anti_entropy, gc
+from glance_geo.replication.sync import gc
 from tests.property.sync import Peer, pull
+from tests.support import audits
 from tests.support.redis_states import running
 from tests.support.stored_records import digest_of
 
@@ -334,14 +335,14 @@ def test_p4_unindexed_record_is_kept_and_replicated(store, path):
     other = RecordStore(MemoryBackend(), 'rennes')
     assert KEY not in {record.key for record in store.list('image')}
     for _ in range(2):
-        anti_entropy.audit(other, Peer(store))
-        anti_entropy.audit(store, Peer(other))
+        audits.audit(other, Peer(store))
+        audits.audit(store, Peer(other))
         assert (
             resolved_values(store.get('image', DAMAGED_ID))['name']
             == f'name of {DAMAGED_ID}'
         )
     assert store.audit.check_index().missing_entries == [KEY]
-    anti_entropy.audit(other, Peer(store))
+    audits.audit(other, Peer(store))
     assert (
         resolved_values(other.get('image', DAMAGED_ID))['name']
         == f'name of {DAMAGED_ID}'
@@ -595,7 +596,7 @@ def test_p4_damaged_counters_never_reuse_a_sequence_number(redis, what):
     pull(again, other)
     again.update('image', 'j3', lambda present: {'name': 'new'})
     pull(other, again)
-    anti_entropy.audit(other, Peer(again))
+    audits.audit(other, Peer(again))
     assert (
         {record.id for record in other.list('image')}
         == {*IDS, 'j1', 'j2', 'j3'}

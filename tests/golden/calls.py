@@ -178,14 +178,9 @@ def attested_write(client, link):
     return [verified.of('paris')] == list(response.vector.items())
 
 
-@_returns((3, True))
-def index_digest(client, link):
-    response = client.digest(messages.DigestRequest(index='kind/site'))
-    total = sum(
-        int.from_bytes(digests.digest(record))
-        for record in link.site.records.list('site')
-    )
-    return response.count, int.from_bytes(response.digest) == total % 2**128
+@_returns(3)
+def record_count(client, link):
+    return client.digest(messages.DigestRequest(index='kind/site')).count
 
 
 @_returns(True)

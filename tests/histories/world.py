@@ -114,12 +114,7 @@ class Site:
             clock=HybridClock(lambda: self._world.wall + self.skew),
         )
         self.api = DataAPI(self._log, self)
-        # The first site audits by record, as with a shared backend.
-        self.digests = (
-            None
-            if self.site == self._world.names[0]
-            else DigestCache(self._log)
-        )
+        self.digests = DigestCache(self._log)
         self.server = record_server(
             self.site, self._log, self._world.names, self.digests
         )
@@ -273,7 +268,7 @@ class World:
         others = [name for name in site.members() if name != at]
         for other in others:
             with contextlib.suppress(errors.SiteRetired, errors.Unreachable):
-                audits.compare(site.records, site.peer(other), site.digests)
+                audits.audit(site.records, site.peer(other), site.digests)
 
     def free(self, at: str) -> None:
         """Delete the data of deleted images from site-local stores."""

@@ -25,10 +25,9 @@ from glance_geo.replication.placement import home
 from glance_geo.replication.replicas import remote_progress
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
 from glance_geo.replication.rpc import messages
-from glance_geo.replication.sync import anti_entropy
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
-from tests.support import qcow2_images
+from tests.support import audits, qcow2_images
 from tests.support.agents import IMAGE, data_of, post, read
 
 pytestmark = pytest.mark.system
@@ -160,7 +159,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             lambda: read(paris, manifest),
             by_name,
             lambda: compare(sync.peer.client, manifest),
-            lambda: anti_entropy.audit(paris.records, sync.peer.client),
+            lambda: audits.audit(paris.records, sync.peer.client),
             lambda: client.acquire(
                 LeaseNeed(IMAGE, manifest), [sync.peer.client]
             ),
@@ -182,7 +181,7 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
     assert exchange(sync)
     # Audit by record and by range, each with a record that differs.
     for name, audit in (
-        ('y', lambda: anti_entropy.audit(paris.records, sync.peer.client)),
+        ('y', lambda: audits.audit(paris.records, sync.peer.client)),
         ('z', sync.maintenance.audit),
     ):
         nantes.records.update(

@@ -6,10 +6,8 @@ import tracemalloc
 
 import pytest
 
-from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import assert_healthy, exchange
@@ -39,33 +37,6 @@ def test_p7_pages_end(met, count):
     send_endless_pages(nantes, *[frame] * count)
     sync = paris.agent.syncs['nantes']
     assert not exchange(sync) and 'almost empty pages' in sync.peer.error
-    assert_healthy(paris, rennes, 1)
-
-
-def test_p7_an_audit_ends(met, monkeypatch):
-    """The digests never match, and the listed records never arrive."""
-    monkeypatch.setattr(anti_entropy, '_MAX_EMPTY_BATCHES', 20)
-    paris, rennes, nantes = met
-    number = 0
-
-    def lie(body):
-        nonlocal number
-        document = framing.unpack(body)
-        if 'indexes' in document:
-            return framing.pack({**document, 'indexes': ['kind/zone']})
-        number += 'digest' in document  # advance the cursor
-        return framing.pack(
-            {
-                'digest': bytes(16),
-                'count': 7,
-                'through': number.to_bytes(8, 'big'),
-                'records': {'image/' + 'x' * 9: bytes(16)},
-            }
-        )
-
-    nantes.lies['/v1/digest'] = lie
-    with pytest.raises(errors.PeerMisbehaved, match='keeps listing records'):
-        anti_entropy.audit(paris.records, paris.agent.peers['nantes'])
     assert_healthy(paris, rennes, 1)
 
 

@@ -3,7 +3,7 @@
 
 import pytest
 
-from tests.support import agents, audits
+from tests.support import agents
 from tests.support.agents import Site
 
 authority = agents.authority  # a fixture
@@ -71,12 +71,3 @@ def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
     assert rennes.agent.syncs['paris'].attempt()
     assert not paris.agent.peer_server.rejections.state()
     assert not paris.serving.state().rejected
-
-
-def test_p4_agents_compare_all_records_for_a_shared_backend(pair, monkeypatch):
-    paris, rennes = pair
-    paris.agent.sync_service.digests.prepare()
-    paths = record_requests(paris, monkeypatch)
-    peer = rennes.agent.peers['paris']
-    lose_and_repair(rennes, audits.maintenance(rennes.records, peer))
-    assert set(paths) == {'/v1/digest', '/v1/states'}

@@ -222,16 +222,9 @@ def frequent_operations(node, manifest):
         'page',
         lambda: list(records.replication.newer_page({}, 2, b'').records),
     )
-    for request in ({}, {'each': True}, {'counts': True}):
-        yield (
-            f'stretch {request}',
-            lambda request=request: anti_entropy.answer(
-                records,
-                DigestRequest(
-                    index='kind/image', after=b'1', until=b'9', **request
-                ),
-            ),
-        )
+    request = DigestRequest(index='kind/image', after=b'1')
+    yield 'count', lambda: anti_entropy.answer(records, request)
+    yield 'digests', lambda: records.audit.list_digests('kind/image', b'1', 9)
     yield 'states', lambda: list(records.states([f'image/{id}']))
     yield 'images', lambda: list(records.walk('image.name', b'a', b'z'))
     yield 'by location', lambda: records.images_of(id)

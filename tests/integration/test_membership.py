@@ -13,7 +13,7 @@ from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import anti_entropy, bootstrap
+from glance_geo.replication.sync import bootstrap
 from tests.support import audits, manual_sync
 from tests.support.agents import Site, on_response, wait
 from tests.support.damage import damage
@@ -28,8 +28,7 @@ from tests.support.manual_sync import (
 )
 from tests.support.stored_records import digest_of
 
-each_way = audits.each_way  # a fixture, of every test
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures('each_way')]
+pytestmark = pytest.mark.system
 
 sites = manual_sync.sites  # a fixture
 
@@ -37,7 +36,7 @@ sites = manual_sync.sites  # a fixture
 def test_p4_an_audit_of_equal_sites_finds_nothing(sites):
     create(sites['paris'], 'i', name='x')
     sync_sites(sites)
-    result = anti_entropy.audit(
+    result = audits.audit(
         sites['rennes'].records, client(sites, 'rennes', 'paris')
     )
     assert result.compared == 4  # three sites and an image

@@ -14,10 +14,9 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
-from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
-from tests.support import metadata_backends
+from tests.support import audits, metadata_backends
 from tests.support.damage import damage
 from tests.support.migrations import SITE, command, configure
 
@@ -39,7 +38,7 @@ def dropped(store, kind='image'):
     store.create(kind, 'i', lambda present: {'name': 'x'})
     store.gc.is_marked = lambda key, creation: key == f'{kind}/i'
     assert (
-        anti_entropy.audit(
+        audits.audit(
             store, Peer(RecordStore(MemoryBackend(), 'rennes'))
         ).dropped
         == 1

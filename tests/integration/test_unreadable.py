@@ -26,16 +26,13 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.api import record_handlers
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import anti_entropy, bootstrap, gc
+from glance_geo.replication.sync import bootstrap, gc
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import audits, metadata_backends
 from tests.support.damage import DAMAGES, damage
 from tests.support.record_histories import histories
 from tests.support.stored_records import digest_of
-
-each_way = audits.each_way  # a fixture, of every test
-pytestmark = pytest.mark.usefixtures('each_way')
 
 NAMES = ('paris', 'rennes', 'nantes')
 
@@ -67,14 +64,14 @@ def test_p4_a_damaged_row_is_repaired_and_removed_nowhere(
     for _ in range(2):
         for to in stores[1:]:
             pull(to, Peer(stores[0]))
-            anti_entropy.audit(to, Peer(stores[0]))
+            audits.audit(to, Peer(stores[0]))
             assert to.get('image', 'i') == good
     digest_of(stores[0])
     assert list(stores[0].unreadable) == ['image/i']
     pairs = list(itertools.permutations(stores, 2))
     rng.shuffle(pairs)
     for to, source in pairs:
-        anti_entropy.audit(to, Peer(source))
+        audits.audit(to, Peer(source))
     assert all(store.get('image', 'i') == good for store in stores)
     assert not stores[0].unreadable
     assert len({digest_of(store) for store in stores}) == 1
@@ -120,7 +117,7 @@ def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     assert result.lacking == ['image/i']
     assert nantes.get('image', 'k')
     # The bootstrapped site cannot make other sites remove the record.
-    anti_entropy.audit(rennes, Peer(nantes))
+    audits.audit(rennes, Peer(nantes))
     assert rennes.get('image', 'i')
     pull(nantes, Peer(rennes))
     assert nantes.get('image', 'i') == rennes.get('image', 'i')
@@ -137,7 +134,7 @@ def test_p4_a_lost_row_is_refetched_and_removed_nowhere():
         good = stores[1].get('image', 'i')
         stores[0].backend.delete('image/i')
         for to, source in itertools.permutations(stores, 2):
-            anti_entropy.audit(to, Peer(source))
+            audits.audit(to, Peer(source))
         assert [store.get('image', 'i') for store in stores] == [good] * count
 
 
@@ -150,7 +147,7 @@ def test_p4_a_record_lost_by_half_of_the_sites_is_restored():
     for store in stores[2:]:
         store.backend.delete('image/i')
     for to, source in itertools.permutations(stores, 2):
-        anti_entropy.audit(to, Peer(source))
+        audits.audit(to, Peer(source))
     assert all(store.get('image', 'i') for store in stores)
 
 
@@ -264,9 +261,9 @@ def test_a_record_unreadable_at_both_sites_is_reported_not_fetched():
     paris, rennes = sites(2)
     for store in (paris, rennes):
         damage(store, 'image/i', 'zeros')
-    (result, _), _ = rennes.audit.list_digests('kind/image', b'', None, 10)
-    assert (result.key, result.digest) == ('image/i', digests.UNREADABLE)
-    result = anti_entropy.audit(rennes, Peer(paris))
+    listed, _ = rennes.audit.list_digests('kind/image', b'', 10)
+    assert listed['image/i'] == digests.UNREADABLE
+    result = audits.audit(rennes, Peer(paris))
     assert (result.merged, result.dropped, result.unreadable) == (0, 0, 1)
 
 

@@ -35,7 +35,7 @@ from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import anti_entropy, bootstrap, gc
+from glance_geo.replication.sync import bootstrap, gc
 from glance_geo.replication.sync.pull import pull
 from tests.support import audits, metadata_backends, tiers
 from tests.support.convergence import Wire, restored, snapshot
@@ -313,13 +313,9 @@ class Convergence(RuleBasedStateMachine):
                     self.collect_tombstones(site)
 
     def audit(self, to, source):
-        """Audit by Merkle ranges, or record by record if paris takes part."""
         store = self.sites[to]
         wire = Wire(store, self.sites[source])
-        if 'paris' in (to, source):
-            anti_entropy.audit(store, wire)
-        else:
-            audits.by_ranges(store, wire, audits.cached_digests(store))
+        audits.audit(store, wire, audits.cached_digests(store))
 
     def check_indexes(self):
         """Assert that the index check finds nothing to repair."""

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Both audit methods: by record (shared backends), and by Merkle ranges."""
-
-import pytest
+"""Runs anti-entropy audits between record stores."""
 
 from glance_geo.core import errors
 from glance_geo.replication.rpc.messages import RangesRequest
@@ -10,12 +8,9 @@ from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.peer_sync import PeerMaintenance
 
-_honest = anti_entropy.answer_ranges
-BY_RECORD, BY_RANGES = 'by record', 'by ranges'
 
-
-def by_ranges(log, peer, digest_cache=None):
-    """Audit a site against a peer by ranges, like ``anti_entropy.audit``.
+def audit(log, peer, digest_cache=None):
+    """Audit a site against a peer, and return the result.
 
     :param digest_cache: the site's digest cache; None creates a new one
     """
@@ -27,26 +22,12 @@ def by_ranges(log, peer, digest_cache=None):
     return audit.done
 
 
-def compare(log, peer, digest_cache):
-    """Audit a site against a peer, by ranges if it has digests.
-
-    :param digest_cache: the site's cache; None compares by record
-    """
-    if digest_cache is None:
-        return anti_entropy.audit(log, peer)
-    audit = anti_entropy.RangeAudit(log, peer, digest_cache)
-    while audit.step():
-        pass
-    return audit.done
-
-
 def maintenance(records, peer, digests=None, clock=None):
     """Return the periodic work of a site with a peer.
 
-    :param digests: the site's digest cache; None compares by record, as with a
-        shared backend
+    :param digests: the site's digest cache; None creates a new one
     """
-    work = PeerMaintenance(
+    return PeerMaintenance(
         clock or SystemClock(),
         records,
         peer,
@@ -55,9 +36,6 @@ def maintenance(records, peer, digests=None, clock=None):
         60.0,
         3600.0,
     )
-    if digests is None:
-        work._begin = lambda: anti_entropy.FullScanAudit(records, peer)
-    return work
 
 
 def digests_of(store):
@@ -77,25 +55,7 @@ def cached_digests(store):
 
 def ranges_response(digest_cache, sums):
     """Return the ranges response of a site with this digest cache."""
-    return _honest(digest_cache, RangesRequest(sums)).ranges
-
-
-@pytest.fixture(params=[BY_RECORD, BY_RANGES])
-def each_way(request, monkeypatch):
-    """Run the test with each method behind ``anti_entropy.audit``.
-
-    Digests are refreshed for each request.
-    """
-    if request.param == BY_RECORD:
-        return request.param
-
-    def answer(digest_cache, document):
-        digest_cache.prepare(rescan=True)
-        return _honest(digest_cache, document)
-
-    monkeypatch.setattr(anti_entropy, 'answer_ranges', answer)
-    monkeypatch.setattr(anti_entropy, 'audit', by_ranges)
-    return request.param
+    return anti_entropy.answer_ranges(digest_cache, RangesRequest(sums)).ranges
 
 
 def audit_over_flaky_link(upkeep, link, rng, most):

@@ -10,8 +10,9 @@ from glance_geo.core.records import image_fields
 from glance_geo.db import api
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import anti_entropy, gc
+from glance_geo.replication.sync import gc
 from tests.property.sync import Peer, pull
+from tests.support import audits
 from tests.support.callers import ADMIN
 from tests.support.convergence import restored
 from tests.support.markers import ID
@@ -57,7 +58,7 @@ class Sites:
     def compare(self):
         for _ in range(2):
             for to, source in itertools.permutations(self.stores.values(), 2):
-                anti_entropy.audit(to, Peer(source))
+                audits.audit(to, Peer(source))
             self.meet()
 
     def put_back(self, name, backup):

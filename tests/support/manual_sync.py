@@ -5,8 +5,9 @@ import pytest
 from geolab import uploads
 
 from glance_geo.replication.pki import ca
-from glance_geo.replication.sync import anti_entropy, gc
+from glance_geo.replication.sync import gc
 from glance_geo.replication.sync.pull import pull
+from tests.support import audits
 from tests.support.agents import Site
 
 
@@ -59,7 +60,7 @@ def delete(site, id):
 def compare(sites, at, *peers):
     """Audit a site against peers; return the (merged, dropped) counts."""
     results = [
-        anti_entropy.audit(sites[at].records, client(sites, at, peer))
+        audits.audit(sites[at].records, client(sites, at, peer))
         for peer in peers
     ]
     return sum(f.merged for f in results), sum(f.dropped for f in results)

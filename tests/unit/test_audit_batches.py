@@ -7,7 +7,6 @@ the result equals that of a single pass.
 
 import itertools
 
-import msgspec
 import pytest
 
 from glance_geo.core import errors
@@ -18,8 +17,6 @@ from glance_geo.replication.sync import peer_sync as sync_upkeep
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import BATCH, Link, sites, sync_all
 from tests.support.stored_records import digest_of
-
-each_way = audits.each_way  # a fixture
 
 small = batched_audits.small  # an autouse fixture
 
@@ -46,7 +43,7 @@ def alike(stores):
     )
 
 
-def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng, each_way):
+def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng):
     for _ in range(6):
         stores = sites(rng, rng.choice((2, 3)))
         all_keys = {record.key for record in stores[0].everything()}
@@ -60,9 +57,8 @@ def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng, each_way):
         for _ in stores:
             for to, source in itertools.permutations(stores, 2):
                 link = Link(source)
-                item = anti_entropy.audit(to, link)
-                most = 4 * BATCH if each_way == audits.BY_RECORD else 16 * 64
-                assert link.most <= most, 'of one request'
+                item = audits.audit(to, link)
+                assert link.most <= 16 * 64, 'of one request'
         if not lost:
             assert alike(stores)
         assert {
@@ -76,7 +72,7 @@ def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng, each_way):
 def test_p4_interrupted_audit_resumes(rng):
     paris, rennes = sites(rng, 2)
     uninterrupted = Link(paris)
-    anti_entropy.audit(rennes, uninterrupted)
+    audits.audit(rennes, uninterrupted)
     disturb(rng, [rennes], 12)
     link = Link(paris)
     maintenance = audits.maintenance(rennes, link)
@@ -123,7 +119,9 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
 
 def test_p4_writes_between_batches_are_not_differences(rng):
     paris, rennes = sites(rng, 2)
-    running = anti_entropy.FullScanAudit(rennes, Link(paris))
+    running = anti_entropy.RangeAudit(
+        rennes, Link(paris), audits.digests_of(rennes)
+    )
     while running.step():
         for store in (paris, rennes):
             for _ in range(BATCH + 2):
@@ -140,37 +138,17 @@ def test_p4_writes_between_batches_are_not_differences(rng):
     } == {sum(1 for _ in paris.everything())}
 
 
-@pytest.mark.parametrize('order', ['counts', 'each', 'digest'])
-def test_p7_invalid_cursor_from_a_peer_is_rejected(order, rng):
-    paris, rennes = sites(rng, 2)
-    before = digest_of(rennes)
-
+@pytest.mark.parametrize(
+    'lie', [{'through': b''}, {'through': 7}, {'count': -1}]
+)
+def test_p7_invalid_record_count_from_a_peer_is_rejected(lie, rng):
     class Wrong(Link):
         def digest(self, request):
-            response = msgspec.to_builtins(
-                super().digest(request), builtin_types=[bytes]
-            )
-            if request.index is not msgspec.UNSET and (
-                'digest' in response
-                if order == 'digest'
-                else getattr(request, order)
-            ):
-                response['through'] = rng.choice(
-                    (b'', request.after, b'\xff' * 9, 7)
-                )
-                if order == 'counts' and response['through'] == b'\xff' * 9:
-                    response['through'] = None
-                    response['count'] = -1
-            elif 'digest' in response:
-                response['digest'] = bytes(16)
-            return messages.convert(response, messages.DigestResponse, '')
+            return messages.convert(lie, messages.DigestResponse, '')
 
+    paris, _ = sites(rng, 2)
     with pytest.raises(errors.PeerMisbehaved):
-        if order == 'counts':
-            anti_entropy.total(Wrong(paris), ['kind/image'])
-        else:
-            anti_entropy.audit(rennes, Wrong(paris))
-    assert digest_of(rennes) == before
+        anti_entropy.total(Wrong(paris), ['kind/image'])
 
 
 # -- lost index entries -----------------------------------------------------
@@ -187,7 +165,7 @@ def hide(rng, backend):
         )
 
 
-def test_p8_unindexed_record_is_not_treated_as_absent(rng, each_way):
+def test_p8_unindexed_record_is_not_treated_as_absent(rng):
     """Missing postings at either site neither delete nor refetch records."""
     for _ in range(6):
         stores = sites(rng, 2)
@@ -196,13 +174,13 @@ def test_p8_unindexed_record_is_not_treated_as_absent(rng, each_way):
             hide(rng, store.backend)
         for to, source in itertools.permutations(stores, 2):
             link = Link(source)
-            result = anti_entropy.audit(to, link)
+            result = audits.audit(to, link)
             assert (result.merged, result.dropped, link.asked) == (0, 0, 0)
         for store in stores:
             assert {record.key for record in store.everything()} == all_keys
 
 
-def test_p4_entries_that_both_sites_lost_do_not_end_an_audit(rng, each_way):
+def test_p4_entries_that_both_sites_lost_do_not_end_an_audit(rng):
     """Their postings remain in the index, and later records are still
     compared.
     """
@@ -217,5 +195,5 @@ def test_p4_entries_that_both_sites_lost_do_not_end_an_audit(rng, each_way):
             del store.backend._entries[key]
     id = keys[-1].partition('/')[2]
     stores[0].update(kind, id, lambda present: {'name': 'newer'})
-    anti_entropy.audit(stores[1], Link(stores[0]))
+    audits.audit(stores[1], Link(stores[0]))
     assert stores[1].get(kind, id) == stores[0].get(kind, id)

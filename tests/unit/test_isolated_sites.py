@@ -12,14 +12,10 @@ from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.sync import anti_entropy
 from tests.property.sync import Peer, pull
 from tests.support import audits
 from tests.support.deletions import DELETED, SITES, Sites
 from tests.support.markers import ID
-
-each_way = audits.each_way  # an autouse fixture
-pytestmark = pytest.mark.usefixtures('each_way')
 
 BEHIND_MS = 1_000_000  # the clock came up in 1970
 KEYS = {'image': ID, 'namespace': 'N'}
@@ -94,7 +90,7 @@ def test_p7_new_site_cannot_take_an_existing_id(
         assert existing is None or resolved_values(existing)['owner'] == 'p'
     exchange(stores)
     for to, source in itertools.permutations(stores, 2):
-        anti_entropy.audit(to, Peer(source))
+        audits.audit(to, Peer(source))
     check_equal(stores)
     for store in stores:
         (moved,) = [

@@ -20,9 +20,9 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import DigestRequest, DigestResponse
-from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
+from tests.support import audits
 from tests.support.callers import ADMIN
 from tests.support.record_histories import histories
 
@@ -153,7 +153,7 @@ def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
             assert quarantined.key == BAD[name].key[:1024]
         # The vector must not cover the rejected write.
         assert local.replication.vector().get('lyon.1', 0) < 3
-    anti_entropy.audit(local, bad)
+    audits.audit(local, bad)
     # After an operator discards the record, it is skipped.
     quarantine.discard(local, quarantined.id)
     pull(local, bad)
@@ -382,17 +382,11 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
     for invalid in (None, 'kind/image', [7], ['é'], ['x' * 65], ['x'] * 300):
         with pytest.raises(errors.PeerMisbehaved):
             decode(DigestResponse, indexes=invalid)
-    request = {'index': 'kind/image', 'after': b'', 'until': None}
+    request = {'index': 'kind/image', 'after': b''}
     honest = peer.digest(decode(DigestRequest, **request))
-    response = {'digest': honest.digest, 'count': honest.count}
+    response = {'count': honest.count}
     assert decode(DigestResponse, **response) == honest
-    for change in (
-        {'digest': None},
-        {'digest': b'x'},
-        {'count': -1},
-        {'count': True},
-        {'count': 1 << 63},
-    ):
+    for change in ({'count': -1}, {'count': True}, {'count': 1 << 63}):
         with pytest.raises(errors.PeerMisbehaved):
             decode(DigestResponse, **{**response, **change})
     for change in (
@@ -401,15 +395,14 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
         {'index': 'x' * 65},
         {'after': None},
         {'after': 'a'},
-        {'until': 7},
-        {'until': b'x' * 1025},
+        {'after': b'x' * 1025},
     ):
         with pytest.raises(errors.PeerMisbehaved):
             decode(DigestRequest, **{**request, **change})
-    for invalid in (b'a', b'b', b'd', b'x' * 1025, 'c', 7):
+    for invalid in (b'a', b'b', b'x' * 1025, 'c', 7):
         with pytest.raises(errors.PeerMisbehaved):
-            validation.parse_range_end(invalid, b'b', b'c')
-    assert validation.parse_range_end(b'bb', b'b', b'c') == b'bb'
+            validation.parse_cursor(invalid, b'b')
+    assert validation.parse_cursor(b'bb', b'b') == b'bb'
     for invalid in (
         [],
         [{}, {}],
@@ -422,7 +415,7 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
             validation.parse_page_trailer(invalid, {})
     # Peers cannot request the local state of a site.
     for index in ('kind/local', 'aside/damaged/', 'seen/paris.1'):
-        assert not peer.digest(DigestRequest(index=index, each=True)).records
+        assert not peer.digest(DigestRequest(index=index)).count
     good = bytes(digests.BYTES)
     for invalid in (
         [],
@@ -456,7 +449,7 @@ def test_p4_audit_accepts_only_requested_records(origin):
     peer = Peer(
         origin, lambda frames: [codec.encode(image(name='x')), *frames]
     )
-    anti_entropy.audit(local, peer)
+    audits.audit(local, peer)
     assert local.get('image', 'bad') is None
     assert resolved_values(local.get('image', 'last')) == {'name': 'x'}
     assert {

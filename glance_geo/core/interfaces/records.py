@@ -15,7 +15,6 @@ from typing import Any, Protocol
 
 from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.records import replica_index
-from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.quarantine import QuarantineEntry
 from glance_geo.core.records.record import (
@@ -332,8 +331,8 @@ class RecordAudit(Protocol):
         """
 
     def list_digests(
-        self, index: str, after: bytes, until: bytes | None, limit: int
-    ) -> tuple[Sequence[RecordDigest], bytes | None]:
+        self, index: str, after: bytes, limit: int
+    ) -> tuple[Mapping[str, bytes], bytes | None]:
         """Return content hashes of records, to compare them with another
         site's.
 
@@ -341,11 +340,9 @@ class RecordAudit(Protocol):
 
         :param index: name of the database index that lists the records
         :param after: position at which the range starts, exclusive
-        :param until: position at which the range ends, inclusive; None for the
-            end of the index
         :param limit: maximum number of digests
-        :returns: the digests, and the position up to which they cover the
-            range
+        :returns: the digests by record key, and the position at which to
+            continue, or None at the end of the index
         """
 
     def count_records(

@@ -5,9 +5,7 @@ The digest of a set of records is the sum of the records' digests, so their
 order does not matter (an incremental hash; Bellare and Micciancio, 1997).
 """
 
-import dataclasses
 import hashlib
-from collections.abc import Iterable
 
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record, Unreadable
@@ -17,7 +15,6 @@ UNREADABLE = b''
 """Digest of a record that a site has but cannot read. It shows that the site
 needs a copy, without claiming that the record is absent.
 """
-_MODULUS = 1 << (8 * BYTES)
 
 
 def digest(record: Record | Unreadable) -> bytes:
@@ -29,25 +26,6 @@ def digest(record: Record | Unreadable) -> bytes:
     return hashlib.blake2b(
         codec.encode(record.content), digest_size=BYTES
     ).digest()
-
-
-@dataclasses.dataclass(frozen=True)
-class RecordDigest:
-    """The key and content hash of one record, as compared by anti-entropy.
-
-    :ivar position: the record's sort position in an index, which lets two
-        sites split the index at the same points
-    """
-
-    position: bytes
-    key: str
-    digest: bytes
-
-
-def combine(record_digests: Iterable[RecordDigest]) -> bytes:
-    """Combine record digests into one order-independent 16-byte digest."""
-    total = sum(summand(entry.key, entry.digest) for entry in record_digests)
-    return (total % _MODULUS).to_bytes(BYTES, 'big')
 
 
 def summand(key: str, digest: bytes) -> int:

@@ -403,35 +403,23 @@ def parse_position(value: object) -> bytes:
     return value
 
 
-def parse_range_end(
-    through: object, after: bytes, until: bytes | None
-) -> bytes | None:
-    """Return how much of a requested range of records a peer has answered.
+def parse_cursor(through: object, after: bytes) -> bytes | None:
+    """Validate the position at which a peer ended a batch of an index.
 
-    Sites compare their metadata records in ranges of a database index,
-    delimited by opaque sort keys. A peer may answer only the first part of the
-    requested range.
-
-    :param through: the end that the peer reported, or None
-    :param after: exclusive start of the requested range
-    :param until: inclusive end of the requested range, or None for the end of
-        the index; returned if the response covers the entire range
-    :returns: the sort key up to which the response is complete
-    :raises PeerMisbehaved: the peer's sort key is malformed or outside the
-        range
+    :param through: the sort key that the peer reported, or None at the end of
+        the index
+    :param after: the sort key after which the batch began
+    :raises PeerMisbehaved: the sort key is malformed or does not advance
     """
     if through is None:
-        return until
-    if (
-        not after
-        < parse_position(through)
-        <= (until or parse_position(through))
-    ):
+        return None
+    position = parse_position(through)
+    if position <= after:
         raise errors.PeerMisbehaved(
             'the peer answered a request for metadata records with a paging '
             'cursor outside the requested range'
         )
-    return parse_position(through)
+    return position
 
 
 def parse_page_trailer(

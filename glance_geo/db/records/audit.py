@@ -11,7 +11,6 @@ from typing import Any
 
 from glance_geo.core.interfaces.backend import Entry, IndexCheckResult, Term
 from glance_geo.core.records import codec, digests
-from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.record import PENDING, Record
 from glance_geo.db.records import index_check, index_terms
 from glance_geo.db.records.entries import RecordEntries
@@ -35,38 +34,36 @@ class RecordAuditor:
         )
 
     def list_digests(
-        self, index: str, after: bytes, until: bytes | None, limit: int
-    ) -> tuple[list[RecordDigest], bytes | None]:
+        self, index: str, after: bytes, limit: int
+    ) -> tuple[dict[str, bytes], bytes | None]:
         """Return a hash of each record in part of an index, for anti-entropy.
 
         :param index: name of the secondary index to scan
         :param after: sort key after which the scan starts; ``b''`` for the
             beginning
-        :param until: last sort key to include; None for the end of the index
         :param limit: maximum number of records to read
-        :returns: the hashes, and the last sort key examined, which is
-            ``until`` if the scan is complete
+        :returns: the hashes by record key, and the last sort key examined,
+            which is None if the scan is complete
         """
         scan_args = (
             index,
             index_terms.position_after(after),
-            None if until is None else index_terms.position_after(until),
+            None,
             False,
             limit,
         )
         batch: Sequence[Any] = self._backend.fetch(*scan_args)
-        record_digests = [
-            RecordDigest(term, item.key, digests.digest(item))
-            for (term, key, entry) in batch
+        record_digests = {
+            item.key: digests.digest(item)
+            for _, key, entry in batch
             for item in self._records.decode_all([(key, entry)])
-        ]
+        }
         if len(batch) < limit:
             # A missing entry shortens the batch, but must not end the range
             # early.
             batch = self._backend.scan(*scan_args)
-        last = until if len(batch) < limit else batch[-1][0]
-        listed_keys = {item.key for item in record_digests}
-        for key in set(self._records.unreadable) - listed_keys:
+        last = None if len(batch) < limit else batch[-1][0]
+        for key in set(self._records.unreadable) - record_digests.keys():
             kind, _, id = key.partition('/')
             if (
                 index_terms.kind_index(kind) == index

@@ -31,7 +31,7 @@ from glance_geo.core import errors
 from glance_geo.core.images import qcow2
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.images.qcow2 import Layout
-from glance_geo.core.records import digests, fields
+from glance_geo.core.records import fields
 from glance_geo.core.records.digest_tree import DEPTH, DIGITS, SUM_BYTES
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.priority import Priority
@@ -62,9 +62,6 @@ Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Position = Annotated[bytes, Meta(max_length=KIB)]
 """A sort key in an index of the metadata backend."""
 VectorDigest = Annotated[bytes, Meta(min_length=16, max_length=16)]
-RecordDigest = Annotated[
-    bytes, Meta(min_length=digests.BYTES, max_length=digests.BYTES)
-]
 IndexName = Annotated[str, Meta(pattern=r'\A[\x00-\x7f]{1,64}\Z')]
 RangeName = Annotated[str, Meta(pattern=rf'\A[{DIGITS}]{{0,{DEPTH - 1}}}\Z')]
 _SUMS_BYTES = SUM_BYTES * len(DIGITS)
@@ -172,42 +169,33 @@ class DigestRequest(Message, frozen=True):
     """Requests a summary of the peer's records.
 
     Without ``index``, the response has the peer's incarnation, version vector
-    and index names. With ``index``, it has the combined digest and the number
-    of one batch of the records in that index.
+    and index names. With ``index``, it has the number of records in one batch
+    of that index.
 
     :ivar latest: send only the current incarnation's entry of the vector, and
         a signed statement of that entry
     :ivar after: exclusive start of the batch
-    :ivar until: inclusive end of the batch, or None for the end of the index
-    :ivar each: send the digest of each record instead
-    :ivar counts: send only the number of records, of a larger batch
     :ivar bootstrap: the caller is reinitializing its metadata from the peer
     """
 
     latest: bool = False
     index: IndexName | UnsetType = UNSET
     after: Position = b''
-    until: Position | None = None
-    each: bool = False
-    counts: bool = False
     bootstrap: bool = False
 
 
 class DigestResponse(Message, frozen=True):
     """The fields that a ``DigestRequest`` selected.
 
-    :ivar records: record key -> digest
-    :ivar through: the position at which the batch ends, if that is before the
-        requested end
+    :ivar through: the position at which the batch ends; None at the end of the
+        index
     """
 
     incarnation: str = ''
     vector: Unchecked = None
     attested: bytes | None = None
     indexes: Annotated[list[IndexName], Meta(max_length=256)] = []
-    digest: RecordDigest | UnsetType = UNSET
     count: Count = 0
-    records: Unchecked = None
     through: Position | None = None
 
 

@@ -18,16 +18,11 @@ A request carries the checksums of a range's subranges. For each one that
 differs, the response carries the checksums of the next level, so each round
 trip descends two digits. For small ranges the response lists the record
 digests, which ``repair`` then uses.
-
-``FullScanAudit`` reads all records at both sites. It runs only on demand and
-for backends that replicate themselves, whose changes the digest cache cannot
-follow.
 """
 
 import dataclasses
 import logging
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from msgspec import UNSET
 
@@ -40,7 +35,6 @@ from glance_geo.core.records.digest_tree import (
     SUM_BYTES,
     key_hash,
 )
-from glance_geo.core.records.digests import RecordDigest
 from glance_geo.core.records.record import Record
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.rpc.messages import (
@@ -63,9 +57,6 @@ LOG = logging.getLogger(__name__)
 BATCH_SIZE = 1000
 """Maximum number of records that one comparison request reads."""
 _COUNTED = 50_000
-# Maximum number of consecutive batches in which no record is compared or
-# merged.
-_MAX_EMPTY_BATCHES = 1000
 
 # Ranges up to this size are listed record by record. The larger limit applies
 # if most neighbouring ranges differ, because descending further would save
@@ -105,109 +96,6 @@ class AuditResult:
     lacking: list[str] = dataclasses.field(default_factory=list)
 
 
-class FullScanAudit:
-    """Repairs the local records by comparing all of them with a peer's.
-
-    For each batch, both sites read the same consecutive records from their
-    metadata backends and compare digests. An interrupted audit resumes at the
-    current batch. The peer repairs itself in its own audit.
-
-    :param ask: queries a third site for the number of its latest write, to
-        verify that the writes in the peer's records exist
-    """
-
-    def __init__(
-        self,
-        records: SiteRecords,
-        peer: PeerClient,
-        ask: LatestWriteQuery = lambda site: None,
-    ):
-        self._ask = ask
-        self._records = records
-        self._peer = peer
-        self.done = AuditResult()
-        self._indexes: list[str] | None = None
-        self._after = b''
-        self._empty_batches = 0
-
-    def step(self) -> bool:
-        """Compare and repair one batch of records. Return True if more remain.
-
-        :raises Unreachable: the peer did not respond; call again to resume
-        :raises PeerMisbehaved: the peer keeps listing records that it does not
-            send
-        """
-        if self._indexes is None:
-            peer_indexes = self._peer.digest(DigestRequest()).indexes
-            self._indexes = sorted(
-                {*self._records.audit.kind_indexes(), *peer_indexes}
-            )
-        if self._indexes:
-            before = self.done.compared + self.done.merged
-            self._compare(self._indexes[0])
-            self._empty_batches = (
-                self._empty_batches + 1
-                if before == (self.done.compared + self.done.merged)
-                else 0
-            )
-            if self._empty_batches > _MAX_EMPTY_BATCHES:
-                raise errors.PeerMisbehaved(
-                    f'anti-entropy with site {self._peer.site} was aborted: '
-                    'the site keeps listing records that it does not send'
-                )
-        if not self._indexes:
-            conclude(self._records, self._peer, self.done)
-        return bool(self._indexes)
-
-    def _compare(self, index: str) -> None:
-        local, until = self._records.audit.list_digests(
-            index, self._after, None, BATCH_SIZE
-        )
-        request = DigestRequest(index=index, after=self._after, until=until)
-        answer = self._peer.digest(request)
-        # The peer may have more than one batch of records in this range.
-        until = validation.parse_range_end(answer.through, self._after, until)
-        local = _up_to(local, until)
-        if (
-            digests.combine(local) != answer.digest
-            or len(local) != answer.count
-        ):
-            until = self._repair(index, until)
-        else:
-            self.done.compared += len(local)
-        if until is None:
-            assert self._indexes
-            self._indexes.pop(0)
-        self._after = until or b''
-
-    def _repair(self, index: str, until: bytes | None) -> bytes | None:
-        """Repair the differing records in a range, and return the position up
-        to which they were compared.
-        """
-        answer = self._peer.digest(
-            DigestRequest(
-                index=index, after=self._after, until=until, each=True
-            )
-        )
-        remote = validation.parse_bucket(answer.records)
-        until = validation.parse_range_end(answer.through, self._after, until)
-        # Read the local digests again, because the peer's list is newer than
-        # the first read.
-        local, until = self._records.audit.list_digests(
-            index, self._after, until, BATCH_SIZE
-        )
-        self.done.compared += len(local)
-        repair(
-            self._records,
-            self._peer,
-            {entry.key: entry.digest for entry in local},
-            remote,
-            self.done,
-            self._ask,
-        )
-        return until
-
-
 def conclude(
     records: SiteRecords, peer: PeerClient, result: AuditResult
 ) -> None:
@@ -227,27 +115,6 @@ def conclude(
         )
 
 
-def _up_to(
-    entries: list[RecordDigest] | Any, until: bytes | None
-) -> list[RecordDigest]:
-    return [
-        entry for entry in entries if until is None or entry.position <= until
-    ]
-
-
-def audit(records: SiteRecords, peer: PeerClient) -> AuditResult:
-    """Compare all local records with a peer's, and repair the local ones.
-
-    Both sites read all of their records, in batches.
-
-    :raises Unreachable: the peer did not respond; repairs made so far are kept
-    """
-    comparison = FullScanAudit(records, peer)
-    while comparison.step():
-        pass
-    return comparison.done
-
-
 def answer(records: SiteRecords, request: DigestRequest) -> DigestResponse:
     """Answer a peer's request for a summary of this site's records."""
     if request.index is UNSET:
@@ -263,25 +130,12 @@ def answer(records: SiteRecords, request: DigestRequest) -> DigestResponse:
         return DigestResponse(
             name, vector, indexes=list(records.audit.kind_indexes())
         )
-    index, after, until = request.index, request.after, request.until
-    if index not in records.audit.kind_indexes():
-        return DigestResponse(digest=digests.combine(()), records={})
-    if request.counts:
-        count, through = records.audit.count_records(index, after, _COUNTED)
-        return DigestResponse(count=count, through=through)
-    entries, through = records.audit.list_digests(
-        index, after, until, BATCH_SIZE
+    if request.index not in records.audit.kind_indexes():
+        return DigestResponse()
+    count, through = records.audit.count_records(
+        request.index, request.after, _COUNTED
     )
-    if through == until:
-        through = None
-    if request.each:
-        return DigestResponse(
-            records={entry.key: entry.digest for entry in entries},
-            through=through,
-        )
-    return DigestResponse(
-        digest=digests.combine(entries), count=len(entries), through=through
-    )
+    return DigestResponse(count=count, through=through)
 
 
 def total(peer: PeerClient, indexes: Sequence[str]) -> int:
@@ -298,11 +152,9 @@ def total(peer: PeerClient, indexes: Sequence[str]) -> int:
         after: bytes | None = b''
         while after is not None:
             response = peer.digest(
-                DigestRequest(
-                    index=index, after=after, counts=True, bootstrap=True
-                )
+                DigestRequest(index=index, after=after, bootstrap=True)
             )
-            after = validation.parse_range_end(response.through, after, None)
+            after = validation.parse_cursor(response.through, after)
             records += response.count
     return records
 

@@ -246,11 +246,11 @@ class DigestCache:
             assert scan is not None
             if scan.indexes:
                 entries, last = self._records.audit.list_digests(
-                    scan.indexes[0], scan.after, None, _BATCH_SIZE
+                    scan.indexes[0], scan.after, _BATCH_SIZE
                 )
                 with self._lock:
-                    for entry in entries:
-                        scan.tree.set(entry.key, entry.digest, self._tree)
+                    for key, digest in entries.items():
+                        scan.tree.set(key, digest, self._tree)
                 self._scanned_records += len(entries)
                 scan.after = last or b''
                 if last is None:

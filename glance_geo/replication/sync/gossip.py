@@ -272,9 +272,11 @@ class PeerSyncs(Mapping[str, PeerSync]):
         ones.
 
         :returns: for each site, the fields of ``AuditResult``, or ``{'error':
-            message}``
+            message}``; empty if all sites share one metadata backend
         """
         results: dict[str, Any] = {}
+        if self._context.records.replicates:
+            return results
         digests = self._context.digests
         scans = digests.completed_scans
         for site, sync in progress_context.track('sites', self.items()):

@@ -35,7 +35,6 @@ from glance_geo.replication.runtime.tasks import Signal
 from glance_geo.replication.sync import attestation, gc
 from glance_geo.replication.sync.anti_entropy import (
     AuditResult,
-    FullScanAudit,
     PeerNotReady,
     RangeAudit,
 )
@@ -59,8 +58,6 @@ _PULL_TIMEOUT_SECONDS = 1.0
 _AUDIT_STEPS = 8
 # Delay before an audit is resumed with a peer that is still scanning.
 _NOT_READY_SECONDS = 30.0
-
-Audit = FullScanAudit | RangeAudit
 
 # Retry interval for a peer that is down.
 _DOWN_SECONDS = 2.0
@@ -187,7 +184,7 @@ class PeerMaintenance:
         self._audit_due = clock.monotonic() + audit_interval
         # The audit that can be resumed. A thread removes it while running it,
         # so a command and the peer's task never run the same audit.
-        self._paused = collections.deque[Audit](maxlen=1)
+        self._paused = collections.deque[RangeAudit](maxlen=1)
         self._interrupted = False
 
     def run_once(self) -> bool:
@@ -236,7 +233,7 @@ class PeerMaintenance:
         """
         if not self._interrupted:
             self._paused.clear()
-        if rescan and not self._paused and not self._records.replicates:
+        if rescan and not self._paused:
             self._digests.prepare(rescan=True)
         repaired = self.repaired
         self._run_audit(math.inf)
@@ -247,17 +244,13 @@ class PeerMaintenance:
         self._paused.clear()
         self._agreed = None
 
-    def _begin(self) -> Audit:
-        # The digest cache does not follow a backend that replicates itself.
-        if self._records.replicates:
-            return FullScanAudit(self._records, self._peer, self._ask)
-        return RangeAudit(self._records, self._peer, self._digests, self._ask)
-
     def _run_audit(self, max_steps: float) -> None:
         try:
             audit = self._paused.pop()
         except IndexError:
-            audit = self._begin()
+            audit = RangeAudit(
+                self._records, self._peer, self._digests, self._ask
+            )
         before = audit.done.merged + audit.done.dropped
         more, steps = True, 0
         try:
