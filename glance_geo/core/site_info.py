@@ -18,7 +18,6 @@ _KEYS = {
     'name': 'name',
     'node': 'node',
     'record_version': 'reads',
-    'reads_index_pages': 'pages',
     'peers': 'peers',
     'release': 'release',
     'address': 'address',
@@ -36,7 +35,6 @@ class SiteInfo:
 
     :ivar node: the node that published the description
     :ivar record_version: the newest record format that the site can read
-    :ivar reads_index_pages: whether the site can read replica index pages
     :ivar peers: the sites that this site is configured with or has invited
     :ivar release: the installed version of glance_geo
     :ivar address: ``host:port`` of the agent on ``node``
@@ -44,13 +42,12 @@ class SiteInfo:
     :ivar zone: the placement zone; empty if the site has none
     :ivar free_bytes: the space that is available for new replicas
     :ivar nodes: node name -> address; empty for a site with one node
-    :ivar unknown: entries that a newer release wrote
+    :ivar unknown: entries that another release wrote
     """
 
     name: str | None = None
     node: str | None = None
     record_version: int | None = None
-    reads_index_pages: bool = False
     peers: tuple[str, ...] = ()
     release: str | None = None
     address: str | None = None

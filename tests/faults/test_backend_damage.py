@@ -161,11 +161,14 @@ ROWS = {
             'terms': row['terms'][:5] + b'\xc1' + row['terms'][6:]
         },
     ),
-    'terms emptied': (True, lambda row, rng: {'terms': b''}),
-    'as an earlier version wrote it': (
-        True,
-        lambda row, rng: {'terms': row['terms'][5:]},
+    'terms emptied': (False, lambda row, rng: {'terms': b''}),
+    'the marker of the sum flipped': (
+        False,
+        lambda row, rng: {
+            'terms': flipped(row['terms'][:1], rng) + row['terms'][1:]
+        },
     ),
+    'the sum missing': (False, lambda row, rng: {'terms': row['terms'][5:]}),
 }
 
 
@@ -308,13 +311,13 @@ def test_p4_index_rebuild_survives_damaged_term_lists(store, path):
     """The per-entry term lists, from which a lost index is rebuilt, are
     damaged too.
     """
-    (other,) = sql(
-        path, 'SELECT terms FROM entries WHERE key = ?', ('image/i18',)
-    )
-    sql(
-        path, 'UPDATE entries SET terms = ? WHERE key = ?', (other[0][5:], KEY)
-    )
-    sql(path, "UPDATE entries SET terms = x'00' WHERE key = 'image/i19'")
+    stored = dict(sql(path, 'SELECT key, terms FROM entries'))
+    for key, terms in (KEY, stored['image/i18'][5:]), ('image/i19', b'\0'):
+        sql(
+            path,
+            'UPDATE entries SET terms = ? WHERE key = ?',
+            (stored[key][:5] + terms, key),
+        )
     store.backend.close()
     sql(path, 'DROP TABLE terms')
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')

@@ -43,7 +43,7 @@ class Node:
     def __init__(self):
         self.engine = Filling()
         self.log = RecordStore(self.engine, 'paris')
-        self.log.update('site', 'paris', lambda p: {'site': {'pages': True}})
+        self.log.update('site', 'paris', lambda p: {'site': {}})
         self.begin()
 
     def begin(self):

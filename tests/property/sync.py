@@ -30,7 +30,7 @@ class Peer:
         answer = _Frames(
             self.change([codec.encode(record) for record in page.records])
         )
-        answer.last = framing.pack(page.trailer())
+        answer.last = framing.pack(page.trailer(vector))
         yield answer
 
     @contextlib.contextmanager

@@ -295,7 +295,7 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
     paris, plain = Site('paris', NODE), Site('paris')
     rennes, old = Site('rennes'), Site('nantes')
     plain.compactor = None
-    paris.records.update('site', 'paris', lambda p: {'site': {'pages': True}})
+    paris.records.update('site', 'paris', lambda p: {'site': {}})
     for step, *arguments in history:
         if step == 'tell':
             image, manifest, here = arguments

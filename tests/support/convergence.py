@@ -9,6 +9,7 @@ import uuid
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
+from glance_geo.core.records.pages import RecordPage
 from glance_geo.db.backends import open_backend
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc import framing
@@ -44,7 +45,7 @@ class Wire:
         if self.twice:
             encoded = encoded[::-1] + encoded
         answer = Frames(encoded, self.cut)
-        answer.last = framing.pack(origin_vector)
+        answer.last = framing.pack(RecordPage(origin_vector).trailer(vector))
         yield answer
 
     @contextlib.contextmanager

@@ -406,7 +406,7 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
     for invalid in (
         [],
         [{}, {}],
-        [{}, None, None],
+        {},
         [{}, {}, 'x'],
         [{}, {'a': -1}, None],
         [{'a': 'x'}, {}, b''],

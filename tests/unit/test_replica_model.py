@@ -29,7 +29,6 @@ SITE = {
     'name': 'paris',
     'node': 'paris/a',
     'reads': 1,
-    'pages': True,
     'peers': ['lyon'],
     'free': 0,
 }

@@ -304,18 +304,11 @@ def _decode_receipt(items: list[Any]) -> DeletionReceipt:
 
 
 def _verify(document: dict[str, Any], body: bytes) -> None:
-    """Verify a record's checksum, if it has one.
+    """Verify a record's checksum.
 
-    :raises ValueError: the checksum does not match
+    :raises ValueError: the checksum is missing or does not match
     """
-    last, check = next(reversed(document.items()))
-    if not (
-        isinstance(check, bytes)
-        and len(check) == _CHECK_BYTES
-        and len(str(last)) == 1
-    ):
-        return  # the last entry is not a checksum
-    if last != 'h' or _checksum(body[:-_CHECK_BYTES]) != check:
+    if document.get('h') != _checksum(body[:-_CHECK_BYTES]):
         raise ValueError("the record's checksum is wrong")
 
 

@@ -6,9 +6,6 @@ from collections.abc import Iterable
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record, Unreadable
 
-DELTA_ENCODED = 1
-"""Last item of a page trailer whose version vectors are delta-encoded."""
-
 
 class RecordPage:
     """One page of changed records that a site sends to a peer.
@@ -40,20 +37,8 @@ class RecordPage:
         """
         self.through, self.marker_cursor = through, marker_cursor
 
-    def trailer(self) -> object:
-        """Return the message that ends a page of records sent to a peer.
-
-        For the last page this is the sender's version vector. Otherwise it
-        tells the peer where to continue, as a list of: the sender's version
-        vector, the vector up to which the page is complete, and the position
-        reached in the list of garbage-collected tombstones.
-        """
-        if self.through is None:
-            return self.vector
-        return [self.vector, self.through, self.marker_cursor]
-
-    def delta_trailer(self, peer_vector: Context) -> object:
-        """Return the compact message that ends a page of records sent to a
+    def trailer(self, peer_vector: Context) -> object:
+        """Return the message that ends a page of records sent to a
         peer.
 
         The message tells the peer where the next page starts. To save
@@ -68,5 +53,4 @@ class RecordPage:
             if self.through is None
             else vectors.difference(self.through, peer_vector),
             self.marker_cursor,
-            DELTA_ENCODED,
         ]

@@ -424,39 +424,27 @@ def parse_cursor(through: object, after: bytes) -> bytes | None:
 
 def parse_page_trailer(
     trailer: object, request_vector: Context
-) -> tuple[Context, Context | None, bytes | None, bool]:
+) -> tuple[Context, Context | None, bytes | None]:
     """Validate and decode the message that ends a peer's page of records.
 
     :param request_vector: version vector that was sent in the request
     :returns: the peer's version vector; the vector up to which the page is
-        complete, or None for the last page; the cursor at which to continue
-        the peer's list of garbage-collected tombstones, or None; and whether
-        the peer supports delta-encoded vectors
+        complete, or None for the last page; and the cursor at which to
+        continue the peer's list of deletion markers, or None
     :raises PeerMisbehaved: the message is malformed
     """
-    if isinstance(trailer, list | tuple) and len(trailer) == 4:
-        delta, through, marker_cursor, _ = trailer
-        return (
-            parse_vector_delta(request_vector, delta),
-            None
-            if through is None
-            else parse_vector_delta(request_vector, through),
-            None if marker_cursor is None else parse_position(marker_cursor),
-            True,
-        )
-    if not isinstance(trailer, list | tuple):
-        return parse_vector(trailer), None, None, False
-    if len(trailer) != 3:
+    if not isinstance(trailer, list | tuple) or len(trailer) != 3:
         raise errors.PeerMisbehaved(
             'the peer sent a page of metadata records with a malformed '
-            f'trailer: it has {len(trailer)} items instead of 3'
+            'trailer: it is not a list of 3 items'
         )
-    peer_vector, through, marker_cursor = trailer
+    delta, through, marker_cursor = trailer
     return (
-        parse_vector(peer_vector),
-        parse_vector(through),
-        (None if marker_cursor is None else parse_position(marker_cursor)),
-        False,
+        parse_vector_delta(request_vector, delta),
+        None
+        if through is None
+        else parse_vector_delta(request_vector, through),
+        None if marker_cursor is None else parse_position(marker_cursor),
     )
 
 

@@ -49,17 +49,14 @@ def _check(body: bytes) -> bytes:
 def unpack(value: bytes) -> Document:
     """Decode a stored dictionary of a site's unreplicated bookkeeping data.
 
-    :param value: the dictionary in MessagePack format; its checksum is
-        verified if it has one
+    :param value: the dictionary in MessagePack format, with its checksum
     :raises RecordCorrupt: the value is malformed or the checksum is wrong
     """
     try:
-        document = msgpack.unpackb(value)
-        if isinstance(document, list):
-            body, check = document
-            if _check(body) != check:
-                raise ValueError('the stored data does not match its checksum')
-            document = msgpack.unpackb(body)
+        body, check = msgpack.unpackb(value)
+        if _check(body) != check:
+            raise ValueError('the stored data does not match its checksum')
+        document = msgpack.unpackb(body)
         if not isinstance(document, dict):
             raise ValueError('the stored data is not a map of names to values')
     except Exception as error:  # corrupt data can raise anything

@@ -157,7 +157,7 @@ class RecordHandlers:
     def _serve_records(
         self, caller: Certificate, request: RecordsRequest
     ) -> FrameStream:
-        vector, supports_deltas = self._sent_vectors.decode_request(request)
+        vector = self._sent_vectors.decode_request(request)
         self._listener.on_pull(
             caller.site, vector, topology.parse_address(request.address)
         )
@@ -175,11 +175,7 @@ class RecordHandlers:
                 attestations,
                 encode_for_peer(page.records, vector, self._records.sign),
             ),
-            lambda: framing.pack(
-                page.delta_trailer(vector)
-                if supports_deltas
-                else page.trailer()
-            ),
+            lambda: framing.pack(page.trailer(vector)),
         )
 
     def _stream(

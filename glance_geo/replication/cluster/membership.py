@@ -179,21 +179,6 @@ def members(records: RecordReader, named: Iterable[str]) -> list[str]:
     )
 
 
-def all_support_index_pages(records: RecordReader) -> bool:
-    """Return True if all member sites can read replica index pages.
-
-    An index page is a compact record that lists many replicas, in place of one
-    record per replica. Each site advertises its support in its site record.
-
-    :raises RecordCorrupt, RecordTooNew: a site record is unreadable
-    """
-    return all(
-        SiteInfo.from_record(record).reads_index_pages
-        for record in records.sites()
-        if not retired(record)
-    )
-
-
 def leaving(record: Record | None) -> bool:
     """Return True if a site record marks the site as draining: handing off its
     replicas before a shutdown.

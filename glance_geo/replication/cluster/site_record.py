@@ -126,7 +126,6 @@ class SiteRecordPublisher:
             name=self._site,
             node=self.local.node,
             record_version=codec.VERSION,
-            reads_index_pages=True,
             peers=tuple(sorted(named)),
             release=self.release,
             address=None if address is None else str(address),

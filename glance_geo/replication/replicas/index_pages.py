@@ -22,7 +22,6 @@ from glance_geo.core.replicas import report_compaction
 from glance_geo.core.replicas.lookup import report_from_page
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import incarnation_site
-from glance_geo.replication.cluster import membership
 from glance_geo.replication.runtime.clock import Clock
 
 # A page has several kilobytes and each write reaches all sites. So it is
@@ -142,7 +141,6 @@ class ReportCompactor:
                 )
             )
             or self._records.replication.stale_reason
-            or not membership.all_support_index_pages(self._records)
         ):
             return
         shrunk, self._shrunk = self._shrunk, set()

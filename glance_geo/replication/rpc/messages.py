@@ -139,7 +139,6 @@ class RecordsRequest(Message, frozen=True):
     The caller's version vector is given either as ``vector``, or as ``base``
     and ``changed``.
 
-    :ivar differences: the caller accepts a delta-encoded vector in response
     :ivar base: identifies a vector that the server sent earlier
     :ivar changed: the entries in which the caller's vector differs from it
     :ivar bootstrap: see ``PeerClient.records``
@@ -150,7 +149,6 @@ class RecordsRequest(Message, frozen=True):
     """
 
     vector: Unchecked = None
-    differences: bool = False
     base: VectorDigest | None = None
     changed: Unchecked = None
     bootstrap: bool | Literal['fetch'] = False

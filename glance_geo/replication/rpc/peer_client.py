@@ -325,13 +325,8 @@ class PeerClient:
                 )
             yield frames
             if frames.last is not None:
-                peer_vector, _, _, supports_deltas = (
-                    validation.parse_page_trailer(
-                        framing.unpack(frames.last), vector
-                    )
-                )
-                self._peer_vector.vector = (
-                    peer_vector if supports_deltas else None
+                self._peer_vector.vector, _, _ = validation.parse_page_trailer(
+                    framing.unpack(frames.last), vector
                 )
 
     def _records(

@@ -40,7 +40,7 @@ class PeerVectorCache:
         """
         base = self.vector
         if base is None:
-            return RecordsRequest(vector, differences=True)
+            return RecordsRequest(vector)
         before, digest = self._digested
         if before != base:
             digest = vectors.digest(base)
@@ -75,24 +75,18 @@ class SentVectorCache:
         with self._lock:
             self._recent = (entry, *self._recent[: _MAX_CACHED - 1])
 
-    def decode_request(self, request: RecordsRequest) -> tuple[Context, bool]:
+    def decode_request(self, request: RecordsRequest) -> Context:
         """Decode the caller's version vector from a request for records.
 
-        :returns: the vector, and whether the caller supports delta-encoded
-            vectors
         :raises VectorNotCached: the base of the delta is unknown, so the
             caller must send the full vector
         :raises PeerMisbehaved: the request is malformed
         """
         base = request.base
         if base is None:
-            return (
-                validation.parse_vector(request.vector),
-                request.differences,
-            )
-        return (
-            validation.parse_vector_delta(self.recall(base), request.changed),
-            True,
+            return validation.parse_vector(request.vector)
+        return validation.parse_vector_delta(
+            self.recall(base), request.changed
         )
 
     def recall(self, digest: bytes) -> Context:

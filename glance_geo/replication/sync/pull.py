@@ -131,7 +131,7 @@ class Paging:
                 count += 1
                 yield frame
             last = frames.last
-        source_vector, through, marked, _ = validation.parse_page_trailer(
+        source_vector, through, marked = validation.parse_page_trailer(
             framing.unpack(last or b''), self._through
         )
         if self.vector is None:

@@ -3,7 +3,7 @@
 
 Each entry lists its own index terms. This avoids a reverse index and allows
 the index to be rebuilt. The list is preceded by a checksum of the entry,
-because SQLite has none. Rows from earlier versions have no checksum.
+because SQLite has none.
 """
 
 import zlib
@@ -14,13 +14,13 @@ import msgpack
 
 from glance_geo.core.interfaces.backend import UNREADABLE, Entry
 
-_SUMMED = b'\xc1'  # a byte that MessagePack never uses
+_MARKER = b'\xc1'
 SUM_BYTES = 5
 
 
 def _sum(key: str, value: bytes, stamp: int) -> bytes:
     summed = zlib.crc32(value, zlib.crc32(f'{key} {stamp}'.encode()))
-    return _SUMMED + summed.to_bytes(4, 'big')
+    return _MARKER + summed.to_bytes(4, 'big')
 
 
 def encode_terms(
@@ -44,9 +44,8 @@ def terms(packed: Any) -> set[tuple[str, bytes]]:
     :raises ValueError: the column is corrupt
     """
     try:
-        if packed.startswith(_SUMMED):
-            packed = packed[SUM_BYTES:]
-        return {(index, term) for index, term in msgpack.unpackb(packed)}
+        listed = msgpack.unpackb(packed[SUM_BYTES:])
+        return {(index, term) for index, term in listed}
     except Exception as error:  # corrupt bytes can raise any exception
         raise ValueError(
             'cannot decode the search index keys stored with a metadata '
@@ -67,11 +66,7 @@ def entry(key: str, value: Any, stamp: Any, revision: Any, head: Any) -> Entry:
     intact = (
         isinstance(value, bytes)
         and isinstance(stamp, int)
-        and (
-            not isinstance(head, bytes)
-            or not head.startswith(_SUMMED)
-            or head == _sum(key, value, stamp)
-        )
+        and head == _sum(key, value, stamp)
     )
     return Entry(
         (value if intact else UNREADABLE,), stamp if intact else 0, revision
