@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from glance_geo.replication.pki.certificates import Certificate
     from glance_geo.replication.pki.tls import Credentials
     from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
-    from glance_geo.replication.rpc.limits import Limits
     from glance_geo.replication.rpc.peer_client import PeerClient
     from glance_geo.replication.rpc.transport import Transport
     from glance_geo.replication.settings import AgentSettings
@@ -178,35 +177,13 @@ def _client(
 def _transport(
     conf: cfg.ConfigOpts, node_credentials: Credentials
 ) -> Transport:
+    from glance_geo.replication.rpc.limits import MinimumRatePolicy
     from glance_geo.replication.rpc.transport import HTTPSTransport
 
     return HTTPSTransport(
         node_credentials.client,
         conf[options.GROUP].peer_timeout,
-        limits(conf).pace,
-    )
-
-
-def limits(conf: cfg.ConfigOpts) -> Limits:
-    """Return the configured connection, request and thread limits of the
-    agent's server.
-    """
-    from glance_geo.replication.rpc.limits import Limits, MinimumRatePolicy
-
-    group = conf[options.GROUP]
-    return Limits(
-        group.handshake_timeout,
-        group.request_timeout,
-        group.handshakes_per_address,
-        group.connections_per_site,
-        group.connections,
-        group.rpc_requests_per_site,
-        group.metadata_threads,
-        group.data_threads,
-        group.local_fetches,
-        MinimumRatePolicy(
-            group.rpc_grace_period, group.rpc_min_rate, group.rpc_timeout
-        ),
+        MinimumRatePolicy(),
     )
 
 
@@ -375,11 +352,10 @@ def start(
         node_credentials,
         group.agent_socket,
         group.peer_timeout,
-        limits(conf),
-        agent_options.address(conf, 'metrics_listen')
+        metrics_listen=agent_options.address(conf, 'metrics_listen')
         if group.metrics_listen
         else None,
-        agent_options.address(conf, 'status_listen')
+        status_listen=agent_options.address(conf, 'status_listen')
         if group.status_listen
         else None,
     )

@@ -9,7 +9,6 @@ from glance_geo.conf import limit_options
 from glance_geo.conf.agent_options import agent_opts
 from glance_geo.conf.options import GROUP, site_opts
 from glance_geo.conf.placement_options import placement_opts
-from glance_geo.conf.server_options import server_opts
 from glance_geo.conf.transfer_options import transfer_opts
 
 
@@ -20,7 +19,7 @@ def register(conf: cfg.ConfigOpts) -> None:
     """
     # Registering again is skipped: oslo.config would compare each option
     # with the registered one, which takes 0.2 ms.
-    if GROUP in conf and server_opts[-1].dest in conf[GROUP]:
+    if GROUP in conf and placement_opts[-1].dest in conf[GROUP]:
         return
     conf.register_opts(
         [
@@ -29,7 +28,6 @@ def register(conf: cfg.ConfigOpts) -> None:
             *agent_opts,
             *transfer_opts,
             *placement_opts,
-            *server_opts,
         ],
         group=GROUP,
     )

@@ -11,7 +11,6 @@ from glance_geo.conf import limit_options
 from glance_geo.conf.agent_options import agent_opts
 from glance_geo.conf.options import GROUP, driver_opt, site_opts
 from glance_geo.conf.placement_options import placement_opts
-from glance_geo.conf.server_options import server_opts
 from glance_geo.conf.store_options import ipfs_opts, store_opts
 from glance_geo.conf.transfer_options import transfer_opts
 
@@ -84,7 +83,6 @@ def list_opts() -> list[tuple[str, list[Any]]]:
                 *agent_opts,
                 *transfer_opts,
                 *placement_opts,
-                *server_opts,
             ],
         ),
         ('glance_store', _default_store_opts),

@@ -42,13 +42,9 @@ class GlanceGeoSourceDriver(sources.ConfigurationSourceDriver):
             glance.replace_get_api_if_loaded()
 
     def list_options_for_discovery(self) -> list[cfg.Opt]:
-        from glance_geo.conf import agent_options, options, server_options
+        from glance_geo.conf import agent_options, options
 
-        return [
-            *options.site_opts,
-            *agent_options.agent_opts,
-            *server_options.server_opts,
-        ]
+        return [*options.site_opts, *agent_options.agent_opts]
 
     def open_source_from_opt_group(
         self, conf: cfg.ConfigOpts, group_name: str

@@ -88,8 +88,19 @@ class Limits:
     """Timeouts (in seconds), connection limits and thread counts of the
     agent's servers.
 
-    The corresponding options are documented in ``conf/server_options.py``.
-
+    :ivar handshake_timeout: time to complete the TLS handshake
+    :ivar request_timeout: time for which a request may arrive more slowly than
+        the minimum rate
+    :ivar handshakes_per_address: concurrent handshakes from one IPv4 address
+        or IPv6 /64 network; above the limit, the oldest is closed
+    :ivar connections_per_site: above the limit, the oldest idle connection of
+        the site is closed
+    :ivar connections: connections from all sites together
+    :ivar rpc_requests_per_site: concurrent requests from one site, counted
+        separately for metadata and image data
+    :ivar metadata_threads: threads that serve metadata to other sites
+    :ivar data_threads: threads that serve image data to other sites
+    :ivar local_fetches: local reads that can wait for remote data at once
     :ivar pace: minimum transfer rate and time limits, for incoming and
         outgoing RPCs
     """

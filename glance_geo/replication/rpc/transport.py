@@ -30,7 +30,7 @@ from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 from glance_geo.replication.rpc.messages import PeerPool, PeerRoute
 
 _SLOW = 'the peer is too slow'
-_ENDLESS = 'the request exceeded its total time limit (rpc_timeout)'
+_ENDLESS = 'the request exceeded its total time limit'
 # Request data is buffered until it exceeds this many bytes.
 _BUFFER_BYTES = 16 * 1024
 # httpcore asks for 64 KiB at a time, and passes any amount on to its parser.
