@@ -60,7 +60,7 @@ def test_p7_deferred_records_use_bounded_memory(met, monkeypatch):
             )
             for number in range(1, 300)
         ],
-        framing.pack(nantes.records.replication.vector()),
+        framing.pack([nantes.records.replication.vector(), None, None]),
     )
     assert len(stream) < 1 << 18
     nantes.lies['/v1/records'] = lambda body: stream

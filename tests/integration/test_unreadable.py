@@ -11,12 +11,7 @@ from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec, digests
-from glance_geo.core.records.record import (
-    Creation,
-    Record,
-    Unreadable,
-    includes,
-)
+from glance_geo.core.records.record import Record, Unreadable, includes
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
@@ -113,7 +108,7 @@ def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     paris, rennes = sites(2)
     damage(paris, 'image/i', how)
     nantes = RecordStore(MemoryBackend(), 'nantes')
-    result = bootstrap.run(SystemClock(), nantes, _Bootstrap(paris, nantes))
+    result = bootstrap.run(SystemClock(), nantes, Peer(paris))
     assert result.lacking == ['image/i']
     assert nantes.get('image', 'k')
     # The bootstrapped site cannot make other sites remove the record.
@@ -121,11 +116,6 @@ def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     assert rennes.get('image', 'i')
     pull(nantes, Peer(rennes))
     assert nantes.get('image', 'i') == rennes.get('image', 'i')
-
-
-class _Bootstrap(Peer):
-    def __init__(self, origin, here):
-        super().__init__(origin)
 
 
 def test_p4_a_lost_row_is_refetched_and_removed_nowhere():
@@ -217,20 +207,6 @@ def test_decoding_arbitrary_bytes_raises_only_record_errors(data):
             codec.decode(value)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             pass
-
-
-def test_records_without_a_checksum_are_read():
-    record = Record('image', 'i', Creation(1, 'paris', 'n'), {'paris.1': 4})
-    early = b'\1' + framing.pack(
-        {
-            'k': 'image',
-            'i': 'i',
-            'b': [1, 'paris', 'n'],
-            'c': [['paris.1', 4]],
-            'f': {},
-        }
-    )
-    assert codec.decode(early) == record
 
 
 @pytest.mark.parametrize('name', ('vector', 'round'))

@@ -5,6 +5,9 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.replication.rpc import framing
+from tests.hostile.mutations import sealed
+
+_EMPTY = {'k': 'image', 'i': 'i', 'b': [1, 'x', 'y'], 'c': [['x', 1]], 'f': {}}
 
 
 def other_record(value):
@@ -25,30 +28,10 @@ DAMAGES = {
     'a later version': lambda value: b'\7' + value[1:40],
     'another record': other_record,
     'no map': lambda value: b'\1' + framing.pack([1, 2, 3]),
-    'wrong types': lambda value: (
-        b'\1'
-        + framing.pack(
-            {'k': 'image', 'i': 'i', 'b': None, 'c': [['x', 'y']], 'f': {}}
-        )
-    ),
-    'a field of no shape': lambda value: (
-        b'\1'
-        + framing.pack(
-            {
-                'k': 'image',
-                'i': 'i',
-                'b': None,
-                'c': [['x', 1]],
-                'f': {'name': 7},
-            }
-        )
-    ),
-    'a creation of no shape': lambda value: (
-        b'\1'
-        + framing.pack(
-            {'k': 'image', 'i': 'i', 'b': [1, 2, 3], 'c': [['x', 1]], 'f': {}}
-        )
-    ),
+    'no checksum': lambda value: b'\1' + framing.pack(_EMPTY),
+    'wrong types': lambda value: sealed(_EMPTY | {'c': [['x', 'y']]}),
+    'a field of no shape': lambda value: sealed(_EMPTY | {'f': {'name': 7}}),
+    'a creation of no shape': lambda value: sealed(_EMPTY | {'b': [1, 2, 3]}),
 }
 
 

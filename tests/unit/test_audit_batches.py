@@ -91,8 +91,9 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
     """No audit is due until this one ends, and a failed one blocks no later
     one.
     """
-    monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 2)
+    monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 1)
     paris, rennes = sites(rng, 2)
+    disturb(rng, [rennes], 30)
     maintenance = audits.maintenance(rennes, Link(paris))
     maintenance._audit_due = 0.0
     steps = 0
@@ -109,7 +110,7 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
         raise errors.PeerMisbehaved('the response is malformed')
 
     with monkeypatch.context() as patch:
-        patch.setattr(anti_entropy, 'answer', reject_response)
+        patch.setattr(anti_entropy, 'answer_ranges', reject_response)
         with pytest.raises(errors.PeerMisbehaved):
             maintenance.run_once()
     assert not maintenance.unfinished

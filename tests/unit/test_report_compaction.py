@@ -48,7 +48,7 @@ class Node:
         self.telling = ReplicaReporter(SystemClock(), self.log, NODE)
         self.gatherer = ReportCompactor(SystemClock(), self.log, NODE)
         self.cursor = {}
-        self.says('paris', pages=True)
+        self.says('paris')
 
     def says(self, site, **fields):
         self.log.update('site', site, lambda present: {'site': fields})
@@ -174,18 +174,6 @@ def test_p8_removal_is_reported_immediately(node):
     node.gather(everything=True)
     (page,) = node.pages
     assert len(page) == 18 and page.find_any(image(1)) is None
-
-
-def test_a_member_without_page_support_reads_single_records(node):
-    node.says('rennes', reads=1)
-    for number in range(20):
-        node.telling.publish(make_report(number))
-    node.gather(everything=True)
-    assert not node.pages and len(node.singles) == 20
-    # The site is upgraded or retired.
-    node.log.update('site', 'rennes', lambda _: {'retired': {'by': 'paris'}})
-    node.gather(everything=True)
-    assert len(node.pages) == 1 and not node.singles
 
 
 def test_waiters_are_notified_of_compacted_replicas(node):

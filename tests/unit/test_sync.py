@@ -7,6 +7,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
+from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Creation
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
@@ -33,7 +34,9 @@ class Sender:
             self.extra
             + [codec.encode(r) for r in self.origin.replication.newer(vector)]
         )
-        response.last = framing.pack(self.origin.replication.vector())
+        response.last = framing.pack(
+            RecordPage(self.origin.replication.vector()).trailer(vector)
+        )
         yield response
 
 

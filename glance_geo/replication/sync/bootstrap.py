@@ -20,6 +20,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import codec, vectors
+from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import (
     Context,
     Record,
@@ -49,7 +50,7 @@ class RecordSnapshot:
     """A snapshot of another site's records in a local file, which can be
     pulled from repeatedly like a peer.
 
-    :ivar last: the encoded version vector, as in the final frame from a peer
+    :ivar last: the trailer of the page, as in the final frame from a peer
     :ivar vector: the version vector that the snapshot covers completely
     :ivar count: number of records, which may include a few duplicates
     :ivar size: total size of the records in bytes
@@ -64,7 +65,7 @@ class RecordSnapshot:
         size: int,
     ):
         self.site = site
-        self.last = framing.pack(vector)
+        self.last = b''
         self.vector = vector
         self.count = count
         self.size = size
@@ -80,9 +81,10 @@ class RecordSnapshot:
         """Provide all records of the snapshot as a single page.
 
         The context manager yields the snapshot itself, which iterates over the
-        encoded records. The arguments are ignored: they exist so that the
-        snapshot can replace a peer's RPC client in a pull.
+        encoded records. The arguments are those of a peer's RPC client, which
+        the snapshot replaces in a pull.
         """
+        self.last = framing.pack(RecordPage(self.vector).trailer(vector))
         yield self
 
     def __iter__(self) -> Iterator[bytes]:
