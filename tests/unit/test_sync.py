@@ -14,6 +14,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync.pull import pull
+from tests.hostile import mutations
 
 
 class Frames(list):
@@ -87,7 +88,7 @@ def test_p4_a_process_that_missed_a_restore_does_not_claim_lost_writes():
 
 def newer_release(record, seen):
     """Return a record as a later release might write it."""
-    return b'\x63' + framing.pack(
+    return mutations.sealed(
         {
             'k': record.kind,
             'i': record.id,
@@ -98,7 +99,8 @@ def newer_release(record, seen):
             ],
             'c': [[name, n] for name, n in seen.items()],
             'shape': 'unknown',
-        }
+        },
+        version=99,
     )
 
 
