@@ -31,8 +31,6 @@ from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.replication.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from glance_geo.core.interfaces.nodes import SiteNodes
     from glance_geo.replication.agent import Agent
     from glance_geo.replication.pki.certificates import Certificate
@@ -62,22 +60,6 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
         group.cert_file,
         group.key_file,
     )
-
-
-def admission_check(conf: cfg.ConfigOpts) -> Callable[[Certificate], None]:
-    """Return a function that checks whether a peer's certificate is trusted.
-
-    The function raises ``PeerRefused`` if the certificate's site is not a
-    member, and ``SiteRetired`` if the site was retired.
-    """
-    from glance_geo.replication.cluster.trust import Admission
-
-    return Admission(
-        SystemClock(),
-        records(conf),
-        conf[options.GROUP].site_name,
-        [site for site, _, _ in agent_options.peers(conf)],
-    ).check
 
 
 def key_files(conf: cfg.ConfigOpts) -> tuple[str, str, str, str]:

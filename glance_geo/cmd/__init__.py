@@ -13,7 +13,7 @@ formats the result.
 - Monitoring commands: ``agent_status``, ``check``, ``config_check`` and
   ``links``
 - Image commands: ``images``, ``prefetch``, ``pulls``, ``transfers``,
-  ``bundle``, ``conflicts`` and ``trash``
+  ``conflicts`` and ``trash``
 - Site commands: ``sites``, ``join``, ``drain``, ``revert`` and ``nodes``
 - Certificate and key commands: ``ca``, ``keys`` and ``location_keys``
 - Storage commands: ``store``, ``adoption``, ``backup`` and ``ipfs``

@@ -46,8 +46,7 @@ class MetadataImport(output.ShowOne):
 
     Warning: the file is trusted, and its signatures are not verified. A core
     site signs the imported records, so all sites accept them. Do not import a
-    file from an edge site that may be compromised. Use "bundle create" and
-    "bundle import", which verify each record.
+    file from an edge site that may be compromised.
     """
 
     examples = ('metadata import /mnt/backup/paris.metadata',)

@@ -36,7 +36,6 @@ TOPICS = {
     'Images and replicas': (
         'image list',
         'image show',
-        'image pull',
         'image evict',
         'prefetch',
         'prefetch list',
@@ -48,9 +47,6 @@ TOPICS = {
         'transfer resume',
         'pull list',
         'pull retry',
-        'bundle create',
-        'bundle import',
-        'bundle inventory',
     ),
     'Conflicts and deleted images': (
         'conflicts list',

@@ -2,19 +2,23 @@
 """Commands that replicate images to sites before users need them there."""
 
 import argparse
+import contextlib
 import datetime
 import re
 import time
+from pathlib import Path
 
-from glance_geo.assembly import local, metadata
+from glance_geo.assembly import local, metadata, stores
 from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column
 from glance_geo.cmd.progress_bars import ProgressBars
-from glance_geo.conf import options
+from glance_geo.conf import options, store_options
 from glance_geo.core import errors, site_names, units
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.prefetch import PrefetchRequest
+from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.user_messages import shorten
-from glance_geo.operations import prefetch, prefetch_status
+from glance_geo.operations import prefetch, prefetch_status, seeding
 
 _DETAIL_KEYS = (
     'image',
@@ -39,6 +43,15 @@ _TABLE_COLUMNS = (
     Column('Present', 'present_bytes'),
     Column('Deadline', 'deadline', cells.relative_time),
     Column('Expected', 'expected_at', cells.relative_time),
+)
+_SEEDED_COLUMNS = (
+    'Image',
+    Column('Name', 'name', is_detail=True),
+    'Site',
+    'State',
+    Column('Size', 'total_bytes', cells.size),
+    Column('Added', 'added_bytes', cells.size),
+    Column('Kept Until', 'kept_until', cells.relative_time),
 )
 _MICROSECONDS = 1_000_000
 _DAY_SECONDS = 86_400
@@ -115,6 +128,13 @@ def _parse_property(text):
     return name, value
 
 
+def _make_request(parsed_args):
+    deadline = parsed_args.by
+    start = time.time_ns() // 1000 if deadline is None else deadline
+    kept_until = start + parsed_args.keep * _DAY_SECONDS * _MICROSECONDS
+    return PrefetchRequest(kept_until, deadline)
+
+
 class _PrefetchCommand(output.Lister):
     """A command whose arguments select images and sites."""
 
@@ -122,10 +142,6 @@ class _PrefetchCommand(output.Lister):
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
-        self._add_selection(parser)
-        return parser
-
-    def _add_selection(self, parser):
         parser.add_argument(
             '--image',
             action='append',
@@ -154,6 +170,7 @@ class _PrefetchCommand(output.Lister):
             help='Select these sites: a comma-separated list of site names, '
             'or of patterns such as "eu-*" that match site and zone names',
         )
+        return parser
 
     def _connect(self):
         conf = self.app.configuration()
@@ -161,10 +178,13 @@ class _PrefetchCommand(output.Lister):
         self._records = metadata.records(conf)
         self._agent = local.local_agent(conf)
 
-    def _select_images(self, parsed_args):
-        """Return the selected images, or None if no option selects images."""
+    def _select_images(self, parsed_args, named=()):
+        """Return the selected images, or None if no option selects images.
+
+        :param named: further names or IDs, from positional arguments
+        """
         selection = (
-            parsed_args.image,
+            [*named, *parsed_args.image],
             parsed_args.project,
             dict(parsed_args.property),
         )
@@ -206,21 +226,42 @@ class _PrefetchCommand(output.Lister):
 class Prefetch(_PrefetchCommand):
     """Replicate images to sites before users need them there.
 
-    The sites download the images within their bandwidth limits, the earliest
-    deadline first. A site that is down starts when it is running again. A site
-    keeps the replica for --keep days. After that, the site may evict the
-    replica when it needs the space.
+    Without --sites, the images are replicated to this site. The sites download
+    the images within their bandwidth limits, the earliest deadline first. A
+    site that is down starts when it is running again. A site keeps the replica
+    for --keep days. After that, the site may evict the replica when it needs
+    the space.
 
     Run the command again to change the deadline. If an image is not allowed at
     a site, the command reports and skips that image, and exits with status 1.
+
+    With --from-file, this node takes the data of one image from a file instead
+    of the network. The site must already list the image as active. A file that
+    differs from the image is rejected, and nothing is stored. If the command
+    is interrupted, run it again.
     """
 
     examples = (
-        "prefetch --image ubuntu-26.04 --sites 'edge-*,paris' --by 06:00",
+        'prefetch debian-13 --wait',
+        "prefetch ubuntu-26.04 --sites 'edge-*,paris' --by 06:00",
+        'prefetch debian-13 --from-file /media/usb/debian-13.qcow2',
     )
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
+        parser.add_argument(
+            'images',
+            metavar='IMAGE',
+            nargs='*',
+            help='Name or ID of an image to replicate',
+        )
+        parser.add_argument(
+            '--from-file',
+            type=Path,
+            metavar='FILE',
+            help="Check this file against the image's size and hash, and "
+            "store it as this node's replica",
+        )
         parser.add_argument(
             '--by',
             type=_parse_deadline,
@@ -247,18 +288,19 @@ class Prefetch(_PrefetchCommand):
 
     def take_action(self, parsed_args):
         self._connect()
-        images = self._select_images(parsed_args)
-        sites = self._select_sites(parsed_args)
-        if not images or not sites:
+        images = self._select_images(parsed_args, parsed_args.images)
+        if not images:
             raise errors.ConfigurationInvalid(
-                'nothing to prefetch: select images with --image, --project '
-                'or --property, and sites with --sites'
+                'nothing to prefetch: name an image, or select images with '
+                '--project or --property'
             )
-        deadline = parsed_args.by
-        start = time.time_ns() // 1000 if deadline is None else deadline
-        kept_until = start + parsed_args.keep * _DAY_SECONDS * _MICROSECONDS
+        sites = prefetch.find_sites(
+            self._records, self._site, parsed_args.sites or [self._site]
+        )
+        if parsed_args.from_file is not None:
+            return self._seed(parsed_args, images, sites)
         skipped = prefetch.request_images(
-            self._records, images, sites, PrefetchRequest(kept_until, deadline)
+            self._records, images, sites, _make_request(parsed_args)
         )
         if skipped:
             self.exit_code = 1
@@ -275,32 +317,38 @@ class Prefetch(_PrefetchCommand):
             self.exit_code = 1
         return self._make_result(parsed_args, prefetches)
 
-
-class ImagePull(Prefetch):
-    """Download images to this site and keep them for a time.
-
-    This command is the same as "glance-geo prefetch" with the local site as
-    the only destination. Run "glance-geo prefetch list" to see the progress,
-    and "glance-geo prefetch cancel" to cancel the request.
-    """
-
-    examples = ('image pull debian-13 --wait',)
-
-    def _add_selection(self, parser):
-        parser.add_argument(
-            'image',
-            metavar='IMAGE',
-            nargs='+',
-            help='Name or ID of an image to download',
-        )
-
-    def _select_images(self, parsed_args):
-        return prefetch.find_images(
-            self._records, self._site, parsed_args.image
-        )
-
-    def _select_sites(self, parsed_args):
-        return prefetch.find_sites(self._records, self._site, [self._site])
+    def _seed(self, parsed_args, images, sites):
+        """Store a file as this node's replica, and request that it is kept."""
+        if len(images) != 1 or sites != [self._site]:
+            raise errors.ConfigurationInvalid(
+                '--from-file stores one image on this node: name exactly one '
+                'image, and omit --sites'
+            )
+        conf, image_info = self.app.configuration(), read_image_info(images[0])
+        store_name, _ = store_options.store_directory(conf)
+        with contextlib.closing(stores.chunk_store(conf)) as store:
+            added_bytes = seeding.Seeder(
+                self._site,
+                self._records,
+                store,
+                conf[store_name].geo_dedup_scope == 'site',
+                self._agent,
+                ProgressBars(in_bytes=True),
+            ).seed(image_info.image, parsed_args.from_file)
+        # An earlier request would make the agent download the image meanwhile.
+        request = _make_request(parsed_args)
+        prefetch.request_images(self._records, images, sites, request)
+        return _SEEDED_COLUMNS, [
+            (
+                image_info.image,
+                image_info.name,
+                self._site,
+                str(ReplicaState.COMPLETE),
+                image_info.size,
+                added_bytes,
+                units.moment(request.until),
+            )
+        ]
 
 
 class PrefetchList(_PrefetchCommand):

@@ -143,12 +143,6 @@ class BackupInvalid(GeoError):
     """
 
 
-class BundleInvalid(GeoError):
-    """A bundle (an export for offline transfer between sites) is incomplete or
-    corrupt, or this site may not import it.
-    """
-
-
 class QuarantineEntryNotFound(GeoError):
     """The quarantine has no entry with the given ID."""
 

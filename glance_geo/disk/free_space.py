@@ -27,28 +27,22 @@ def free(path: str | os.PathLike[str] | int) -> int:
     return stats.f_bavail * stats.f_frsize
 
 
-def write(
-    pieces: Iterable[bytes],
-    file: IO[bytes],
-    label: str,
-    reserve: int = RESERVE,
-) -> None:
+def write(pieces: Iterable[bytes], file: IO[bytes], label: str) -> None:
     """Write data to a file, but stop before the disk becomes full.
 
     :param pieces: the data, in consecutive blocks
     :param label: name of the file in the error message
-    :param reserve: number of bytes that must remain free on the disk
-    :raises DiskFull: the free space fell below ``reserve``
+    :raises DiskFull: the free space fell below ``RESERVE``
     """
     written = 0
     for piece in pieces:
         written += len(piece)
         if written >= _CHECK_INTERVAL_BYTES:
             written = 0
-            if free(file.fileno()) < reserve:
+            if free(file.fileno()) < RESERVE:
                 raise errors.DiskFull(
                     f'cannot write {label}: its disk has less than '
-                    f'{units.size(reserve)} of free space, which is reserved '
+                    f'{units.size(RESERVE)} of free space, which is reserved '
                     'for the site. Write the file to another disk'
                 )
         file.write(piece)

@@ -9,6 +9,7 @@ format the results. The package itself does not parse arguments or print.
 - ``pulls``: downloads to this node, and eviction of its replicas
 - ``prefetch``, ``prefetch_status``: requesting images at sites in advance, and
   the progress of those requests
+- ``seeding``: storing an image file as this node's replica
 - ``transfers``: listing, pausing and resuming transfers between sites
 - ``trash``: restoring and purging deleted images
 - ``conflicts``: fields that several sites changed concurrently
@@ -31,9 +32,6 @@ format the results. The package itself does not parse arguments or print.
 - ``backup_coverage``: which images a backup can restore
 - ``backup_images``: the images in a backup, and retention of deleted images
 - ``image_restore``: restoring single images from a backup
-- ``bundles``, ``bundle_import``: offline replication on removable media
-- ``bundle_files``, ``bundle_chunks``: a bundle's format, and importing chunks
-- ``missing_data``, ``site_inventory``: which chunks a bundle must contain
 - ``metadata``, ``record_files``: exporting, importing and migrating metadata
 - ``metadefs``: loading Glance metadata definitions from files
 - ``backend_verification``: testing the database behind the metadata backend

@@ -222,7 +222,7 @@ def revoke(records: SiteRecords, current: Certificate) -> str:
 
 
 def finish_ca_rotation(ca_dir: Path, force: bool) -> Path:
-    """Complete a CA rotation by removing the old CA from the trust bundle.
+    """Complete a CA rotation by removing the old CA from the trusted CAs.
 
     :param force: proceed even if sites still have certificates from the old CA
     :returns: path of the new ``ca.crt``, which must be copied to all sites

@@ -57,7 +57,6 @@ from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.sync import attestation
 from glance_geo.replication.sync.attestation import SigningKeys
 from glance_geo.replication.sync_service import MetadataSyncService
 from glance_geo.replication.transfer_service import TransferService
@@ -260,9 +259,6 @@ class Agent:
                 routes.WIDEN_PLACEMENT.bind(widen),
                 routes.STATUS.bind(lambda request: self.status()),
                 routes.INVITE.bind(self.sync_service.invitations.offer),
-                routes.LATEST_WRITE.bind(
-                    functools.partial(attestation.answer, self.syncs.ask)
-                ),
                 routes.LINKS.bind(self.sync_service.links),
                 routes.EVENTS.bind(storage.events.answer),
                 routes.REPLICA_PROGRESS.bind(
@@ -271,7 +267,7 @@ class Agent:
                 routes.PULLS.bind(storage.local_progress.pulls),
                 routes.RETRY.bind(storage.local_progress.retry),
                 routes.EVICT.bind(self.chunks.evict),
-                routes.IMPORTED.bind(self.chunks.handle_imported),
+                routes.SEEDED.bind(self.chunks.handle_seeded),
                 routes.TRANSFERS.bind(lambda request: traffic.state()),
                 routes.PAUSE.bind(traffic.pause),
                 routes.RESUME.bind(traffic.resume),

@@ -8,6 +8,7 @@ compression, and writing. The number of blocks in flight bounds the memory use.
 
 import dataclasses
 from collections import deque
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import Any
 
@@ -18,6 +19,7 @@ from glance_geo.core.images.manifest import (
     Extent,
     ManifestBuilder,
     extent_of,
+    name_of,
     split_roots,
 )
 from glance_geo.store.body import ImageBody, Readable
@@ -139,6 +141,48 @@ class _Splitter:
         return self._session.put_blob(self._builder.root())
 
 
+def write_chunks(session: WriteSession, body: ImageBody) -> bytes:
+    """Write an image's new chunks and its manifest, without committing them.
+
+    :returns: the hash of the manifest
+    :raises StoreFull: the store is full; the caller must abort the session
+    """
+    splits, writes = body.create_executor(1), body.create_executor(1)
+    splitter = _Splitter(session, body.create_executor(2))
+    in_flight: deque[list[Future[Any]]] = deque()
+
+    def take(block: bytes | None) -> list[Future[Any]]:
+        split = splits.submit(splitter.split, block)
+        return [split, writes.submit(splitter.store, split)]
+
+    for block in body:
+        in_flight.append(take(block))
+        while len(in_flight) >= _BLOCKS_IN_FLIGHT:
+            for future in in_flight.popleft():
+                future.result()
+    in_flight.append(take(None))
+    for futures in in_flight:
+        for future in futures:
+            future.result()
+    return splitter.finish()
+
+
+def compute_manifest(blocks: Iterable[bytes]) -> bytes:
+    """Return the hash that ``write_chunks`` would, but store nothing."""
+    chunker, builder = Chunker(), ManifestBuilder()
+
+    def pieces() -> Iterator[Hole | Data]:
+        for block in blocks:
+            yield from chunker.feed(block)
+        yield from chunker.finish()
+
+    # The builder works only as the segments that it yields are consumed.
+    for piece in split_roots(pieces()):
+        list(builder.add(extent_of(piece)))
+    list(builder.finish())
+    return name_of(builder.root())
+
+
 def upload(
     store: ChunkStore,
     image: str,
@@ -163,26 +207,9 @@ def upload(
     :raises StoreFull: the store is full; nothing is kept
     """
     session = store.session(project)
-    in_flight: deque[list[Future[Any]]] = deque()
     try:
         with ImageBody(image, source, size, hashing_algo, verifier) as body:
-            splits, writes = body.create_executor(1), body.create_executor(1)
-            splitter = _Splitter(session, body.create_executor(2))
-
-            def take(block: bytes | None) -> list[Future[Any]]:
-                split = splits.submit(splitter.split, block)
-                return [split, writes.submit(splitter.store, split)]
-
-            for block in body:
-                in_flight.append(take(block))
-                while len(in_flight) >= _BLOCKS_IN_FLIGHT:
-                    for future in in_flight.popleft():
-                        future.result()
-            in_flight.append(take(None))
-            for futures in in_flight:
-                for future in futures:
-                    future.result()
-            root = splitter.finish()
+            root = write_chunks(session, body)
         session.commit((image, root, nonce))
     except errors.StoreFull:
         session.abort()

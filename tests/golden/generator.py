@@ -22,13 +22,7 @@ from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.migration.read_only import open_reader
 from glance_geo.db.records import fence
 from glance_geo.db.records.node_registry import BackendNodeRegistry
-from glance_geo.operations import (
-    backups,
-    barriers,
-    bundles,
-    record_files,
-    site_inventory,
-)
+from glance_geo.operations import backups, barriers, record_files
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.pki import ca, tokens
@@ -164,9 +158,6 @@ def _write_exports(release, site):
         {r.key: [codec.encode(r), digests.digest(r)] for r in records},
     )
     record_files.write(str(release / 'export.geo'), records, len(records))
-    site_inventory.write(
-        release / 'inventory.geo', 'paris', site.records, site.store
-    )
     reader = open_reader(site.url, 'paris')
     with contextlib.closing(reader.backend):
         backups.create(
@@ -194,14 +185,6 @@ def _write_exports(release, site):
             ),
         },
     )
-
-
-def _write_bundle(release, site):
-    builder = bundles.BundleBuilder(
-        'paris', site.records, site.store, ['rennes']
-    )
-    plan = builder.plan('rennes', [IMAGE, UPDATED], None)
-    builder.create(release / 'bundle', 'rennes', plan, site.signer, None)
 
 
 def _entries_of_moved_image(url, created):
@@ -319,7 +302,6 @@ def _write(release, scratch):
     _write_keys(release / KEYS)
     with Site(release) as paris, Site(with_keys('edge'), 'rennes') as rennes:
         populate(paris)
-        _write_bundle(release, paris)
         _merge_edge_writes(paris, rennes)
         _write_retired_site(paris.records, with_keys('retired'))
         _write_local_state(release, paris)

@@ -18,7 +18,7 @@ from glance_geo.operations import backups
 from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.operations.image_restore import ImageRestorer
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from tests.support import bundles, signed_sites
+from tests.support import agents, signed_sites
 from tests.support.backups import Paris
 from tests.support.callers import ADMIN
 from tests.support.chunks import IMAGE, OTHER, data_of
@@ -93,7 +93,7 @@ def test_p10_a_destroyed_image_is_restored(paris, cloud, tmp_path, site):
         result = restore(paris, IMAGE, at=target)
         assert not result.failed
         new = result.restored[IMAGE]
-        assert bundles.read(target, new) == DATA
+        assert agents.read_local(target, new) == DATA
     cloud.converge()
     record, values = (
         cloud['paris'].get('image', new),
@@ -125,7 +125,9 @@ def test_an_image_that_is_deleted_during_a_backup_is_kept(paris, monkeypatch):
         backups, '_active_images', lambda _: destroy(paris) or set()
     )
     paris.save()
-    assert bundles.read(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
+    assert (
+        agents.read_local(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
+    )
 
 
 def test_p4_a_full_restore_omits_retained_images(paris):
@@ -158,7 +160,9 @@ def test_an_interrupted_restore_creates_one_image(paris, monkeypatch):
 def test_an_unrelated_image_with_the_new_id_is_not_the_copy(paris):
     paris.save()
     paris.create(restore(paris, IMAGE, dry_run=True).restored[IMAGE], b'evil')
-    assert bundles.read(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
+    assert (
+        agents.read_local(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
+    )
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import pytest
 
 from glance_geo.cmd.images import ImageList
 from glance_geo.cmd.links import LinkList
-from glance_geo.cmd.prefetch import ImagePull, PrefetchCancel
+from glance_geo.cmd.prefetch import Prefetch, PrefetchCancel
 from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
 from glance_geo.core import errors
 from glance_geo.core.replicas.fetch_order import Obstacle
@@ -52,7 +52,7 @@ def created(sites, **properties):
 def test_p8_a_pulled_replica_is_evicted_only_when_not_required(sites, run):
     paris, rennes, _ = sites
     manifest = created(sites)
-    run(ImagePull, rennes, IMAGE)
+    run(Prefetch, rennes, IMAGE)
     rennes.agent.sync_service.written()
     wait(
         lambda: (

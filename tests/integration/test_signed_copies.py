@@ -1,20 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Signed records in backups, exports, migrations and bundles (P10)."""
+"""Signed records in backups, exports and migrations (P10)."""
 
 import contextlib
 
 import pytest
 
-from glance_geo.core.records.quarantine import UNAUTHORIZED
 from glance_geo.core.roles import Role
 from glance_geo.db.backends import open_backend
 from glance_geo.db.migration.copy import RecordSource
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import backups, metadata, restore
-from tests.support import agents, bundles, signed_sites
+from tests.support import signed_sites
 
 cloud = signed_sites.cloud  # a fixture
-authority = agents.authority  # a fixture
 
 
 def by_backup(source, target, path):
@@ -72,32 +70,3 @@ def test_a_core_site_trusts_an_imported_file(cloud, tmp_path):
     by_export(thief, cloud['paris'], tmp_path / 'export')
     cloud.send('paris', 'rennes')
     assert cloud.values('rennes', image)['data'] == forged['data']
-
-
-def test_a_forged_record_in_a_bundle_is_rejected(tmp_path, authority, request):
-    core = agents.Site('paris', tmp_path, authority)
-    edge = agents.Site('lyon', tmp_path, authority, role=Role.EDGE)
-    for site in (core, edge):
-        site.serve()
-        request.addfinalizer(site.stop)
-    core.connect([edge])
-    edge.connect([core])
-
-    def carry(source, target):
-        directory = tmp_path / f'for-{target.name}'
-        bundles.make(source, target, directory)
-        bundles.import_at(target, directory, source.name, tell=False)
-
-    bundles.create(core, agents.IMAGE, b'genuine', geo_policy='everywhere')
-    before = core.records.get('image', agents.IMAGE)
-    carry(core, edge)
-    assert bundles.read(edge, agents.IMAGE) == b'genuine'
-    bundles.create(edge, bundles.OTHER, b'honest', geo_policy='everywhere')
-    RecordStore(edge.records.backend, 'lyon').update(
-        'image', agents.IMAGE, lambda _: {'data': signed_sites.data('b')}
-    )
-    carry(edge, core)
-    assert core.records.get('image', agents.IMAGE).fields == before.fields
-    assert bundles.read(core, bundles.OTHER) == b'honest'
-    (entry,) = core.records.quarantine.pending()
-    assert (entry.kind, entry.peer) == (UNAUTHORIZED, 'lyon')

@@ -32,11 +32,11 @@ from glance_geo.operations import backups, conflicts, metadata, restore
 from glance_geo.operations import quarantine as operations_quarantine
 from glance_geo.operations.adoption import copier
 from glance_geo.replication.sync.pull import RecordIngester
-from tests.support import agents, bundles, forgery
+from tests.support import agents, forgery
 from tests.support.callers import ADMIN
 
 authority = agents.authority  # a fixture
-sites = bundles.sites  # a fixture
+sites = agents.idle_sites  # a fixture
 _AT = datetime.datetime(2026, 1, 2)
 _REFUSALS = (errors.GeoError, exception.GlanceException, webob.exc.HTTPError)
 
@@ -174,13 +174,6 @@ def backup_restore(world, offer):
     )
 
 
-def bundle_import(world, offer):
-    world.forge(offer)
-    directory = world.folder / offer.id
-    bundles.make(world.other, world.site, directory)
-    bundles.import_at(world.site, directory, world.other.name, tell=False)
-
-
 def replication(world, offer):
     ingester = RecordIngester(world.site.records, world.other.name)
     ingester.take(codec.encode(world.other.records.sign(world.forge(offer))))
@@ -276,11 +269,11 @@ TABLE = {
     metadata_import: (*_RECORDS, _NO_DATA, _OPERATOR),
     # A restore brings back the node's own replicas, which are not served.
     backup_restore: (*_RECORDS, _ZONES, _OPERATOR),
-    bundle_import: (
-        *_RECORDS,
+    'prefetch --from-file': (
+        *(Impossible('it writes only a prefetch request'),) * 4,
         Covered(
-            'integration/test_write_paths.py',
-            'test_p7_a_bundle_brings_no_data_outside_its_zones',
+            'integration/test_seeding.py',
+            'test_p7_placement_applies_to_a_file',
         ),
         _OPERATOR,
     ),
@@ -361,16 +354,6 @@ def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
     monkeypatch.setattr(quarantine, 'wall_ms', lambda: later)
     assert counted_as_seen() == peer_vector
     assert len(list(world.site.records.quarantine.pending())) == 1
-
-
-def test_p7_a_bundle_brings_no_data_outside_its_zones(world):
-    site, other, image = world.site, world.other, agents.IMAGE
-    bundles.create(other, image, b'data', geo_policy='everywhere')
-    assert bundles.make(other, site, world.folder / 'bundle').images
-    site.records.merge(other.records.get('image', image))
-    site.place(geo_zones=other.name)
-    bundles.import_at(site, world.folder / 'bundle', other.name, tell=False)
-    assert not site.store.replicas()
 
 
 def test_an_image_whose_id_another_region_deleted_is_reported(world):

@@ -8,6 +8,7 @@ import types
 import pytest
 from geolab import uploads
 
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import Address, node_name
 from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
@@ -30,7 +31,7 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.peer_sync import Intervals
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from glance_geo.store.download import ImageReader
+from glance_geo.store.download import ImageReader, NoSource
 from tests.support.polling import poll
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
@@ -286,11 +287,32 @@ def sites(request, tmp_path, authority):
         site.stop()
 
 
+@pytest.fixture
+def idle_sites(tmp_path, authority):
+    """Two sites that are configured as peers but have never synchronized."""
+    pair = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
+    for site in pair:
+        site.serve()
+    for site in pair:
+        site.connect([peer for peer in pair if peer is not site])
+    yield pair
+    for site in pair:
+        site.stop()
+
+
 def read(site, manifest, **arguments):
     return b''.join(
         ImageReader(site.store, IMAGE, manifest, site.agent.storage).read(
             **arguments
         )[0]
+    )
+
+
+def read_local(site, image):
+    """Return an image's data from the site's own chunk store only."""
+    (manifest,) = read_image_info(site.records.get('image', image)).manifests
+    return b''.join(
+        ImageReader(site.store, image, manifest, NoSource()).read()[0]
     )
 
 

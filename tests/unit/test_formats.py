@@ -20,7 +20,6 @@ from glance_geo.core.images.manifest import name_of
 from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.records import codec, digests, replica_index, validation
 from glance_geo.core.records.families import PREFETCHES
-from glance_geo.core.records.record import includes
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.roles import Role
@@ -32,12 +31,7 @@ from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.local_state import load_round
 from glance_geo.db.records.node_registry import BackendNodeRegistry
-from glance_geo.operations import (
-    barriers,
-    bundle_import,
-    record_files,
-    site_inventory,
-)
+from glance_geo.operations import barriers, record_files
 from glance_geo.operations.backup_images import BackupImageReader
 from glance_geo.operations.backups import path_of
 from glance_geo.operations.backups import read as read_backup
@@ -58,8 +52,8 @@ from tests.golden import (
 from tests.golden.samples import IMAGE, KEYS, NOW_US, UPDATED, load
 from tests.golden.site import ADMIN, NAMESPACE, PAGE, Site
 from tests.support import (
+    agents,
     backups,
-    bundles,
     chunks,
     conflicts,
     locations,
@@ -85,13 +79,6 @@ def release(request, tmp_path):
 @pytest.fixture
 def paris(release):
     with samples.fixed_incarnation(), Site(release) as site:
-        yield site
-
-
-@pytest.fixture
-def rennes(release):
-    """An empty site that trusts the same CA."""
-    with Site(release, 'rennes') as site:
         yield site
 
 
@@ -142,8 +129,8 @@ def assert_catalogue(site):
 
 
 def assert_image_data(site):
-    assert bundles.read(site, IMAGE) == samples.CONTENT
-    assert bundles.read(site, UPDATED) == samples.UPDATED_CONTENT
+    assert agents.read_local(site, IMAGE) == samples.CONTENT
+    assert agents.read_local(site, UPDATED) == samples.UPDATED_CONTENT
 
 
 @pytest.mark.parametrize('backend', ['sqlite', *backends.LOAD])
@@ -403,26 +390,6 @@ def test_a_metadata_export_is_imported(release):
         assert sum(map(site.records.import_record, records)) == count
         assert not unreadable
         assert_catalogue(site)
-
-
-def test_a_bundle_is_imported(release, rennes):
-    target = bundles.node(rennes)
-    bundle = bundle_import.open_bundle(
-        release / 'bundle',
-        target,
-        rennes.signer,
-        rennes.agent.contacts.admission.check,
-    )
-    bundle_import.import_bundle(bundle, target, None)
-    assert_catalogue(rennes)
-    assert_image_data(rennes)
-
-
-def test_an_inventory_is_read(release, paris):
-    inventory = site_inventory.read(release / 'inventory.geo', 'paris')
-    assert includes(inventory.vector, paris.records.get('image', IMAGE).seen)
-    listed = {name for _, batch in inventory.chunks() for name in batch}
-    assert calls.manifest_of(paris) in listed
 
 
 @pytest.fixture(params=calls.CALLS)

@@ -2,7 +2,7 @@
 """Validates records, and the messages that peers send about them.
 
 Every record is validated before it is stored. ``check_record`` checks a
-complete record from a peer, a bundle, a file or another database.
+complete record from a peer, a file or another database.
 ``check_write`` applies the same rules for names and values to a local write.
 Only ``check_record`` also checks which site wrote a field. Fields of newer
 releases are accepted unchanged.

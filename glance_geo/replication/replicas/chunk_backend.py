@@ -56,7 +56,7 @@ from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.rpc.local_messages import (
     EvictRequest,
     EvictResponse,
-    ImportNotice,
+    ImageQuery,
 )
 from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.runtime.backoff import Backoff
@@ -475,17 +475,11 @@ class ChunkBackend(ImageController, ReplicaBackend):
         return None
 
     # -- events -----------------------------------------------------------
-    def handle_imported(self, request: ImportNotice) -> Empty:
-        """Handle a notice that images were imported from an offline bundle.
-
-        The import writes to the chunk store without the agent. The agent
-        therefore reports the new replicas soon, and re-evaluates their pending
-        downloads. Idempotent.
+    def handle_seeded(self, request: ImageQuery) -> Empty:
+        """Report a replica that a command has written to the chunk store, and
+        end the image's download. Idempotent.
         """
-        for image, manifest in request.images:
-            self.inventory.mark_changed(image, manifest)
-            self._fetches.retry(image)
-            self.controller.enqueue(image)
+        self.controller.enqueue(request.image)
         return Empty()
 
     def evict(self, request: EvictRequest) -> EvictResponse:

@@ -157,14 +157,6 @@ class EvictResponse(Result, frozen=True):
     stored: Count
 
 
-class ImportNotice(Message, frozen=True):
-    """Lists the (image ID, manifest) pairs that a bundle import has written to
-    the chunk store.
-    """
-
-    images: list[tuple[str, bytes]]
-
-
 # -- transfers ----------------------------------------------------------------
 class PauseRequest(Message, frozen=True):
     """Pauses the transfers of an image or with a site.
@@ -235,20 +227,6 @@ class InviteRequest(Message, frozen=True):
     ends: Count
     sealed: bytes
     zone: str = ''
-
-
-class SiteQuery(Message, frozen=True):
-    """A request whose only argument is a site name."""
-
-    site: str
-
-
-class LatestWriteResponse(Result, frozen=True):
-    """(incarnation, sequence number) of a site's latest write, or None if the
-    site cannot be queried.
-    """
-
-    latest: tuple[str, int] | None
 
 
 class DrainState(Result, frozen=True):
@@ -383,7 +361,7 @@ REPLICA_PROGRESS = LocalRoute(
 PULLS = LocalRoute('/pulls', PullsRequest, PullsPage)
 RETRY = LocalRoute('/retry', RetryRequest, RetryResponse)
 EVICT = LocalRoute('/evict', EvictRequest, EvictResponse, LocalPool.SITES)
-IMPORTED = LocalRoute('/arrived', ImportNotice, Empty)
+SEEDED = LocalRoute('/seeded', ImageQuery, Empty)
 
 TRANSFERS = LocalRoute('/transfers', Empty, TransfersStatus)
 PAUSE = LocalRoute('/pause', PauseRequest, TransfersStatus)
@@ -391,9 +369,6 @@ RESUME = LocalRoute('/resume', ResumeRequest, TransfersStatus)
 
 SYNC = LocalRoute('/sync', Empty, Empty)
 PROBE = LocalRoute('/reach', Empty, dict[str, SiteProbe], LocalPool.SITES)
-LATEST_WRITE = LocalRoute(
-    '/latest', SiteQuery, LatestWriteResponse, LocalPool.SITES
-)
 INVITE = LocalRoute('/invite', InviteRequest, Empty)
 DRAIN = LocalRoute('/drain', Empty, Empty)
 DRAIN_STATE = LocalRoute('/drained', Empty, DrainState)

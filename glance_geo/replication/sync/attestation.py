@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import fields, validation
 from glance_geo.core.records.record import Context
@@ -30,11 +29,7 @@ from glance_geo.core.topology import (
 from glance_geo.replication.cluster import trust
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.pki.signing import Signed, Signer
-from glance_geo.replication.rpc import framing, local_messages
-from glance_geo.replication.rpc.local_messages import (
-    LatestWriteResponse,
-    SiteQuery,
-)
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.messages import DigestRequest
 
 MARK = b'\xff'
@@ -251,37 +246,6 @@ def ask(
     except errors.GeoError:
         return None
     return None if number is None else LatestWrite(name, number)
-
-
-def answer(ask: LatestWriteQuery, request: SiteQuery) -> LatestWriteResponse:
-    """Handle a local command's request for a site's latest write number.
-
-    The command uses the number to verify that metadata writes attributed to
-    that site exist.
-
-    :param ask: queries a site for the sequence number of its latest write
-    """
-    return LatestWriteResponse(ask(request.site))
-
-
-def ask_by(agent: AgentCalls, site: str) -> LatestWrite | None:
-    """Ask a site for the sequence number of its latest metadata write.
-
-    The number is used to verify what other sites claim about that site's
-    writes.
-
-    :param agent: client for this node's replication agent, which forwards the
-        query
-    :returns: None if the site does not report a write, or if no agent is
-        running
-    """
-    try:
-        latest = local_messages.LATEST_WRITE.call(
-            agent, SiteQuery(site)
-        ).latest
-    except errors.GeoError:
-        return None
-    return None if latest is None else LatestWrite(*latest)
 
 
 class ClaimVerifier:
