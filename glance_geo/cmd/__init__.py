@@ -12,7 +12,7 @@ formats the result.
   ``status_summary``
 - Monitoring commands: ``agent_status``, ``check``, ``config_check`` and
   ``links``
-- Image commands: ``images``, ``prefetch``, ``pulls``, ``transfers``,
+- Image commands: ``images``, ``prefetch``, ``eviction``, ``transfers``,
   ``conflicts`` and ``trash``
 - Site commands: ``sites``, ``join``, ``drain``, ``revert`` and ``nodes``
 - Certificate and key commands: ``ca``, ``keys`` and ``location_keys``

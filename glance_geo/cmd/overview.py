@@ -45,8 +45,7 @@ TOPICS = {
         'transfer list',
         'transfer pause',
         'transfer resume',
-        'pull list',
-        'pull retry',
+        'transfer retry',
     ),
     'Conflicts and deleted images': (
         'conflicts list',

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that list, pause and resume transfers of image data."""
+"""Commands that list, pause, resume and retry transfers of image data."""
 
 import dataclasses
 
@@ -8,7 +8,7 @@ from glance_geo.cmd import cells, output
 from glance_geo.cmd.output import Column
 from glance_geo.conf import options
 from glance_geo.core import site_names
-from glance_geo.operations import images, transfers
+from glance_geo.operations import images, pulls, transfers
 
 _COLUMNS = (
     'Kind',
@@ -18,28 +18,77 @@ _COLUMNS = (
     Column('Received', 'received_bytes', cells.size),
     Column('Sent', 'sent_bytes', cells.size),
 )
+_DOWNLOAD_COLUMNS = (
+    'State',
+    Column('Progress', 'percent', cells.percent),
+    Column('Present', 'present_bytes', cells.size, is_detail=True),
+    Column('Total', 'total_bytes', cells.size, is_detail=True),
+    Column('ETA', 'seconds_left', cells.duration, is_detail=True),
+    Column('Since', 'since', cells.relative_time, is_detail=True),
+    Column(
+        'Next Attempt', 'next_attempt', cells.relative_time, is_detail=True
+    ),
+    Column('Error', 'error', is_detail=True),
+)
 
 
 def _make_result(entries):
     return _COLUMNS, map(dataclasses.astuple, entries)
 
 
-class TransferList(output.Lister):
-    """List traffic, bandwidth limits and paused transfers.
+def _find_image(conf, name_or_id):
+    site = conf[options.GROUP].site_name
+    return images.find(metadata.records(conf), name_or_id, site)
 
-    The table has a row for all sites together, and rows for single sites and
-    for paused images. Rate Limit is the bandwidth limit that currently applies
-    in each direction, or "-" if there is no limit. Received and Sent count the
-    image data of this node since its agent started.
+
+def _join_downloads(entries, downloads):
+    """Yield a row for each entry or download; an image has only one row."""
+    by_image = {
+        pull.image: dataclasses.astuple(pull)[1:] for pull in downloads
+    }
+    no_download = (None,) * len(_DOWNLOAD_COLUMNS)
+    for entry in entries:
+        image = entry.name if entry.kind == 'image' else None
+        yield dataclasses.astuple(entry) + by_image.pop(image, no_download)
+    for image, download in by_image.items():
+        entry = transfers.TransferSummary('image', image, None)
+        yield dataclasses.astuple(entry) + download
+
+
+class TransferList(output.Lister):
+    """List traffic, bandwidth limits and unfinished downloads.
+
+    The table has a row for all sites together, rows for single sites, and a
+    row for each image that is paused or that this node has not finished
+    downloading. The last error of each download is printed below the table.
+
+    Rate Limit is the bandwidth limit that currently applies in each direction,
+    or "-" if there is no limit. Received and Sent count the image data of this
+    node since its agent started. Use -f json for more detail.
     """
 
-    examples = ('transfer list',)
-    empty_message = 'There are no transfers.'
+    examples = ('transfer list', 'transfer list --failed')
+    empty_message = 'No downloads have failed.'
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            '--failed',
+            action='store_true',
+            help='List only downloads that failed or lack the free space',
+        )
+        return parser
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
         entries, waiting = transfers.list_transfers(agent)
+        downloads = list(pulls.list_pulls(agent, parsed_args.failed))
+        if parsed_args.failed:
+            failed = {('image', pull.image) for pull in downloads}
+            entries = [e for e in entries if (e.kind, e.name) in failed]
         self.notes = [
+            f'{pull.image}: {pull.error}' for pull in downloads if pull.error
+        ] + [
             f'Transfers waiting for bandwidth to {direction}: '
             + ', '.join(
                 f'{count} ({priority})' for priority, count in counts.items()
@@ -49,7 +98,34 @@ class TransferList(output.Lister):
             )
             if counts
         ]
-        return _make_result(entries)
+        return _COLUMNS + _DOWNLOAD_COLUMNS, _join_downloads(
+            entries, downloads
+        )
+
+
+class TransferRetry(output.ShowOne):
+    """Retry this node's failed image downloads now.
+
+    The agent retries a failed download automatically, after a delay that grows
+    with each failure. Use this command to skip the delay after you have fixed
+    the cause.
+    """
+
+    examples = ('transfer retry', 'transfer retry --image debian-13')
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            '--image',
+            help='Retry only the download of this image (name or ID)',
+        )
+        return parser
+
+    def take_action(self, parsed_args):
+        conf, image = self.app.configuration(), None
+        if parsed_args.image is not None:
+            image = _find_image(conf, parsed_args.image).id
+        return ('Retried',), (pulls.retry(local.local_agent(conf), image),)
 
 
 class _TransferCommand(output.Lister):
@@ -76,10 +152,7 @@ class _TransferCommand(output.Lister):
         return parser
 
     def _find_image(self, name_or_id):
-        conf = self.app.configuration()
-        return images.find(
-            metadata.records(conf), name_or_id, conf[options.GROUP].site_name
-        )
+        return _find_image(self.app.configuration(), name_or_id)
 
 
 class TransferPause(_TransferCommand):

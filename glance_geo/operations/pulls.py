@@ -35,15 +35,13 @@ class Pull:
     error: str | None
 
 
-def list_pulls(
-    agent: AgentCalls, failed: bool = False, after: str = ''
-) -> Iterator[Pull]:
+def list_pulls(agent: AgentCalls, failed: bool = False) -> Iterator[Pull]:
     """Yield this node's unfinished image downloads, ordered by image ID.
 
     :param failed: only downloads that failed or do not fit on the disk
-    :param after: only images whose ID sorts after this value, for pagination
     """
     names = [field.name for field in dataclasses.fields(Pull)]
+    after = ''
     while True:
         page = local_messages.PULLS.call(
             agent, local_messages.PullsRequest(_PAGE, after, failed)

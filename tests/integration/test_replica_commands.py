@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Operator commands for replicas: list, pull, retry and evict. Eviction never
-removes a required replica (P8).
+"""Operator commands for replicas: list, prefetch, retry and evict. Eviction
+never removes a required replica (P8).
 """
 
 import json
@@ -9,10 +9,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from glance_geo.cmd.eviction import ImageEvict
 from glance_geo.cmd.images import ImageList
 from glance_geo.cmd.links import LinkList
 from glance_geo.cmd.prefetch import Prefetch, PrefetchCancel
-from glance_geo.cmd.pulls import ImageEvict, PullList, PullRetry
+from glance_geo.cmd.transfers import (
+    TransferList,
+    TransferPause,
+    TransferResume,
+    TransferRetry,
+)
 from glance_geo.core import errors
 from glance_geo.core.replicas.fetch_order import Obstacle
 from glance_geo.core.replicas.model import ReplicaState
@@ -43,6 +49,10 @@ def agent_of(site):
     return SimpleNamespace(call=site.agent.local_server._dispatch)
 
 
+def downloads(run, site):
+    return [row for row in run(TransferList, site) if row['kind'] == 'image']
+
+
 def created(sites, **properties):
     manifest = sites[0].create(DATA, **properties)
     wait(lambda: all(site.records.get('image', IMAGE) for site in sites))
@@ -57,7 +67,7 @@ def test_p8_a_pulled_replica_is_evicted_only_when_not_required(sites, run):
     wait(
         lambda: (
             has_complete_replica(rennes, manifest)
-            and not run(PullList, rennes)
+            and not downloads(run, rennes)
         )
     )
     for site, reason in (
@@ -103,7 +113,7 @@ def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
         ReplicaState.FAILED, 'the link is cut'
     )
     manifest = created(sites, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: run(PullList, rennes, '--failed'))
+    wait(lambda: run(TransferList, rennes, '--failed'))
     wait(lambda: run(ImageList, rennes, '--site', 'paris'))
     for arguments, count in {
         '--missing': 1,
@@ -121,14 +131,18 @@ def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
     assert {
         link['site']: link['pending_bytes'] for link in run(LinkList, sites[0])
     } == {'rennes': len(DATA), 'nantes': 0}
-    assert run(PullRetry, rennes, IMAGE) == {'retried': 1}
-    wait(lambda: run(PullList, rennes)[0]['next_attempt'])
+    assert run(TransferRetry, rennes, '--image', IMAGE) == {'retried': 1}
+    wait(lambda: downloads(run, rennes)[0]['next_attempt'])
+    run(TransferPause, rennes, '--image', IMAGE)
+    (row,) = downloads(run, rennes)
+    assert row['paused_since'] and row['state']
+    run(TransferResume, rennes)
     del rennes.agent.chunks.fetch
-    wait(lambda: run(PullRetry, rennes) == {'retried': 0})
+    wait(lambda: run(TransferRetry, rennes) == {'retried': 0})
     wait(
         lambda: (
             has_complete_replica(rennes, manifest)
-            and not run(PullList, rennes)
+            and not downloads(run, rennes)
         )
     )
     wait(lambda: not run(ImageList, rennes, '--at-risk'))
