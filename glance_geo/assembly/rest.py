@@ -11,15 +11,14 @@ from glance_geo.core import errors
 from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.rest.calls import Site
 
-# Timeouts prevent a hung agent from blocking the threads of glance-api.
+# The timeout prevents a hung agent from blocking the threads of glance-api.
 _REQUEST_SECONDS = 10.0
-_EVICTION_SECONDS = 120.0
 
 
 def site(conf: cfg.ConfigOpts) -> Site:
     """Build the object through which the ``/v2/geo`` API uses this site.
 
-    The object provides the site's metadata and clients for the local agent.
+    The object provides the site's metadata and a client for the local agent.
 
     :raises ConfigurationInvalid: Glance is not configured to use glance_geo
     """
@@ -36,7 +35,6 @@ def site(conf: cfg.ConfigOpts) -> Site:
         local.known_sites(conf),
         records,
         LocalAgent(group.agent_socket, timeout=_REQUEST_SECONDS),
-        LocalAgent(group.agent_socket, timeout=_EVICTION_SECONDS),
         None if is_sql else metadata.installed_data_api(conf),
         group.geo_trash_days,
         functools.partial(stores.is_local, conf),

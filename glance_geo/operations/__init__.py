@@ -15,7 +15,6 @@ format the results. The package itself does not parse arguments or print.
 - ``conflicts``: fields that several sites changed concurrently
 - ``quarantine``: invalid and unreadable records
 - ``barriers``: checking whether a write has reached this site
-- ``events``: recent changes that this node has observed
 - ``sites``: listing, admitting, retiring and bootstrapping sites
 - ``join``: inviting a new site, and accepting the invitation
 - ``drain``: copying a site's only replicas elsewhere before a shutdown

@@ -36,7 +36,7 @@ class ImageSummary:
     :ivar size: image size in bytes
     :ivar complete_at: sites that have a complete replica
     :ivar missing_at: sites that require a replica and do not have one
-    :ivar policy: placement policy; None if the caller may not read it
+    :ivar policy: placement policy
     :ivar at_risk: the image has fewer than two replicas, or fewer than its
         ``geo_replicas`` property requires
     """
@@ -45,7 +45,7 @@ class ImageSummary:
     name: str | None
     size: int | None
     home: str | None
-    policy: str | None
+    policy: str
     complete_at: tuple[str, ...]
     missing_at: tuple[str, ...]
     at_risk: bool
@@ -263,7 +263,7 @@ class ImageFilter:
         )
 
 
-class ImageSummarizer:
+class _ImageSummarizer:
     """Builds replication summaries of images.
 
     The list of member sites is read once, when the object is created.
@@ -276,22 +276,6 @@ class ImageSummarizer:
         self._records = records
         self.sites = replica_status.members(records, configured_sites)
         self._retired = membership.retired_sites(records.list('site'))
-
-    def summarize(self, image: Record) -> ImageSummary | None:
-        """Return one image's replication summary without reading other images.
-
-        :returns: None if the image is deleted or has no data
-        """
-        image_info = read_image_info(image)
-        if not _has_data(image_info):
-            return None
-        return self._summary(
-            image_info,
-            self._find_replica_sites(
-                image_info, lambda report: report.is_complete
-            ),
-            True,
-        )
 
     def summarize_all(self) -> Iterator[ImageSummary]:
         """Yield the replication summary of every image that has data."""
@@ -313,9 +297,7 @@ class ImageSummarizer:
                     image_info, sites, image_info.image in prefetched
                 )
 
-    def _find_replica_sites(
-        self, image_info: ImageInfo, predicate: Callable[[Replica], bool]
-    ) -> set[str]:
+    def _find_healthy_sites(self, image_info: ImageInfo) -> set[str]:
         nodes = [
             node for site_nodes in self.sites.values() for node in site_nodes
         ]
@@ -325,7 +307,7 @@ class ImageSummarizer:
         return {
             stored.report.site
             for stored in reports
-            if predicate(stored.report)
+            if stored.report.is_healthy
         }
 
     def _summary(
@@ -340,9 +322,7 @@ class ImageSummarizer:
             self._records, image_info, is_prefetched, is_advisory=True
         )
         if name == policy.SPREAD and (spread := placement.spread):
-            healthy = self._find_replica_sites(
-                image_info, lambda report: report.is_healthy
-            )
+            healthy = self._find_healthy_sites(image_info)
             count = max(
                 count, spread.chunk_replicas - len({*spread.sites} - healthy)
             )
@@ -397,7 +377,7 @@ def list_summaries(
     :param configured_sites: sites that count as members even without a record
     :raises ConfigurationInvalid: the filter names a site that is not a member
     """
-    summarizer = ImageSummarizer(records, configured_sites)
+    summarizer = _ImageSummarizer(records, configured_sites)
     if (
         image_filter.site is not None
         and image_filter.site not in summarizer.sites

@@ -260,7 +260,6 @@ class Agent:
                 routes.STATUS.bind(lambda request: self.status()),
                 routes.INVITE.bind(self.sync_service.invitations.offer),
                 routes.LINKS.bind(self.sync_service.links),
-                routes.EVENTS.bind(storage.events.answer),
                 routes.REPLICA_PROGRESS.bind(
                     storage.cluster_progress.collect_progress
                 ),

@@ -7,7 +7,6 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
-from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.placement.health import ReplicaHealthMonitor
@@ -114,7 +113,6 @@ class ReplicaService:
             sync,
             self.health,
         )
-        self.events = Events(runtime.clock, contacts.peers)
         self.trash = TrashMonitor(
             runtime.clock,
             site,
@@ -134,7 +132,6 @@ class ReplicaService:
                 ipfs,
                 self.glance,
                 self.placement,
-                self.events,
                 self.trash,
             ],
             ReportCompactor(runtime.clock, records, node),

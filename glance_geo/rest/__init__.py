@@ -8,5 +8,5 @@
 - ``schemas``: helpers that build JSON schemas
 - ``glance_images``: image access through Glance, with the caller's permissions
 - ``sites``, ``images``, ``placement``, ``barriers``, ``transfers``,
-  ``conflicts``, ``events``: the request handlers
+  ``conflicts``: the request handlers
 """

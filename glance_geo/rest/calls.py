@@ -29,8 +29,6 @@ class Site:
     """The local site's services, as used by the ``/v2/geo`` request handlers.
 
     :ivar known: names of configured sites, which may have no site record yet
-    :ivar slow_agent: an agent client with a long timeout, for calls that wait
-        for other sites
     :ivar data_api: None if the metadata is in Glance's own database
     """
 
@@ -38,7 +36,6 @@ class Site:
     known: Set[str]
     records: RecordStore
     agent: AgentCalls
-    slow_agent: AgentCalls
     data_api: DataAPI | None
     trash_days: float
     is_local: IsLocal
@@ -166,7 +163,7 @@ class Call:
         """The pagination marker of the request; empty for the first page."""
         return str(self.query.get('marker', ''))
 
-    def link(self, marker: str | None) -> str | None:
+    def _link(self, marker: str | None) -> str | None:
         """Build the ``next`` link of a paginated API response.
 
         :param marker: identifies the last item of the current page; None if
@@ -199,7 +196,7 @@ class Call:
             key,
         )
         last = key(selected[-2]) if len(selected) > self.limit else None
-        return {plural: selected[: self.limit], 'next': self.link(last)}
+        return {plural: selected[: self.limit], 'next': self._link(last)}
 
 
 Handler = Callable[[Call], Document]

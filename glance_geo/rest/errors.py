@@ -82,19 +82,19 @@ def from_exception(error: Exception, site: str | None) -> ApiError:
 
 @contextlib.contextmanager
 def as_conflict(with_details: bool) -> Iterator[None]:
-    """Convert ``ConfigurationInvalid`` and ``ReplicaRequired`` to HTTP 409.
+    """Convert ``ConfigurationInvalid`` to HTTP 409.
 
     :param with_details: include the exception's message, which is meant for
         operators
     """
     try:
         yield
-    except (errors.ConfigurationInvalid, errors.ReplicaRequired) as error:
+    except errors.ConfigurationInvalid as error:
         raise ApiError(
             409,
             str(error)
             if with_details
             else "The request was refused because of the site's "
-            'configuration or a replica that is still required. An '
-            'administrator can send the same request to see the reason.',
+            'configuration or state. An administrator can send the same '
+            'request to see the reason.',
         ) from error

@@ -9,7 +9,6 @@ here.
 
 import html
 import json
-import urllib.parse
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -47,32 +46,6 @@ class GlanceImages:
         """
         response = self._send(self._subrequest(f'/{image}'))
         return None if response.status_int in _HIDDEN else _document(response)
-
-    def page(
-        self, query: Mapping[str, Any]
-    ) -> tuple[list[ImageDocument], str | None]:
-        """List one page of the images that are visible to the caller.
-
-        :param query: query parameters for ``GET /v2/images``
-        :returns: the images, and the marker of the next page (None on the last
-            page)
-        """
-        request = self._subrequest('')
-        request.query_string = urllib.parse.urlencode(query)
-        response = self._send(request)
-        if 'marker' in query and response.status_int in (400, *_HIDDEN):
-            # Glance's status code would reveal whether another project's image
-            # exists.
-            raise ApiError(
-                400,
-                'The marker is not an image that you may list; the image '
-                'may have been deleted. List again from the first page.',
-            )
-        body = _document(response)
-        next_query = urllib.parse.urlsplit(body.get('next', '')).query
-        return body['images'], dict(urllib.parse.parse_qsl(next_query)).get(
-            'marker'
-        )
 
     def patch(self, image: str, changes: Sequence[Mapping[str, str]]) -> None:
         """Update an image by sending JSON Patch operations to Glance."""

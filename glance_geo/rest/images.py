@@ -1,12 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """API handlers that report images' replicas and their progress (P9)."""
 
-import dataclasses
 import time
 from collections.abc import Iterator, Sequence
 
 from glance_geo.core import units
-from glance_geo.core.placement.policy import POLICIES
 from glance_geo.core.replicas import progress
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.operations import images
@@ -14,17 +12,14 @@ from glance_geo.replication.replicas.replica_status import (
     ReplicaStatus,
     by_site,
 )
-from glance_geo.rest import placement, policies, sites
-from glance_geo.rest.calls import Call, Document, Image, Routes
-from glance_geo.rest.glance_images import ImageDocument
+from glance_geo.rest import placement, policies
+from glance_geo.rest.calls import Call, Document, Routes
 from glance_geo.rest.schemas import (
     IMAGE,
     SITE,
     all_of,
-    array,
     flag,
     integer,
-    name,
     number,
     or_null,
     page,
@@ -35,9 +30,6 @@ from glance_geo.rest.schemas import (
 
 ROUTES = Routes()
 
-# With hundreds of sites each image is slow to summarize, so a page ends early
-# after this time.
-_PAGE_SECONDS = 5.0
 # The errors that sites report can reveal addresses, paths and other images.
 _USER_MESSAGES = {
     ReplicaState.PAUSED: 'An operator has paused the download. It continues '
@@ -48,25 +40,7 @@ _USER_MESSAGES = {
     'image. The download starts when space is available; alternatively, '
     'choose another site.',
 }
-_IMAGE = all_of(
-    id=IMAGE,
-    name=or_null(text('Name of the image.')),
-    size=or_null(integer('Size of the image in bytes.')),
-    home=or_null(text('Home site of the image, where the image was created.')),
-    policy=or_null(
-        text(
-            'Placement policy of the image, or null if that property is '
-            'protected.'
-        )
-    ),
-    complete_at=array('Sites that hold a complete replica.'),
-    missing_at=array('Sites that must hold a replica but do not have it yet.'),
-    at_risk=flag(
-        'True if the image has fewer than two replicas, or fewer than '
-        '``geo_replicas``.'
-    ),
-)
-PROGRESS = {
+_PROGRESS = {
     'state': word('State of the replica.', *ReplicaState),
     'percent': or_null(
         number('Percentage of the image data that is present.')
@@ -96,7 +70,7 @@ _REPLICA = all_of(
             '``geo:explain_placement``.'
         )
     ),
-    **PROGRESS,
+    **_PROGRESS,
     bytes_per_s=or_null(integer('Current download rate in bytes per second.')),
     reported_at=or_null(
         text('Time at which the site last reported this replica.')
@@ -119,69 +93,6 @@ _REPLICA = all_of(
         }
     ),
 )
-
-
-@ROUTES.add(
-    'GET /images',
-    policies.GET_REPLICAS,
-    page('images', _IMAGE),
-    paged(
-        missing=flag('List only images that lack a required replica.'),
-        site=name(
-            'List only images that are complete at this site or, with '
-            '``missing``, missing at this site.'
-        ),
-        policy=word('List only images with this placement policy.', *POLICIES),
-        at_risk=flag('List only images that are at risk.'),
-        os_hidden=flag('List hidden images instead, as in Glance.'),
-    ),
-)
-def list_images(call: Call) -> Document:
-    """List images with the sites that hold or lack a replica.
-
-    The list contains the images that Glance lists for the caller and that have
-    data. Filters are applied to each page separately, so a page other than the
-    last may be empty.
-    """
-    query, deadline = call.query, time.monotonic() + _PAGE_SECONDS
-    selection = images.ImageFilter(
-        query.get('missing', False),
-        query.get('site'),
-        query.get('policy'),
-        query.get('at_risk', False),
-    )
-    summarizer = images.ImageSummarizer(call.site.records, call.site.known)
-    if selection.site is not None and selection.site not in summarizer.sites:
-        raise sites.unknown_site_error(400, selection.site)
-    glance_query = {
-        key: query[key] for key in {'marker', 'os_hidden'} & {*query}
-    }
-    listed, marker = call.glance.page(
-        {**glance_query, 'limit': call.limit, 'visibility': 'all'}
-    )
-    summaries = []
-    for document in listed:
-        summary = _summary(call, summarizer, document)
-        if summary is not None and selection.matches(summary):
-            summaries.append(dataclasses.asdict(summary))
-        if time.monotonic() > deadline:
-            marker = document['id']
-            break
-    return {'images': summaries, 'next': call.link(marker)}
-
-
-def _summary(
-    call: Call, summarizer: images.ImageSummarizer, document: ImageDocument
-) -> images.ImageSummary | None:
-    record = call.site.records.get('image', document['id'])
-    if record is None or not call.is_allowed(policies.GET_REPLICAS, document):
-        return None
-    summary = summarizer.summarize(record)
-    if summary and 'geo_policy' in placement.protected_properties(
-        Image(document, record)
-    ):
-        return dataclasses.replace(summary, policy=None)
-    return summary
 
 
 @ROUTES.add(
@@ -260,7 +171,7 @@ def _replica(replica: ReplicaStatus, with_details: bool) -> Document:
         'site': replica.site,
         'store': replica.store,
         'placement': replica.placement,
-        **{key: fields[key] for key in PROGRESS},
+        **{key: fields[key] for key in _PROGRESS},
         'error': replica_progress.error
         if with_details
         else _USER_MESSAGES.get(replica_progress.state),

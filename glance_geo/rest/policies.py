@@ -58,25 +58,13 @@ GET_DETAILS = Rule(
     'Show the node and the transferred bytes of each replica, and error '
     'messages, which can contain addresses and paths.',
 )
-GET_LINKS = Rule(
-    'geo:get_links',
-    _ADMIN,
-    'List links to other sites and nodes, with their network addresses.',
-)
 GET_TRANSFERS = Rule(
-    'geo:get_transfers',
-    _ADMIN,
-    'List the image transfers and pulls of all projects.',
+    'geo:get_transfers', _ADMIN, 'List the image transfers of all projects.'
 )
 MANAGE_TRANSFERS = Rule(
     'geo:manage_transfers',
     _ADMIN,
-    'Pause, resume and retry the image transfers of all projects.',
-)
-MANAGE_REPLICAS = Rule(
-    'geo:manage_replicas',
-    _ADMIN,
-    'Pull an image to this site, or evict its replica.',
+    'Pause and resume the image transfers of all projects.',
 )
 GET_CONFLICTS = Rule(
     'geo:get_conflicts',
@@ -100,9 +88,4 @@ RESTORE_TRASH = Rule(
     'geo:restore_trash',
     _ADMIN,
     'Restore the images of any project from the trash.',
-)
-GET_EVENTS = Rule(
-    'geo:get_events',
-    _ADMIN,
-    'List the image, replica and site events of all projects.',
 )

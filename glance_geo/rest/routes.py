@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API's routing table, and the handlers for version and schema
-discovery.
-"""
+"""The API's routing table, and the handler for version discovery."""
 
 from oslo_policy import policy
 
@@ -9,7 +7,6 @@ from glance_geo.db import policies as data_api_policies
 from glance_geo.rest import (
     barriers,
     conflicts,
-    events,
     images,
     placement,
     policies,
@@ -18,7 +15,7 @@ from glance_geo.rest import (
 )
 from glance_geo.rest.calls import Call, Document, Route, Routes
 from glance_geo.rest.errors import ApiError
-from glance_geo.rest.schemas import HERE, all_of, or_null, text
+from glance_geo.rest.schemas import HERE, all_of, text
 
 VERSION = '1.0'
 _DISCOVERY = Routes()
@@ -38,48 +35,14 @@ def show_api(call: Call) -> Document:
     return {'site': call.site.name, 'version': VERSION, 'min_version': VERSION}
 
 
-@_DISCOVERY.add(
-    'GET /schemas/{operation}',
-    policies.GET_SITES,
-    all_of(
-        query={
-            'type': 'object',
-            'description': 'JSON schema of the query parameters.',
-        },
-        request=or_null(
-            {
-                'type': 'object',
-                'description': 'JSON schema of the request body.',
-            }
-        ),
-        response={
-            'type': 'object',
-            'description': 'JSON schema of the response body.',
-        },
-    ),
-)
-def show_schemas(call: Call) -> Document:
-    """Show the JSON schemas of an operation's query, request and response."""
-    for route in ALL:
-        if route.name == call.path_argument:
-            return {
-                'query': route.query,
-                'request': route.request,
-                'response': route.response,
-            }
-    names = ', '.join(route.name for route in ALL)
-    raise ApiError(404, f'There is no such API operation. Use one of {names}.')
-
-
 GROUPS = {
     'Discovery': _DISCOVERY,
-    'Sites, links and nodes': sites.ROUTES,
-    'Images and replicas': images.ROUTES,
+    'Sites': sites.ROUTES,
+    'Replicas': images.ROUTES,
     'Placement': placement.ROUTES,
     'Write barriers': barriers.ROUTES,
     'Transfers': transfers.ROUTES,
     'Conflicts and trash': conflicts.ROUTES,
-    'Events': events.ROUTES,
 }
 ALL: list[Route] = [route for group in GROUPS.values() for route in group]
 

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""API handlers for sites (all users), and links and nodes (administrators)."""
+"""API handlers that list and show sites."""
 
 from dataclasses import asdict
 
 from glance_geo.core import errors
-from glance_geo.operations import links, nodes
+from glance_geo.operations import links
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
 from glance_geo.rest.errors import ApiError
@@ -13,7 +13,6 @@ from glance_geo.rest.schemas import (
     SITE,
     all_of,
     flag,
-    integer,
     name,
     number,
     or_null,
@@ -25,8 +24,6 @@ from glance_geo.rest.schemas import (
 
 ROUTES = Routes()
 
-_STATES = ('alive', 'suspect', 'down', 'unknown')
-_RTT = or_null(number('Round-trip time, in milliseconds.'))
 _FROM = {'from': name('Site from which round-trip times are given.')}
 _SITE = all_of(
     name=SITE,
@@ -34,48 +31,14 @@ _SITE = all_of(
     local=flag('True for the site that served the request.'),
     state=word(
         'State of the site, as last observed by this node.',
-        *_STATES,
+        *('alive', 'suspect', 'down', 'unknown'),
         'leaving',
         'retired',
     ),
-    rtt_ms=_RTT,
+    rtt_ms=or_null(number('Round-trip time, in milliseconds.')),
     measured=flag(
         'True if ``rtt_ms`` was measured, false if it is an estimate.'
     ),
-)
-_LINK = all_of(
-    site=SITE,
-    state=word('State of the site, as last observed by this node.', *_STATES),
-    address=text('Network address of the agent.'),
-    rtt_ms=_RTT,
-    bytes_per_s=or_null(
-        integer(
-            'Throughput of recent downloads from the site, in bytes per '
-            'second.'
-        )
-    ),
-    synced_seconds_ago=or_null(
-        number('Seconds since the last metadata sync with the site.')
-    ),
-    writes_to_send=or_null(
-        integer('Number of metadata writes that the site has not confirmed.')
-    ),
-    writes_to_receive=or_null(
-        integer(
-            'Number of metadata writes that the site reported and this '
-            'site has not received.'
-        )
-    ),
-    error=or_null(
-        text('Error of the last request to the site, if it failed.')
-    ),
-)
-_NODE = all_of(
-    node=text('Name of the node.'),
-    state=word(
-        "State of the node's agent.", 'leader', 'running', 'down', 'unknown'
-    ),
-    address=or_null(text('Network address of the agent.')),
 )
 
 
@@ -91,10 +54,7 @@ def _sites(call: Call, origin: str) -> dict[str, Document]:
     return {summary.name: asdict(summary) for summary in summaries}
 
 
-def unknown_site_error(status: int, site: str) -> ApiError:
-    """Create the HTTP error, with the given status, for an unknown site
-    name.
-    """
+def _make_unknown_site_error(status: int, site: str) -> ApiError:
     return ApiError(
         status,
         f'There is no site {site}. GET /v2/geo/sites lists the valid names.',
@@ -118,7 +78,7 @@ def list_sites(call: Call) -> Document:
     origin = call.query.get('from', call.site.name)
     by_name = _sites(call, origin)
     if origin not in by_name:
-        raise unknown_site_error(400, origin)
+        raise _make_unknown_site_error(400, origin)
     return {
         'site': call.site.name,
         'from': origin,
@@ -131,24 +91,5 @@ def show_site(call: Call) -> Document:
     """Show the zone, state and round-trip time of one site."""
     by_name = _sites(call, call.site.name)
     if call.path_argument not in by_name:
-        raise unknown_site_error(404, call.path_argument)
+        raise _make_unknown_site_error(404, call.path_argument)
     return by_name[call.path_argument]
-
-
-@ROUTES.add('GET /links', policies.GET_LINKS, page('links', _LINK), paged())
-def list_links(call: Call) -> Document:
-    """List this node's links to other sites, with their replication backlog.
-
-    The write counts are null for sites that sync metadata only through other
-    sites, and if the metadata backend does its own replication.
-    """
-    return call.page(
-        'links', map(asdict, links.list_links(call.site.agent)), 'site'
-    )
-
-
-@ROUTES.add('GET /nodes', policies.GET_LINKS, page('nodes', _NODE), paged())
-def list_nodes(call: Call) -> Document:
-    """List the nodes of this site, with their state and address."""
-    statuses = nodes.list_nodes(call.site.agent)
-    return call.page('nodes', map(asdict, statuses), 'node')

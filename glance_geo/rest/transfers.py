@@ -1,24 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""API handlers that list, start and pause this node's image data transfers."""
+"""API handlers that list and pause this node's image data transfers."""
 
-import itertools
-import time
 from collections.abc import Iterable
 from dataclasses import asdict
 
-from glance_geo.core import units
-from glance_geo.core.placement.prefetch import PrefetchRequest
-from glance_geo.operations import prefetch, pulls, transfers
+from glance_geo.operations import transfers
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Routes
 from glance_geo.rest.errors import as_conflict
-from glance_geo.rest.images import PROGRESS
 from glance_geo.rest.schemas import (
-    HERE,
-    IMAGE,
     all_of,
     array,
-    flag,
     integer,
     name,
     or_null,
@@ -31,8 +23,6 @@ from glance_geo.rest.schemas import (
 
 ROUTES = Routes()
 
-_DAY_US = 86_400 * 1_000_000
-_KEEP_DAYS = 7
 _TRANSFER = all_of(
     kind=word(
         'Scope of the entry: all transfers, one site or one image.',
@@ -121,117 +111,3 @@ def resume_transfers(call: Call) -> Document:
     """
     with as_conflict(call.sees_details):
         return _paused(transfers.resume(call.site.agent, **call.body))
-
-
-@ROUTES.add(
-    'GET /pulls',
-    policies.GET_TRANSFERS,
-    page('pulls', all_of(image=IMAGE, **PROGRESS)),
-    paged(failed=flag('List only pulls that failed or that lack free space.')),
-)
-def list_pulls(call: Call) -> Document:
-    """List this node's unfinished image downloads (pulls), with their
-    progress.
-    """
-    unfinished = pulls.list_pulls(
-        call.site.agent, call.query.get('failed', False), call.marker
-    )
-    first = itertools.islice(unfinished, call.limit + 1)
-    hidden = {} if call.sees_details else {'error': None}
-    return call.page(
-        'pulls', (asdict(pull) | hidden for pull in first), 'image'
-    )
-
-
-@ROUTES.add(
-    'POST /pulls/retry',
-    policies.MANAGE_TRANSFERS,
-    all_of(retried=integer('Number of pulls that are being retried.')),
-    request=some_of(image=_OF_IMAGE),
-)
-def retry_pulls(call: Call) -> Document:
-    """Retry this node's failed image downloads (pulls) immediately."""
-    return {'retried': pulls.retry(call.site.agent, call.body.get('image'))}
-
-
-@ROUTES.add(
-    'POST /images/{image_id}/pull',
-    policies.MANAGE_REPLICAS,
-    all_of(
-        image=IMAGE,
-        site=HERE,
-        kept_until=text(
-            'Time until which the replica is protected from eviction.'
-        ),
-    ),
-    request=some_of(
-        keep_days=integer(
-            f'Number of days to keep the replica (default: {_KEEP_DAYS}).',
-            minimum=1,
-            maximum=3650,
-        )
-    ),
-)
-def pull_image(call: Call) -> Document:
-    """Start downloading a replica of an image to this site.
-
-    The request returns immediately; list the image's replicas to see the
-    progress. Returns HTTP 409 if the placement policy excludes this site.
-    """
-    site, days = call.site, int(call.body.get('keep_days', _KEEP_DAYS))
-    until = time.time_ns() // 1000 + days * _DAY_US
-    with as_conflict(call.sees_details):
-        targets = prefetch.find_sites(site.records, site.name, [site.name])
-        prefetch.request_images(
-            site.records, [call.image.record], targets, PrefetchRequest(until)
-        )
-    return {
-        'image': call.image.id,
-        'site': site.name,
-        'kept_until': units.moment(until),
-    }
-
-
-@ROUTES.add(
-    'DELETE /images/{image_id}/pull',
-    policies.MANAGE_REPLICAS,
-    all_of(
-        image=IMAGE,
-        site=HERE,
-        cancelled=flag('True if a pull request existed and was cancelled.'),
-    ),
-)
-def cancel_pull(call: Call) -> Document:
-    """Cancel the request to download and keep an image at this site.
-
-    Data that was already downloaded remains until it is evicted.
-    """
-    site, image = call.site, call.image.id
-    ended = prefetch.cancel(site.records, [image], [site.name])
-    return {'image': image, 'site': site.name, 'cancelled': bool(ended)}
-
-
-@ROUTES.add(
-    'POST /images/{image_id}/evict',
-    policies.MANAGE_REPLICAS,
-    all_of(
-        image=IMAGE,
-        site=HERE,
-        stored_bytes=integer(
-            'Stored size of the evicted replica in bytes, or 0 if the '
-            'node had no replica.'
-        ),
-    ),
-    request=some_of(),
-)
-def evict_image(call: Call) -> Document:
-    """Remove this node's replica of an image to free disk space.
-
-    Returns HTTP 409 and keeps the replica if the placement policy requires it
-    at this site, or if too few other sites grant a lease (a commitment to keep
-    their own replica).
-    """
-    site, image = call.site, call.image.id
-    with as_conflict(call.sees_details):
-        stored = pulls.evict(site.slow_agent, image)
-    return {'image': image, 'site': site.name, 'stored_bytes': stored}

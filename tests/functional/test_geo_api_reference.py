@@ -8,7 +8,7 @@ import pytest
 from tests.support import api_reference
 from tests.support.disk_images import text_of
 from tests.support.geo_api import arrived, ask, listed, states
-from tests.support.labs import Client, Lab, wait
+from tests.support.labs import Client, Lab, command, wait
 
 ADMIN = 'admin:ops:admin'
 DATA = text_of(1_500_000, 1)
@@ -37,40 +37,28 @@ class Tour:
         """Wait until the replica at rennes has the given state."""
         wait(lambda: states(self.admin, self.image) == ['complete', state], 90)
 
-    def link(self):
-        return listed(self.admin, '/links', 'links')[0]
-
     def sites(self):
         sample, admin = self.sample, self.admin
-        wait(lambda: self.link()['state'] == 'alive' and self.link()['rtt_ms'])
+
+        def paris():
+            return listed(admin, '/sites', 'sites')[0]
+
+        wait(lambda: paris()['state'] == 'alive' and paris()['rtt_ms'])
         sample(admin, 'GET /')
-        sample(admin, 'GET /schemas/retry_pulls')
         assert sample(admin, 'GET /sites')['sites'][0]['rtt_ms'] > 0
         sample(admin, 'GET /sites/paris')
-        sample(admin, 'GET /links')
-        sample(admin, 'GET /nodes')
 
     def transfers(self):
-        sample, admin, path = self.sample, self.admin, self.path
+        sample, admin = self.sample, self.admin
         sample(admin, 'POST /transfers/pause', {'site': 'paris'})
         sample(admin, 'GET /transfers')
-        sample(admin, f'POST {path}/pull', {'keep_days': 3})
+        prefetch = self.lab, 'rennes', 'glance-geo', 'prefetch'
+        command(*prefetch, self.image)
         self.until('paused')
-        sample(admin, 'GET /images?missing=true&site=rennes&at_risk=true')
-        (paused,) = sample(admin, 'GET /pulls')['pulls']
-        assert 'paused' in paused['error']
-        assert not listed(admin, '/pulls?failed=true', 'pulls')
-        sample(admin, 'POST /pulls/retry', {'image': self.image})
         sample(admin, 'POST /transfers/resume', {'site': 'paris'})
         self.until('complete')
-        wait(lambda: not listed(admin, '/images?at_risk=true', 'images'))
-        sample(admin, f'GET {path}/replicas')
-        assert 'requires it at this site' in ask(
-            admin, f'POST {path}/evict', status=409
-        )
-        sample(admin, f'DELETE {path}/pull')
-        assert sample(admin, f'POST {path}/evict')['stored_bytes'] > 0
-        self.until('none')
+        sample(admin, f'GET {self.path}/replicas')
+        command(*prefetch, 'cancel', '--all')
 
     def placement(self):
         sample, user, path = self.sample, self.user, f'{self.path}/placement'
@@ -94,15 +82,10 @@ class Tour:
         version = self.sample(user, f'GET {self.path}/version')['version']
         assert not arrived(admin, self.image, version=version)
         assert not arrived(user, self.gone, deleted=True)
-        assert self.link()['writes_to_send'] >= 2
-        assert 'granted a lease' in ask(
-            admin, f'POST {self.path}/evict', status=409
-        )
         assert admin.read(self.image).content == DATA
         self.lab.heal()
         wait(lambda: arrived(admin, self.image, version=version), 90)
         wait(lambda: arrived(user, self.gone, deleted=True), 90)
-        wait(lambda: self.link()['writes_to_send'] == 0, 90)
         self.sample(admin, f'POST {self.path}/arrival', {'version': version})
 
     def conflicts(self):
@@ -123,23 +106,6 @@ class Tour:
         assert self.user.read(sample(home, line)['id']).content == b'alpine'
         assert 'already' in ask(home, line, status=409)
 
-    def events(self):
-        admin, image = self.admin, self.user.create('queued')
-        path = f'/images/{image}/events'
-        wait(lambda: admin.show(image) and listed(admin, path, 'events'))
-        (event,) = self.sample(admin, f'GET {path}')['events']
-        assert not listed(admin, f'{path}?marker={event["id"]}', 'events')
-        assert admin.delete(image).status_code == 204
-        later = f'/events?marker={event["id"]}'
-        wait(lambda: listed(admin, later, 'events'))
-        self.sample(
-            admin, f'GET /events?limit=1&marker={int(event["id"]) - 1}'
-        )
-        types = {
-            its['type'] for its in listed(admin, '/events?limit=3', 'events')
-        }
-        assert types >= {'image.deleted', 'replica.complete'}
-
 
 def test_p9_each_operation_works_and_answers_like_its_sample(lab):
     tour = Tour(lab)
@@ -148,7 +114,6 @@ def test_p9_each_operation_works_and_answers_like_its_sample(lab):
     tour.placement()
     tour.partition()
     tour.conflicts()
-    tour.events()
     assert not tour.sample.missing
 
 

@@ -5,7 +5,7 @@ returns the available information when the agent is down.
 
 import pytest
 
-from tests.support.geo_api import ask, listed, replicas
+from tests.support.geo_api import ask, replicas
 from tests.support.labs import Client, Lab
 
 _PROTECTIONS = """\
@@ -21,8 +21,8 @@ update = @
 delete = @
 """
 _POLICY = """\
-"geo:get_links": "role:manager"
-"geo:manage_replicas": "role:manager"
+"geo:get_transfers": "role:manager"
+"geo:manage_transfers": "role:manager"
 "geo:set_placement": "role:manager"
 """
 
@@ -53,13 +53,13 @@ def admin(lab):
 def test_the_policy_file_is_enforced(lab, paris):
     manager = Client(lab, 'paris', 'mia:demo:manager')
     path = f'/images/{paris.create("a", b"bits")}'
-    assert 'geo:get_links' in ask(paris, 'GET /nodes', status=403)
-    ask(manager, 'GET /nodes')
+    assert 'geo:get_transfers' in ask(paris, 'GET /transfers', status=403)
+    ask(manager, 'GET /transfers')
     change = f'PATCH {path}/placement', {'fill': 'read'}
     assert 'geo:set_placement' in ask(paris, *change, 403)
     assert ask(manager, *change)['placement']['fill'] == 'read'
     assert 'to see the reason' in ask(
-        manager, f'POST {path}/evict', status=409
+        manager, 'POST /transfers/pause', {'site': 'lyon'}, 409
     )
 
 
@@ -69,7 +69,6 @@ def test_p7_protected_properties_are_not_shown_or_changed(paris, admin):
     assert 'secret' in str(ask(admin, f'GET {path}'))
     assert 'secret' not in str(ask(paris, f'GET {path}'))
     assert replicas(paris, image)['paris']['reason'] is None
-    assert not listed(paris, '/images?policy=sites', 'images')
     ask(paris, f'GET {path}/explanation', status=403)
     ask(paris, f'PATCH {path}', {'sites': ['paris']}, 403)
     ask(paris, f'DELETE {path}')

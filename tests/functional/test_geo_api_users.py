@@ -15,9 +15,8 @@ from tests.support.labs import Client, signed_in, wait
 
 ABSENT = '00000000-1111-2222-3333-444444444444'
 FOR_ALL = {
-    *('show_api', 'show_schemas', 'list_sites', 'show_site', 'list_images'),
+    *('show_api', 'list_sites', 'show_site'),
     *('list_replicas', 'show_placement', 'show_version', 'check_arrival'),
-    'list_image_events',
 }
 BODIES = {
     'check_arrival': {'deleted': True},
@@ -52,9 +51,7 @@ def send(client, route, image):
     """Return a route's status and body, without the image ID and request
     ID.
     """
-    path = route.path.format(
-        image_id=image, id=image, name='paris', operation='show_api'
-    )
+    path = route.path.format(image_id=image, id=image, name='paris')
     answer = client.http.request(
         route.method, path, json=BODIES.get(route.name)
     )
@@ -91,14 +88,9 @@ def test_p7_a_hidden_image_is_indistinguishable_from_a_missing_one(
         for route in routes.ALL:
             if 'id}' in route.path:
                 assert send(bob, route, image) == send(bob, route, ABSENT)
-        assert image not in str(listed(bob, '/images', 'images'))
         assert not arrived(bob, image, version=version)
-        assert ask(bob, f'GET /images?marker={image}', status=400) == ask(
-            bob, f'GET /images?marker={ABSENT}', status=400
-        )
 
     version = ask(alice, f'GET /images/{image}/version')['version']
-    assert image in str(listed(alice, '/images?limit=1', 'images'))
     is_like_none()
     members, other = f'/v2/images/{image}/members', project_id('other')
     assert alice.http.post(members, json={'member': other}).status_code == 200
@@ -157,7 +149,6 @@ def test_a_bad_request_gets_a_specific_error(alice, image):
         ('GET /sites?limit=%C2%B2', None, 400, 'integer'),
         ('GET /sites?limt=1', None, 400, 'Allowed fields: limit'),
         ('GET /sites?marker=%ff', None, 400, 'UTF-8'),
-        ('GET /images?site=lyon', None, 400, 'no site lyon'),
         (place, [], 400, 'object'),
         (place, {'replicas': 'two'}, 400, 'replicas'),
         (place, {'policy': 'all'}, 400, 'use one of on-demand'),

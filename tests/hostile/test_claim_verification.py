@@ -75,7 +75,7 @@ def test_p6_known_writes_are_not_verified_again(met):
 
     def ask(site):
         asked.append(site)
-        return paris.agent.syncs.ask(site)
+        return paris.agent.syncs._context.ask(site)
 
     assert exchange(nantes.agent.syncs['rennes'])
     peer = paris.agent.peers['nantes']
@@ -90,7 +90,7 @@ def pull_from(source, to, **how):
 
     def ask(site):
         asked.append(site)
-        return to.agent.syncs.ask(site)
+        return to.agent.syncs._context.ask(site)
 
     pull(
         to.records,

@@ -147,19 +147,3 @@ def test_p9_failed_pulls_are_listed_and_retried_on_demand(sites, run):
     )
     wait(lambda: not run(ImageList, rennes, '--at-risk'))
     assert not run(ImageList, rennes, '--missing')
-
-
-def test_p9_links_that_fail_and_return_are_events(sites):
-    paris, rennes, _ = sites
-
-    def last():
-        request = {'after': 0, 'of': None, 'limit': 100}
-        events = agent_of(paris).call('/events', request)['events']
-        return [
-            event['type'] for event in events if event['site'] == 'rennes'
-        ][-1:]
-
-    rennes.serving.stop()
-    wait(lambda: last() == ['site.unreachable'])
-    rennes.serve(rennes.port)
-    wait(lambda: last() == ['site.reachable'])

@@ -45,10 +45,7 @@ def index_queries(requests):
 
 def all_see(cloud, image, seconds):
     return cloud.clock.wait_for(
-        lambda: all(
-            node.has_event('image.changed', image[0]) for node in cloud.nodes
-        ),
-        seconds,
+        lambda: all(image[0] in node.seen.ids for node in cloud.nodes), seconds
     )
 
 
@@ -174,9 +171,6 @@ def test_an_unreachable_site_is_reported_promptly(start):
     second.kill()
     peer = first.agent.peer_table[second.site]
     assert cloud.clock.wait_for(lambda: peer.reachable is False, 120)
-    assert cloud.clock.wait_for(
-        lambda: first.has_event('site.unreachable'), 15
-    )
 
 
 def test_a_write_from_a_slower_clock_is_a_change(tmp_path):

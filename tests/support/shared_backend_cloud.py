@@ -29,7 +29,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.api.peer_server import PeerServer
 from glance_geo.replication.pki.certificates import Certificate
-from glance_geo.replication.rpc.local_messages import EventsRequest
+from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -119,6 +119,16 @@ def counting(backend):
     return (_CountingStateReader if is_reader else CountingBackend)(backend)
 
 
+class _SeenImages(ImageController):
+    """Collects the IDs of the images that an agent's watcher has processed."""
+
+    def __init__(self):
+        self.ids = set()
+
+    def image_changed(self, record, image_info):
+        self.ids.add(record.id)
+
+
 class Node:
     """The agent of one node, and the record store of its glance-api.
 
@@ -156,6 +166,8 @@ class Node:
             ),
             keys=SimulatedSigner(site),
         )
+        self.seen = _SeenImages()
+        self.agent.storage.watcher._controllers.append(self.seen)
         self.agent.join_site(Certificate(site, name, 1, 1 << 60))
         cloud.network.servers[host] = self.agent.peer_server
         self.agent.start_tasks()
@@ -182,12 +194,6 @@ class Node:
         view = self.store.view([id], manifest)
         present, total, _ = view.chunk_counts(all_chunks)
         return present == total > 0
-
-    def has_event(self, type, image_id=None):
-        """Return True if the agent's watcher has recorded an event."""
-        request = EventsRequest(0, 99, image_id)
-        events = self.agent.storage.events.answer(request).events
-        return any(event.type == type for event in events)
 
     def kill(self):
         self._cloud.network.servers.pop(self.host, None)

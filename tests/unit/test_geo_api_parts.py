@@ -9,12 +9,9 @@ from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.records import deletion_markers, vectors
-from glance_geo.core.replicas.model import Replica
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
-from glance_geo.replication.monitoring import events
-from glance_geo.replication.rpc.local_messages import EventsRequest
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
 from tests.support.agents import IMAGE
@@ -29,7 +26,7 @@ def records():
 
 def test_p7_before_the_context_filter_nothing_is_served():
     misplaced = GeoMiddleware(webob.Response('Glance'), pytest.fail)
-    response = webob.Request.blank('/v2/geo/links').get_response(misplaced)
+    response = webob.Request.blank('/v2/geo/sites').get_response(misplaced)
     assert 'after "context"' in response.json['error']['message']
     other = webob.Request.blank('/v2/geography').get_response(misplaced)
     assert other.text == 'Glance'
@@ -89,23 +86,6 @@ def test_seals_are_not_counted_as_writes():
     assert vectors.count_writes_ahead(vector, {'a.x': 5, 'b.x': 9}) == 5
 
 
-def test_missed_events_are_reported_as_incomplete(monkeypatch, runtime):
-    monkeypatch.setattr(events, 'MAX_EVENTS', 2)
-    event_log = events.Events(runtime.clock, {})
-    event_log.caught_up()
-
-    def after(at, images):
-        for image in images:
-            event_log.report_changed(Replica(image, 's', 's/n', '', 1, 1))
-        return event_log.answer(EventsRequest(at, 9))
-
-    (first,) = after(0, 'aa').events
-    assert after(first.at, 'bc').complete
-    late = after(first.at, 'd')
-    assert not late.complete
-    assert [entry.image for entry in late.events] == ['c', 'd']
-
-
 def test_p9_shards_count_as_replicas_of_a_spread_image():
     records = RecordStore(MemoryBackend(), 'a')
     uploads.record(records, 'a', IMAGE, bytes(32), 9, geo_policy='spread')
@@ -119,9 +99,7 @@ def test_p9_shards_count_as_replicas_of_a_spread_image():
         records.update(
             'holding', f'{IMAGE}.{node}', lambda _: {'holding': report}
         )
-        summarizer = images.ImageSummarizer(records, 'abc')
-        (result,) = summarizer.summarize_all()
-        assert result == summarizer.summarize(records.get('image', IMAGE))
+        (result,) = images.list_summaries(records, 'abc')
         return result.missing_at, result.at_risk
 
     assert with_share_at('a') == (('b', 'c'), True)

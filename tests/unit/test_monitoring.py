@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Monitoring shares its work, and forgets deleted images and sites."""
 
-from types import SimpleNamespace
-
 import pytest
 from geolab import uploads
 
@@ -13,10 +11,8 @@ from glance_geo.core.status import AgentStatus, TrafficStatus, TransfersStatus
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.monitoring.catalogue import Catalogue, View
-from glance_geo.replication.monitoring.events import Events
 from glance_geo.replication.monitoring.health import StatusProbe
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from glance_geo.replication.rpc.local_messages import EventsRequest
 from tests.support.agents import IMAGE
 
 MANIFEST = b'm' * 32
@@ -63,18 +59,6 @@ def test_p9_the_metrics_of_a_retired_site_end():
         for sample in metric.samples
         if 'peer' in sample.labels
     } == {'metz'}
-
-
-def test_a_site_that_joins_again_has_no_earlier_reachability(runtime):
-    peers = {'lyon': SimpleNamespace(reachable=False)}
-    events = Events(runtime.clock, peers)
-    events.caught_up()
-    del peers['lyon']
-    events.caught_up()
-    peers['lyon'] = SimpleNamespace(reachable=True)
-    events.caught_up()
-    response = events.answer(EventsRequest(0, 9))
-    assert [event.type for event in response.events] == ['site.unreachable']
 
 
 @pytest.mark.parametrize('seconds, expected', [(2, 'paris'), (60, 'timeout')])

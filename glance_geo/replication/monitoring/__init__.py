@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The agent's metrics, health check, status page and event log.
+"""The agent's metrics, health check and status page.
 
 - ``monitor``: assembles the components
 - ``metrics``: the Prometheus endpoint and the definitions of all metrics
@@ -7,5 +7,4 @@
 - ``page``: the status page's WSGI application, whose files are in static/
 - ``page_model``: the content of the status page
 - ``catalogue``: an in-memory index of images, transfers and conflicts
-- ``events``: recent changes to images, replicas and links
 """

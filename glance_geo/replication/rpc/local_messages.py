@@ -242,37 +242,6 @@ class LeaveResponse(Result, frozen=True):
     released_by: str | None
 
 
-class EventsRequest(Message, frozen=True):
-    """Requests recent events, oldest first.
-
-    :ivar after: microseconds since 1970
-    :ivar of: an image ID, or None for all events
-    """
-
-    after: int
-    limit: Count
-    of: str | None = None
-
-
-class EventRow(Result, frozen=True):
-    """One event; the fields are those of ``monitoring.events.Event``."""
-
-    at: int
-    type: str
-    image: str | None
-    site: str | None
-
-
-class EventsPage(Result, frozen=True):
-    """The events that match a request.
-
-    :ivar complete: False if events after the requested time were discarded
-    """
-
-    events: list[EventRow]
-    complete: bool
-
-
 # -- routes -------------------------------------------------------------------
 class LocalPool(enum.StrEnum):
     """The thread pools of the local server. Calls that wait for other sites or
@@ -344,7 +313,6 @@ FREE_SPACE = LocalRoute('/room', Empty, FreedSpace, LocalPool.SPACE)
 
 STATUS = LocalRoute('/status', Empty, AgentStatus)
 LINKS = LocalRoute('/links', LinksRequest, Links)
-EVENTS = LocalRoute('/events', EventsRequest, EventsPage)
 COMMAND_PROGRESS = LocalRoute('/command-progress', Empty, dict[str, Step])
 """Returns the current step of each running maintenance call, by path."""
 

@@ -21,7 +21,6 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
-from glance_geo.replication.sync.attestation import LatestWrite
 from glance_geo.replication.sync.peer_sync import PeerSync, SyncContext
 
 # Interval at which the random gossip peers are selected again.
@@ -287,12 +286,6 @@ class PeerSyncs(Mapping[str, PeerSync]):
             except errors.GeoError as error:
                 results[site] = {'error': str(error)}
         return results
-
-    def ask(self, site: str) -> LatestWrite | None:
-        """Ask a site for the number of its latest metadata write; see
-        ``attestation.ask``.
-        """
-        return self._context.ask(site)
 
 
 class ChangeFeedWatcher:
