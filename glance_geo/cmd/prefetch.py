@@ -51,7 +51,7 @@ _SEEDED_COLUMNS = (
     'State',
     Column('Size', 'total_bytes', cells.size),
     Column('Added', 'added_bytes', cells.size),
-    Column('Kept Until', 'kept_until', cells.relative_time),
+    'Kept Until',
 )
 _MICROSECONDS = 1_000_000
 _DAY_SECONDS = 86_400

@@ -659,7 +659,8 @@ def test_p8_a_cancelled_pull_finishes_only_if_all_chunks_are_present(
         site.agent.chunks.fetch(
             image_info, StartFetch(manifest, 100_000), lambda: True
         )
-    assert stops == [False, True]
+    # Both sites stop downloading. Only the complete one runs the last step.
+    assert stops == [True, False, True]
 
 
 def test_p9_a_failed_pull_ends_with_its_image(half):

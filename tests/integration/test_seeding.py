@@ -9,12 +9,14 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations.seeding import Seeder
 from tests.support import agents
 from tests.support.agents import IMAGE, read_local
 
 authority = agents.authority  # a fixture
 sites = agents.idle_sites  # a fixture
+running_sites = agents.sites  # a fixture
 DATA = agents.data_of(2_500_000) + bytes(300_000) + b'end'
 CORRUPT = DATA[:-1] + b'?'
 
@@ -109,6 +111,14 @@ def test_only_a_regular_file_is_opened(rennes, tmp_path):
             seed(rennes, tmp_path / name)
 
 
+def test_a_queued_image_is_refused(sites, file):
+    paris, _ = sites
+    paris.records.create('image', IMAGE, lambda _: {'name': 'queued'})
+    with pytest.raises(errors.ConfigurationInvalid, match='not active'):
+        seed(paris, file)
+    assert is_empty(paris)
+
+
 def test_an_image_without_data_in_the_geo_store_is_refused(rennes, file):
     location = uploads.fields('paris', IMAGE, bytes(32), 0)['loc:1']
     change(rennes, **{'loc:1': location | {'url': 'http://example.org/a'}})
@@ -190,3 +200,17 @@ def test_a_full_store_keeps_nothing(rennes, file):
     with pytest.raises(errors.StoreFull, match='does not fit'):
         seed(rennes, file)
     assert is_empty(rennes)
+
+
+@pytest.mark.system
+def test_p5_a_running_download_ends(running_sites, file, rng):
+    paris, rennes, _ = running_sites
+    data = rng.randbytes(20_000_000)
+    file.write_bytes(data)
+    incoming = rennes.agent.transfers.traffic.incoming
+    incoming.set_limits({'paris': RateSchedule(100_000)})
+    paris.create(data, geo_policy='sites', geo_sites='rennes')
+    agents.wait(lambda: incoming.state().total_bytes('paris') > 100_000)
+    seed(rennes, file)
+    agents.wait(lambda: not agents.fetches_of(rennes).running())
+    assert incoming.state().total_bytes('paris') < len(data) / 2

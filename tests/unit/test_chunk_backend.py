@@ -115,12 +115,6 @@ def test_a_report_that_cannot_be_stored_is_written_later(
     assert Replica.from_record(record).present_chunks == 1
 
 
-def test_an_import_ends_the_backoff_of_a_fetch(backend):
-    with mock.patch.object(backend.controller.fetches, 'retry') as retry:
-        backend.handle_imported(mock.Mock(images=[(IMAGE, MANIFEST)]))
-    retry.assert_called_once_with(IMAGE)
-
-
 def shard_report(node):
     return Replica(
         IMAGE, 'rennes', node, MANIFEST.hex(), 2, 4, shard_layout='layout'

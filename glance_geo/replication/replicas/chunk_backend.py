@@ -390,21 +390,28 @@ class ChunkBackend(ImageController, ReplicaBackend):
             if is_fill and self._clock.monotonic() >= next_check:
                 next_check = self._clock.monotonic() + FILL_CHECK_SECONDS
                 self.capacity.check_free()
-            # The controller cancels a fetch once all chunks are present. Its
-            # last step must still run, to protect the chunks that it shares
-            # with deleted images from garbage collection.
-            return is_cancelled() and not self._is_fetched(image_info, request)
+            return is_cancelled()
 
         name = image_info.location_image_id
-        try:
+
+        def pull(stopped: Callable[[], bool]) -> None:
             self._fetcher.pull(
                 name,
                 manifest,
-                is_stopped,
+                stopped,
                 lambda: self._check_capacity(image_info, request),
                 request.priority,
                 request.shard.has if request.shard else all_chunks,
             )
+
+        try:
+            pull(is_stopped)
+            # The controller cancels a fetch once all chunks are present, which
+            # drops the requests for chunks that another process has stored. A
+            # second pull downloads nothing, but protects the chunks that are
+            # shared with deleted images from garbage collection.
+            if is_cancelled() and self._is_fetched(image_info, request):
+                pull(lambda: not self._is_fetched(image_info, request))
         except errors.InsufficientSpace:
             raise
         except errors.StoreFull:
