@@ -66,6 +66,10 @@ RELEASES = sorted(
     key=lambda path: tuple(map(int, path.name.split('.'))),
 )
 LATEST = RELEASES[-1]
+# Later releases read the data of 0.9.0, but do not speak its peer protocol.
+each_peer_protocol = pytest.mark.parametrize(
+    'release', RELEASES[1:], ids=lambda path: path.name, indirect=True
+)
 ADVICE = 'add golden files, as tests/data/golden/README.rst describes'
 
 
@@ -244,11 +248,8 @@ def test_p7_a_retired_site_stays_retired_and_revoked(paris):
 def test_the_records_of_agents_are_read(paris):
     get, manifest = paris.records.get, calls.manifest_of(paris).hex()
     info = SiteInfo.from_record(get('site', 'paris'))
-    assert (info.node, info.peers, info.unknown) == (
-        'paris/paris',
-        ('rennes',),
-        {},
-    )
+    assert info.unknown.keys() <= {'pages'}  # a flag that 0.9.0 wrote
+    assert (info.node, info.peers) == ('paris/paris', ('rennes',))
     assert Replica.from_record(
         get('holding', f'{IMAGE}.paris/paris')
     ) == Replica(IMAGE, 'paris', 'paris/paris', manifest, 4, 4, 6500)
@@ -401,6 +402,7 @@ def exchange(request, release):
     return calls.CALLS[request.param], recorded[request.param]
 
 
+@each_peer_protocol
 def test_the_server_answers_a_recorded_request(release, paris, exchange):
     call, recorded = exchange
     link = calls.Link(release, paris)
@@ -413,6 +415,7 @@ def test_the_server_answers_a_recorded_request(release, paris, exchange):
     assert not recorded
 
 
+@each_peer_protocol
 def test_the_client_reads_a_recorded_response(release, paris, exchange):
     call, recorded = exchange
 
@@ -426,12 +429,14 @@ def test_the_client_reads_a_recorded_response(release, paris, exchange):
     assert not recorded
 
 
+@each_peer_protocol
 def test_the_recorded_pull_has_a_base_and_a_marker_position(release):
     second_page = load(release / 'peer-calls.json')['records'][1]
     request = framing.unpack(second_page['request'])
     assert all(request[field] for field in ('base', 'changed', 'marked'))
 
 
+@each_peer_protocol
 def test_peer_messages_keep_their_fields_and_defaults(release):
     kinds = schemas.peer_messages()
     for name, (encoded, defaults) in load(
@@ -444,6 +449,7 @@ def test_peer_messages_keep_their_fields_and_defaults(release):
         assert_includes(schemas.defaults(kinds[name]), defaults)
 
 
+@each_peer_protocol
 def test_p2_deltas_are_decoded(release):
     stream = (release / 'deltas.bin').read_bytes()
     reader = framing.ChunkFrameReader(
