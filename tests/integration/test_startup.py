@@ -23,6 +23,7 @@ from glance_geo.db import api
 from glance_geo.operations.agents import get_status
 from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.local_client import LocalAgent
+from tests.golden import samples
 from tests.support import servers
 from tests.support.agents import wait
 
@@ -399,6 +400,30 @@ def test_a_valid_site_starts(site):
     process, _ = running(site)
     end(process)
     assert 'CRITICAL' not in (site.folder / 'glance.log').read_text()
+
+
+def test_a_node_starts_with_the_data_and_options_of_0_9_0(tmp_path):
+    release = shutil.copytree(samples.ROOT / '0.9.0', tmp_path / 'release')
+    # The sample node certificate has expired, so the old CA issues a new one.
+    site = Site(tmp_path, release / samples.KEYS / 'ca')
+    shutil.copytree(release / 'paris', tmp_path, dirs_exist_ok=True)
+    site.option(
+        'gc_interval', '1\nrpc_timeout = 60\nproject_replica_quota = 9'
+    )
+    with site.conf.open('a') as conf:
+        conf.write('geo_ipfs_publish = true\n')
+    messages = [row['message'] for row in command(site, 'config', 'check')]
+    assert sorted(text.partition(' was removed')[0] for text in messages) == [
+        '[geo] geo_ipfs_publish',
+        '[glance_geo] project_replica_quota',
+        '[glance_geo] rpc_timeout',
+    ]
+    process, _ = running(site)
+    try:
+        listed = {row['name'] for row in command(site, 'image', 'list')}
+    finally:
+        end(process)
+    assert listed >= {'golden', 'updated'}
 
 
 @pytest.mark.parametrize('how', ['as it takes a lock', 'in another thread'])
