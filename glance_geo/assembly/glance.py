@@ -336,7 +336,8 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
     try:
         parsing.check_driver(conf)
         data_api = PROCESS.open(conf)
-    except errors.GeoError as error:
+    # Some libraries are first imported when the metadata is opened.
+    except (errors.GeoError, ImportError) as error:
         startup.exit_with_error(conf, error)
     # This is the one module of the API service that imports the SQL API
     # directly.

@@ -55,11 +55,10 @@ def test_python_and_sqlite_versions_are_checked(run, before, says):
     assert says in error_line(run(program=f'{before}\n{COMMAND}'))
 
 
-def test_a_library_that_does_not_load_never_leaves_glance_on_sql(run):
-    broken = 'import sys; sys.modules["blake3"] = None\n'
-    assert 'blake3' in error_line(
-        run(program=broken + glance_programs.PROGRAM)
-    )
+@pytest.mark.parametrize('library', ['blake3', 'msgspec'])
+def test_a_library_that_does_not_load_never_leaves_glance_on_sql(run, library):
+    broken = f'import sys; sys.modules["{library}"] = None\n'
+    assert library in error_line(run(program=broken + glance_programs.PROGRAM))
 
 
 def test_a_redis_that_runs_no_scripts_is_named(run):
