@@ -12,7 +12,7 @@ import pytest
 
 from glance_geo.core.records import validation
 from glance_geo.replication.rpc import framing
-from tests.hostile.members import assert_healthy, exchange
+from tests.hostile.members import assert_healthy, exchange, frames
 from tests.support.agents import post
 from tests.support.false_claims import inject_records
 
@@ -26,7 +26,9 @@ def made_up(count, site='x{}', number=1):
 def test_p7_a_million_entries_are_refused(met):
     paris, rennes, nantes = met
     many = made_up(1_000_000)
-    inject_records(nantes, vector=lambda honest: {**honest, **many})
+    # Encoded in advance, or the request could time out on a busy machine.
+    response = frames([], framing.pack([many, None, None]))
+    nantes.lies['/v1/records'] = lambda honest: response
     sync = paris.agent.syncs['nantes']
     assert not exchange(sync)
     assert 'bytes' in sync.peer.error or 'entries' in sync.peer.error, (

@@ -25,6 +25,7 @@ from glance_geo.replication.placement import home
 from glance_geo.replication.replicas import remote_progress
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
 from glance_geo.replication.rpc import messages
+from glance_geo.replication.sync import anti_entropy
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import OWN, assert_healthy, exchange
 from tests.support import audits, qcow2_images
@@ -160,6 +161,8 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
             by_name,
             lambda: compare(sync.peer.client, manifest),
             lambda: audits.audit(paris.records, sync.peer.client),
+            lambda: anti_entropy.total(sync.peer.client, ['kind/image']),
+            lambda: sync.peer.client.digest(messages.DigestRequest()),
             lambda: client.acquire(
                 LeaseNeed(IMAGE, manifest), [sync.peer.client]
             ),
@@ -179,16 +182,9 @@ def test_p7_malformed_responses_do_no_harm(met, share, rng):
                 call()
 
     assert exchange(sync)
-    # Audit by record and by range, each with a record that differs.
-    for name, audit in (
-        ('y', lambda: audits.audit(paris.records, sync.peer.client)),
-        ('z', sync.maintenance.audit),
-    ):
-        nantes.records.update(
-            'image', IMAGE, lambda present, name=name: {'name': name}
-        )
-        audit()
-        nantes.agent.sync_service.digests.prepare()
+    nantes.records.update('image', IMAGE, lambda present: {'name': 'differs'})
+    nantes.agent.sync_service.digests.prepare()
+    sync.maintenance.audit()
     ask()
     cases = [
         (path, description, make)

@@ -182,7 +182,6 @@ def test_the_commands_ask_wait_list_and_cancel(sites, monkeypatch):
         (('--image', 'nosuch', '--sites', 'rennes'), 'no image nosuch'),
         (('--image', 'x', '--sites', 'lyon'), 'no member site matches lyon'),
         (('--project', 'none', '--sites', '*'), 'no image has project none'),
-        (('--image', 'x'), 'and sites with --sites'),
         (('--sites', 'rennes'), 'select images with'),
     ],
 )

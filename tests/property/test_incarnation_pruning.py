@@ -14,8 +14,8 @@ from glance_geo.core.topology import (
     next_incarnation,
     pruned_key,
 )
-from glance_geo.replication.sync.anti_entropy import audit
 from tests.property.sync import Peer
+from tests.support.audits import audit
 from tests.support.sealing import (
     SITES,
     gossip,

@@ -27,7 +27,12 @@ LABELS = {
 def test_only_metrics_and_labels_that_exist_are_named():
     files = [
         # The Ansible role's variables have the same prefix as the metrics.
-        *(page for page in DOCS.rglob('*.rst') if page.stem != 'ansible'),
+        # The release notes name metrics that were removed.
+        *(
+            page
+            for page in DOCS.rglob('*.rst')
+            if page.stem not in ('ansible', 'release-notes')
+        ),
         *RULES.iterdir(),
         *ROOT.glob('etc/grafana/*'),
     ]
