@@ -19,6 +19,7 @@ from glance_geo.db.records import fence  # noqa: E402
 from tests.support import kubo, preloaded, seeds  # noqa: E402
 
 pytest_plugins = [
+    'tests.cloud.fixtures',
     'tests.support.leaks',
     'tests.support.runtimes',
     'tests.support.suites',

@@ -151,14 +151,15 @@ def _client(
         SystemClock(),
         records(conf),
         trust.Admission(SystemClock(), records(conf), local_site, [site]),
-        functools.partial(_transport, conf, node_credentials),
+        functools.partial(https_transport, conf, node_credentials),
         lambda: agent_options.advertised(conf, node_credentials.addresses),
     ).connect(site, address)
 
 
-def _transport(
+def https_transport(
     conf: cfg.ConfigOpts, node_credentials: Credentials
 ) -> Transport:
+    """Return new mutual TLS connections for one RPC client."""
     from glance_geo.replication.rpc.limits import MinimumRatePolicy
     from glance_geo.replication.rpc.transport import HTTPSTransport
 
@@ -196,7 +197,7 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
             site: Address(host, port)
             for site, host, port in agent_options.peers(conf)
         },
-        functools.partial(_transport, conf, node_credentials),
+        functools.partial(https_transport, conf, node_credentials),
         ipfs.assemble(conf),
         site_local_stores.assemble(conf),
         location_keys.of(conf).status,

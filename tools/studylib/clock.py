@@ -15,6 +15,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import Future
 from typing import Any
 from unittest import mock
 
@@ -42,10 +43,12 @@ class Process:
 
     :ivar stands: whether the process is paused
     :ivar has_ended: whether the process was killed
+    :ivar skew: seconds by which the process's wall clock is ahead
     """
 
     def __init__(self, clock: 'Clock') -> None:
         self._clock = clock
+        self.skew = 0.0
         self.has_ended = False
         self._held: list[Callable[[], Any]] = []
         self.stands = False
@@ -129,6 +132,47 @@ class Clock:
         self.at(seconds, me.switch, me.process)
         self._main.switch()
 
+    @property
+    def process(self) -> Process | None:
+        """The process of the running task; None outside of tasks."""
+        return getattr(greenlet.getcurrent(), 'process', None)
+
+    def call(
+        self, work: Callable[[], Any], process: Process, timeout: float
+    ) -> Any:
+        """Run ``work`` as a task of another process, and wait for its result.
+
+        :raises TimeoutError: there was no result within ``timeout`` seconds,
+            for example because the process is paused or was killed
+        """
+        me, result = greenlet.getcurrent(), Future[Any]()
+        waiting = [me] if isinstance(me, _Work) else []
+
+        def wake() -> None:
+            if waiting:
+                waiting.pop().switch()
+
+        def run() -> None:
+            try:
+                result.set_result(work())
+            except (Exception, SystemExit) as error:
+                result.set_exception(error)
+            self.at(0.0, wake, getattr(me, 'process', None))
+
+        self.after(0.0, run, process)
+        if waiting:
+            self.at(timeout, wake, self.process)
+            self._main.switch()
+        else:
+            self.run(timeout, result.done)
+        if not result.done():
+            raise TimeoutError('timed out')
+        return result.result()
+
+    def time(self) -> float:
+        """Return the wall-clock time as the running task's process sees it."""
+        return _EPOCH + self.now + (self.process.skew if self.process else 0)
+
     def wait_for(self, happens: Callable[[], bool], seconds: float) -> bool:
         """Wait up to ``seconds`` for a condition; return whether it holds."""
         ends = self.now + seconds
@@ -160,16 +204,24 @@ class Clock:
         )
 
     @contextlib.contextmanager
-    def ticking(self) -> Iterator[None]:
+    def patch_time(self) -> Iterator[None]:
         """Patch ``time`` to use this clock, and make UUIDs reproducible."""
         with (
             _patch_time('monotonic', lambda: _UPTIME + self.now),
-            _patch_time('time', lambda: _EPOCH + self.now),
-            _patch_time('time_ns', lambda: int((_EPOCH + self.now) * 1e9)),
+            _patch_time('time', self.time),
+            _patch_time('time_ns', lambda: int(self.time() * 1e9)),
             _patch_time('sleep', self.wait),
             mock.patch.object(uuid, 'uuid4', self._uuid),
-            # Cache pure functions that hundreds of sites call with the same
-            # arguments.
+        ):
+            yield
+
+    @contextlib.contextmanager
+    def ticking(self) -> Iterator[None]:
+        """Apply ``patch_time``, and cache the pure functions that hundreds of
+        sites call with the same arguments.
+        """
+        with (
+            self.patch_time(),
             _patch_cached(codec, 'decode', 8192),
             _patch_cached(local_state, 'unpack', 1024),
             _patch_cached(certificates, '_time', 16),
@@ -240,7 +292,7 @@ class AgentClock(agent_clock.Clock):
         return _UPTIME + self._clock.now
 
     def time(self) -> float:
-        return _EPOCH + self._clock.now + self.skew
+        return self._clock.time() + self.skew
 
     def time_us(self) -> int:
         return int(self.time() * 1e6)

@@ -182,11 +182,9 @@ class LocalAgent:
         :param path: request path, such as ``/status``
         :raises AgentUnavailable: the agent does not respond
         """
-        self._after_fork()
-        assert self._http is not None
         try:
-            response = self._http.post(path, content=framing.pack(message))
-        except httpx.TransportError as error:
+            response = self._post(path, framing.pack(message))
+        except (httpx.TransportError, OSError) as error:
             raise errors.AgentUnavailable(
                 f'glance-geo-agent does not respond on {self._path}: {error}'
             ) from error
@@ -205,6 +203,11 @@ class LocalAgent:
             or errors.GeoError
         )
         raise error_class(*framing.unpack(response.content))
+
+    def _post(self, path: str, body: bytes) -> httpx.Response:
+        self._after_fork()
+        assert self._http is not None
+        return self._http.post(path, content=body)
 
     def _fetch(self, request: FetchRequest) -> Mapping[bytes, bytes]:
         """Request chunks, and let a reader wait for an agent that restarts."""

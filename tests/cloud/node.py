@@ -1,0 +1,227 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One host of a site: its configuration, services, commands and faults."""
+
+import configparser
+import contextlib
+import shutil
+
+from glance_geo.assembly import agent, local, metadata, stores
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.topology import node_name
+from glance_geo.operations import agents
+from glance_geo.replication.pki import ca
+from tests.cloud import programs
+from tests.cloud.images import GlanceAPI, Images
+from tests.cloud.programs import CommandFailed, Program
+
+_STORE_OPTIONS = (
+    'geo_store_',
+    'geo_dedup_',
+    'geo_upload_',
+    'geo_scrub_',
+    'geo_compact_',
+)
+
+
+class Node:
+    """A host that runs glance-api and an agent.
+
+    :ivar name: ``<site>/<node>``
+    :ivar agent: the running ``Agent``, or None. Prefer ``run`` and ``status``.
+    :ivar data: the directory of the metadata and the chunk store
+    :ivar clock_error: seconds by which the wall clock is ahead; only in
+        simulated time
+    :ivar tamper: peer route -> function that rewrites the body of each of this
+        node's responses, as a compromised site could
+    :ivar requests: the path of each request that this node has served to peers
+    """
+
+    def __init__(self, cloud, site, node, role, options):
+        self.site, self.role = site, role
+        self.name = node_name(site, node)
+        self.directory = cloud.directory / self.name.replace('/', '-')
+        self.data, self.keys = self.directory / 'data', self.directory / 'keys'
+        self.config_file = self.directory / 'glance-api.conf'
+        self.address = f'127.0.0.1:{cloud.environment.new_port()}'
+        self.agent = self.agent_program = self._api = None
+        self.clock_error = 0.0
+        self.tamper, self.requests = {}, []
+        self._cloud, self._environment = cloud, cloud.environment
+        self._node = node or site
+        self._options = {'node_name': node, **options}
+        self.data.mkdir(parents=True)
+        self.renew_keys()
+
+    def __repr__(self):
+        return self.name
+
+    # -- configuration ----------------------------------------------------
+    def configure(self, **options):
+        """Change options, which apply from the next start of a program.
+
+        Options of the geo store are written to its section. None restores an
+        option's default.
+        """
+        self._options |= options
+        values = {
+            'site_name': self.site,
+            'listen': self.address,
+            'peers': self._cloud.peers_option(),
+            'metadata_backend': f'sqlite:///{self.data}/metadata.db',
+            'geo_store_datadir': self.data / 'chunks',
+            'agent_socket': self.directory / 'agent.sock',
+            'fence_dir': self.directory,
+            'ca_file': self.keys / 'ca.crt',
+            'cert_file': self.keys / 'site.crt',
+            'key_file': self.keys / 'site.key',
+            'location_keys_file': self.keys / 'location.keys',
+            'advertise_address': self.address,
+        } | {k: v for k, v in self._options.items() if v is not None}
+        file = configparser.RawConfigParser({'enabled_backends': 'geo:geo'})
+        for name, value in values.items():
+            group = 'geo' if name.startswith(_STORE_OPTIONS) else 'glance_geo'
+            file.read_dict({group: {name: value}})
+        with self.config_file.open('w') as output:
+            file.write(output)
+
+    def renew_keys(self, **options):
+        """Install a new certificate, as ``site init --overwrite`` does.
+
+        :param options: ``days`` or ``role``
+        """
+        self.role = options.setdefault('role', self.role)
+        ca.create_node(
+            self._cloud.authority,
+            self.keys,
+            self.site,
+            self._node,
+            ['127.0.0.1'],
+            overwrite=True,
+            **options,
+        )
+
+    # -- services ---------------------------------------------------------
+    def start(self, **options):
+        """Start the agent, after changing some options.
+
+        :raises GeoError: the agent refused to start
+        """
+        self.configure(**options)
+        program = self.agent_program = Program(self, self._environment)
+        self.agent = program.run(_start_agent, program.conf)
+
+    def stop(self):
+        """Stop the agent as SIGTERM does, and stop glance-api."""
+        if self.agent is not None:
+            self.resume()
+            self.agent_program.run(self.agent.stop)
+        self._end_programs()
+
+    def restart(self, **options):
+        """Stop and start the services, after changing some options."""
+        self.stop()
+        self.start(**options)
+
+    def reload(self, **options):
+        """Change options, and do what SIGHUP makes the agent do."""
+        self.configure(**options)
+        program = self.agent_program
+        program.run(self.agent.renew_certificates)
+        program.run(agent.reload, program.conf, self.agent)
+
+    def kill(self):
+        """End the services in the middle of their work, as SIGKILL does."""
+        self._environment.kill(self)
+        self._end_programs()
+
+    def suspend(self):
+        """Suspend the agent as SIGSTOP does; only in simulated time."""
+        self.agent_program.process.stall()
+
+    def resume(self):
+        """Continue the agent if it is suspended."""
+        if self.is_suspended:
+            self.agent_program.process.go_on()
+
+    @property
+    def is_suspended(self):
+        process = self.agent_program and self.agent_program.process
+        return bool(process and process.stands)
+
+    def lose_disk(self):
+        """Kill the services, and replace the data disk with an empty one."""
+        self.kill()
+        shutil.rmtree(self.data)
+        self.data.mkdir()
+
+    def _end_programs(self):
+        for program in filter(None, (self._api, self.agent_program)):
+            program.close()
+        self.agent = self.agent_program = self._api = None
+
+    # -- users and operators ----------------------------------------------
+    @property
+    def api(self) -> GlanceAPI:
+        """The node's glance-api, which starts on first use."""
+        if self._api is None:
+            self.configure()
+            self._api = GlanceAPI(Program(self, self._environment))
+        return self._api
+
+    @property
+    def images(self) -> Images:
+        """The image API, as an administrator of the project ``demo``."""
+        return Images(self.api)
+
+    def attempt(self, *words, format='json') -> programs.Result:
+        """Run a ``glance-geo`` command, and return its outcome."""
+        self.configure()
+        with contextlib.closing(Program(self, self._environment)) as program:
+            return program.run(
+                programs.run_command, program.conf, map(str, words), format
+            )
+
+    def run(self, *words):
+        """Run a ``glance-geo`` command, and return its JSON output.
+
+        :raises CommandFailed: the exit status is not 0
+        """
+        result = self.attempt(*words)
+        if result.status:
+            raise CommandFailed([*map(str, words)], result)
+        return result.output
+
+    def status(self):
+        """Return the ``AgentStatus`` that ``glance-geo status`` shows."""
+        program = self.api.program
+        return program.run(agents.get_status, local.local_agent(program.conf))
+
+    # -- the disks --------------------------------------------------------
+    @property
+    def records(self):
+        """glance-api's record store, to inspect, forge or damage records."""
+        return metadata.records(self.api.program.conf)
+
+    @property
+    def store(self):
+        """glance-api's chunk store, to inspect or damage image data."""
+        return self.api.chunks
+
+    def has(self, image):
+        """Return True if this node's disk has all data of an image."""
+        record = self.records.get('image', image)
+        if record is None:
+            return False
+        info = read_image_info(record, 0)
+        return stores.is_local(self.api.program.conf, info)
+
+
+def _start_agent(conf):
+    credentials = programs.current().credentials = agent.credentials(conf)
+    new_agent = agent.assemble(conf, credentials)
+    try:
+        agent.start(conf, new_agent, credentials)
+    except BaseException:
+        new_agent.stop()  # In production, the process exits.
+        raise
+    return new_agent

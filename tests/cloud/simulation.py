@@ -1,0 +1,152 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs all programs of a cloud in simulated time, in the test's thread.
+
+A seed determines the order of all events. Time passes only while the test
+waits, so an hour takes seconds. The disks are real.
+"""
+
+import datetime
+import itertools
+import random
+import secrets
+import time
+from concurrent.futures import Executor, Future
+
+from oslo_utils import timeutils
+from studylib.clock import Clock, Process
+
+from glance_geo.assembly import agent as assembly
+from glance_geo.replication import agent
+from glance_geo.replication.rpc import local_client
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.store import download
+from tests.cloud import environment, network, programs
+
+# A command or request that takes longer than this is taken to hang.
+_HANG_SECONDS = 1800
+
+
+class _NodeProcess(Process):
+    """A process whose wall clock is that of its node."""
+
+    def __init__(self, clock, node):
+        super().__init__(clock)
+        self.node = node
+
+    skew = property(lambda self: self.node.clock_error, lambda *_: None)
+
+
+class _InlineExecutor(Executor):
+    """Replaces the read-ahead threads of a download."""
+
+    def __init__(self, *arguments, **options):
+        pass
+
+    def submit(self, function, /, *arguments):
+        return _complete(Future(), lambda: function(*arguments))
+
+
+def _complete(future, work):
+    try:
+        future.set_result(work())
+    except Exception as error:
+        future.set_exception(error)
+    return future
+
+
+def _utcnow(with_timezone=False):
+    now = datetime.datetime.fromtimestamp(time.time(), datetime.UTC)
+    return now if with_timezone else now.replace(tzinfo=None)
+
+
+class Simulation(environment.Environment):
+    """The default environment of a cloud.
+
+    :ivar network: counts the bytes between sites, and sets the link speed
+    """
+
+    def __init__(self, seed):
+        super().__init__()
+        self.clock = Clock(seed)
+        self.network = network.Network(self.clock, self.cuts)
+        self.sleep = self.clock.wait
+        self.new_port = itertools.count(9494).__next__
+        self._rng = random.Random(seed)
+        self._processes = []
+
+    def __enter__(self):
+        self.enter_context(self.clock.patch_time())
+        self.patch(timeutils, 'utcnow', _utcnow)
+        self.patch(random, 'random', self._rng.random)
+        self.patch(secrets, 'token_bytes', self._rng.randbytes)
+        self.patch(Runtime, 'system', self._new_runtime)
+        self.patch(download, 'ThreadPoolExecutor', _InlineExecutor)
+        self.patch(agent, 'serve_local', self._serve_local)
+        self.patch(agent, 'serve_peers', self._serve_peers)
+        self.patch(assembly, 'https_transport', self._new_transport)
+        self.patch(
+            local_client, 'LocalAgent', network.local_agent_class(self.network)
+        )
+        return super().__enter__()
+
+    def _new_runtime(self):
+        return self.clock.runtime(self.clock.process)
+
+    def _serve_local(self, application, path, limits):
+        return network.Server(
+            self.network.servers, path, programs.current(), application
+        )
+
+    def _serve_peers(self, application, *arguments):
+        program = programs.current()
+        return network.Server(
+            self.network.servers,
+            program.node.address,
+            program,
+            environment.observed(program.node, application),
+        )
+
+    def _new_transport(self, conf, credentials):
+        return network.SimulatedTransport(
+            self.network, credentials, conf.glance_geo.peer_timeout
+        )
+
+    def new_process(self, node):
+        self._processes.append(_NodeProcess(self.clock, node))
+        return self._processes[-1]
+
+    def call(self, program, work):
+        if program.process.has_ended:
+            return work()
+        return self.clock.call(work, program.process, _HANG_SECONDS)
+
+    def background(self, work):
+        future = Future()
+        self.clock.after(0, lambda: _complete(future, work))
+        return future
+
+    def monotonic(self):
+        return self.clock.now
+
+    def poll_delays(self):
+        return itertools.chain([0.05] * 10, [0.5] * 20, itertools.repeat(5))
+
+    def kill(self, node):
+        """End all processes of a node between two steps of their work.
+
+        A kill in the middle of a system call needs a real process; see
+        ``tests/faults/test_store_kill.py``.
+        """
+        for process in self._processes:
+            if process.node is node:
+                process.end()
+        self._processes = [p for p in self._processes if not p.has_ended]
+        for server in list(self.network.servers.values()):
+            if server.program.node is node:
+                server.stop()
+        if node.agent is not None:
+            # The kernel would release the locks of the open write sessions.
+            node.agent.transfers.close()
+
+    def shut_down(self, node):
+        node.kill()
