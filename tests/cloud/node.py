@@ -173,13 +173,23 @@ class Node:
         """The image API, as an administrator of the project ``demo``."""
         return Images(self.api)
 
-    def attempt(self, *words, format='json') -> programs.Result:
-        """Run a ``glance-geo`` command, and return its outcome."""
+    def attempt(self, *words, format='json', timeout=None) -> programs.Result:
+        """Run a ``glance-geo`` command, and return its outcome.
+
+        :param timeout: simulated seconds after which to press Ctrl-C
+        """
         self.configure()
         with contextlib.closing(Program(self, self._environment)) as program:
-            return program.run(
-                programs.run_command, program.conf, map(str, words), format
-            )
+            program.timeout = timeout
+            try:
+                return program.run(
+                    programs.run_command, program.conf, map(str, words), format
+                )
+            except TimeoutError:
+                if timeout is None:
+                    raise
+                program.process.end()
+                return programs.Result(130, None, '', 'interrupted')
 
     def run(self, *words):
         """Run a ``glance-geo`` command, and return its JSON output.

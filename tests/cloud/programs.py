@@ -27,7 +27,10 @@ class Program:
 
     :ivar process: its simulated process; None in real time
     :ivar credentials: the TLS credentials of an agent
+    :ivar timeout: simulated seconds after which ``run`` gives up
     """
+
+    timeout = None
 
     def __init__(self, node, environment):
         self.node, self.credentials = node, None

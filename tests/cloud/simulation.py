@@ -118,7 +118,9 @@ class Simulation(environment.Environment):
     def call(self, program, work):
         if program.process.has_ended:
             return work()
-        return self.clock.call(work, program.process, _HANG_SECONDS)
+        return self.clock.call(
+            work, program.process, program.timeout or _HANG_SECONDS
+        )
 
     def background(self, work):
         future = Future()
