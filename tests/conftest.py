@@ -106,7 +106,7 @@ def lossy(tmp_path_factory):
     """An IPFS node whose API allows removing blocks."""
     kubo.needed()
     daemon = kubo.Kubo(tmp_path_factory.mktemp('lossy'))
-    path = daemon.folder / 'ipfs' / 'config'
+    path = daemon.directory / 'ipfs' / 'config'
     config = json.loads(path.read_text())
     config['API']['Authorizations']['glance-geo']['AllowedPaths'] = ['/api/v0']
     path.write_text(json.dumps(config))
@@ -121,7 +121,7 @@ def here(nodes):
 
 
 @pytest.fixture(scope='session')
-def glance_work_folder(tmp_path_factory):
+def glance_work_directory(tmp_path_factory):
     """A working directory in which Glance's own tests find their data.
 
     They open files by paths relative to Glance's source tree.

@@ -46,8 +46,8 @@ def open_api(monkeypatch):
         backend.close()
 
 
-def shared_url(name, folder):
-    url = metadata_backends.url(name, folder)
+def shared_url(name, directory):
+    url = metadata_backends.url(name, directory)
     return f'{url}&shared=true' if name == 'redis' else url
 
 

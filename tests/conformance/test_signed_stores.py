@@ -34,7 +34,7 @@ default_backend = {name}
 site_name = paris
 agent_socket =
 metadata_backend = sql
-location_keys_file = {folder}/location.keys
+location_keys_file = {directory}/location.keys
 """
 
 
@@ -91,12 +91,12 @@ def store(request, tmp_path, monkeypatch, rng):
             'swarm',
             (
                 f'ipfs_api = {ipfs_node.site["ipfs_api"]}/http\n'
-                f'ipfs_auth_file = {ipfs_node.folder}/etc/keys/ipfs.auth'
+                f'ipfs_auth_file = {ipfs_node.directory}/etc/keys/ipfs.auth'
             ),
         )
     (tmp_path / 'glance-api.conf').write_text(
         _CONF.format(
-            name=name, kind=request.param, options=options, folder=tmp_path
+            name=name, kind=request.param, options=options, directory=tmp_path
         )
     )
     conf = cfg.ConfigOpts()

@@ -129,7 +129,7 @@ def reclaim(lab, acknowledged):
         # Stopping glance-api releases the packs that it keeps open for
         # uploads.
         lab.kill(site, 'glance-api')
-        packs = lab.folder / site / 'chunks' / 'packs'
+        packs = lab.directory / site / 'chunks' / 'packs'
         wait(
             lambda s=site, packs=packs: (
                 leftovers(lab, s) == 0 and not os.listdir(packs)

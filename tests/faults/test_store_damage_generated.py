@@ -118,15 +118,15 @@ def small(patch):
 class SampleStore:
     """A store with every kind of content, and an older snapshot of it."""
 
-    def __init__(self, folder, seed):
+    def __init__(self, directory, seed):
         self.seed = seed
         self._rng = random.Random(seed)
         self._shared = self._rng.randbytes(60_000)
-        self.now, self.older = folder / 'now', folder / 'older'
+        self.now, self.older = directory / 'now', directory / 'older'
         self._count = 0
         with pytest.MonkeyPatch.context() as patch:
             small(patch)
-            self._make(folder)
+            self._make(directory)
 
     def _upload(self, store, project, deleted=False):
         self._count += 1
@@ -152,8 +152,8 @@ class SampleStore:
             frozenset(name for names, _ in view.walk() for name in names),
         )
 
-    def _make(self, folder):
-        live, other = folder / 'live', ChunkStore(folder / 'other')
+    def _make(self, directory):
+        live, other = directory / 'live', ChunkStore(directory / 'other')
         store = ChunkStore(live, 'geo at paris/paris')
         self.images = [
             self._upload(store, project) for project in ('red', 'red', 'blue')
@@ -196,7 +196,7 @@ class SampleStore:
         session.put(name, *compression.compress(data), len(data))
         session.commit()
         (store.directory.sessions / ('0' * 32)).write_bytes(b'')
-        (live / 'index.db.20260101T000000').write_bytes(b'kept aside')
+        (live / 'index.db.20260101T000000').write_bytes(b'quarantined')
         # Copy with the write-ahead log, as after a crash.
         shutil.copytree(live, self.now)
         for each in (store, other):
@@ -215,9 +215,9 @@ class Damage:
         damaged
     """
 
-    def __init__(self, made, folder, rng):
-        self._made, self.folder, self._rng = made, folder, rng
-        shutil.copytree(made.now, folder)
+    def __init__(self, made, directory, rng):
+        self._made, self.directory, self._rng = made, directory, rng
+        shutil.copytree(made.now, directory)
         self.lost = set()
         self.what = ''
 
@@ -247,7 +247,7 @@ class Damage:
         entries = [
             (path, entry)
             for path in sorted(
-                (self.folder / 'packs').iterdir(), key=Path.read_bytes
+                (self.directory / 'packs').iterdir(), key=Path.read_bytes
             )
             for entry in packs.entries(path)
             if part not in kinds or entry.kind == kinds[part]
@@ -299,7 +299,7 @@ class Damage:
         if target.startswith('folded'):
             # Checkpoint, so that the log masks no damaged page.
             self._fold()
-        path, older = self.folder / name, self._made.older / name
+        path, older = self.directory / name, self._made.older / name
         size = path.stat().st_size if path.exists() else 0
         at = self._rng.randrange(size) if size else 0
         self.what = f'{name}: {how} at {at} of {size}'
@@ -318,11 +318,11 @@ class Damage:
             self.lost = None
 
     def _fold(self):
-        with closing(sqlite3.connect(self.folder / 'index.db')) as database:
+        with closing(sqlite3.connect(self.directory / 'index.db')) as database:
             database.execute('PRAGMA wal_checkpoint(TRUNCATE)')
 
     def _rows(self, table, how):
-        database = sqlite3.connect(self.folder / 'index.db')
+        database = sqlite3.connect(self.directory / 'index.db')
         rows = database.execute(f'SELECT * FROM {table}').fetchall()
         columns = [
             row[1] for row in database.execute(f'PRAGMA table_info({table})')
@@ -372,7 +372,7 @@ class Damage:
             }
 
     def _copied_older(self):
-        copy = self.folder.with_name(f'{self.folder.name}-older')
+        copy = self.directory.with_name(f'{self.directory.name}-older')
         shutil.copytree(self._made.older, copy)
         return copy / 'index.db'
 
@@ -404,7 +404,7 @@ def check_losses(made, damage):
     index_lost = damage.lost is None
     allowed = damage.lost or set()
     try:
-        store = ChunkStore(damage.folder, 'geo at paris/paris')
+        store = ChunkStore(damage.directory, 'geo at paris/paris')
         for work in (store.collect, store.compact) * 2:
             work()
         stopped = None
@@ -430,13 +430,13 @@ def check_losses(made, damage):
         ('format', 'glance_geo chunk store 2\n'),
         ('owner', 'geo at paris/paris\n'),
     ):
-        Path(damage.folder / name).write_text(text)
+        Path(damage.directory / name).write_text(text)
     rebuild.rebuild(
-        damage.folder,
+        damage.directory,
         'geo at paris/paris',
         [image.listed for image in made.images],
     )
-    store = ChunkStore(damage.folder, 'geo at paris/paris')
+    store = ChunkStore(damage.directory, 'geo at paris/paris')
     store.collect()
     lost = {image.id for image in made.images if not image.reads(store)}
     store.close()
@@ -487,4 +487,4 @@ def test_p1_p8_much_damage_costs_nothing_else(made, tmp_path, rng, turn):
         damage.do(target, how)
         print(target, how, damage.what)
         print(check_losses(made, damage))
-        shutil.rmtree(damage.folder)
+        shutil.rmtree(damage.directory)

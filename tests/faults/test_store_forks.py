@@ -22,7 +22,7 @@ import ctypes, io, os, random, signal, sys
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
 
-folder, forks, end = sys.argv[1:4]
+directory, forks, end = sys.argv[1:4]
 acks, go, die = map(int, sys.argv[4:])
 
 
@@ -32,7 +32,7 @@ def acknowledged(number):
     os.write(acks, b'.')
 
 
-store = ChunkStore(folder)
+store = ChunkStore(directory)
 if forks == 'with hooks':
     acknowledged(0)
     pid = os.fork()
@@ -40,7 +40,7 @@ else:       # as uWSGI forks once the application is loaded
     pid = ctypes.PyDLL(None).fork()
 if pid == 0:
     acknowledged(1)
-    os.read(go, 1)      # the master is gone, and somebody else was here
+    os.read(go, 1)      # the master has exited, and another process has run
     for number in range(2, 8):
         acknowledged(number)
     os.kill(os.getpid(), signal.SIGKILL)

@@ -36,7 +36,7 @@ class Workers:
     """
 
     def __init__(self, directory, rng):
-        self._folder, self._rng = directory, rng
+        self._directory, self._rng = directory, rng
         self.acknowledged, self.deleted, self.bad = {}, set(), []
         self._out, self._in = os.pipe()
         threading.Thread(target=self._listen, daemon=True).start()
@@ -50,7 +50,7 @@ class Workers:
             daemon=True,
             args=(
                 role,
-                str(self._folder),
+                str(self._directory),
                 multiprocessing.reduction.DupFd(self._in),
                 self._rng.randrange(2**32),
             ),
@@ -165,7 +165,7 @@ class Disk:
     """
 
     def __init__(self, directory):
-        self.folder = directory
+        self.directory = directory
         self._mounts = []
         outer = self._mount(
             self._file(directory / 'outer.img', 4096, 'btrfs'), 'outer'
@@ -191,7 +191,7 @@ class Disk:
         return path
 
     def _mount(self, image, name):
-        point = self.folder / name
+        point = self.directory / name
         point.mkdir()
         subprocess.run(
             ['mount', '-o', 'loop', str(image), str(point)], check=True

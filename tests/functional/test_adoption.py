@@ -17,16 +17,16 @@ enabled_backends = old:file
 [glance_store]
 default_backend = old
 [old]
-filesystem_store_datadir = {folder}/files
+filesystem_store_datadir = {directory}/files
 [os_glance_staging_store]
-filesystem_store_datadir = {folder}/staging
+filesystem_store_datadir = {directory}/staging
 [os_glance_tasks_store]
-filesystem_store_datadir = {folder}/tasks
+filesystem_store_datadir = {directory}/tasks
 [database]
-connection = sqlite:///{folder}/glance.db
+connection = sqlite:///{directory}/glance.db
 [paste_deploy]
 flavor = lab
-config_file = {folder}/etc/glance-api-paste.ini
+config_file = {directory}/etc/glance-api-paste.ini
 """
 # Runs the command and kills it after it has read three quarters of an image's
 # file, or after it has deleted that file.
@@ -74,11 +74,11 @@ def lab(tmp_path):
 
 def fill_a_stock_glance(lab, data):
     """Run a stock Glance at paris; return the image IDs and the listing."""
-    directory = lab.folder / 'paris'
+    directory = lab.directory / 'paris'
     config = directory / 'etc' / 'glance-api.conf'
     paste = config.with_name('glance-api-paste.ini')
     originals = {path: path.read_text() for path in (config, paste)}
-    config.write_text(_STOCK.format(folder=directory))
+    config.write_text(_STOCK.format(directory=directory))
     paste.write_text(originals[paste].replace('egg:glance_geo#geo', ''))
     command(lab, 'paris', 'glance-manage', '--config-file', config, 'db_sync')
     lab.start('paris', 'glance-api')
@@ -118,7 +118,7 @@ def test_p1_adoption_of_a_stock_glance_resumes_after_a_kill(lab, rng):
     data = {name: rng.randbytes(size) for name, size in _SIZES.items()}
     ids, listed = fill_a_stock_glance(lab, data)
     files, database = (
-        lab.folder / 'paris' / n for n in ('files', 'glance.db')
+        lab.directory / 'paris' / n for n in ('files', 'glance.db')
     )
     (files / ids['missing']).unlink()
     (files / ids['damaged']).write_bytes(data['damaged'][::-1])

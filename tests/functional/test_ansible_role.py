@@ -48,13 +48,13 @@ cat killed.log
 class Control:
     """The control machine, which starts with the example inventory."""
 
-    def __init__(self, network, operator, folder):
+    def __init__(self, network, operator, directory):
         self.machine = machines.Machine(
-            network, 9, 'control', operator.layers, folder / 'control'
+            network, 9, 'control', operator.layers, directory / 'control'
         )
         example = ROOT / 'deploy/ansible/inventory.example.yml'
         self.group = yaml.safe_load(example.read_text())['glance_geo']
-        self.logs, self._folder = [], folder
+        self.logs, self._directory = [], directory
 
     def _run(self, script):
         self.machine.path('/root/inventory.yml').write_text(
@@ -63,7 +63,7 @@ class Control:
         began = time.monotonic()
         done = self.machine.run(script, seconds=2400)
         self.logs.append(done.stderr + done.stdout)
-        (self._folder / f'run-{len(self.logs)}.log').write_text(
+        (self._directory / f'run-{len(self.logs)}.log').write_text(
             f'{script}\n{self.logs[-1]}{time.monotonic() - began:.0f} s\n'
         )
         return done.returncode
@@ -71,7 +71,7 @@ class Control:
     def play(self, options=''):
         """Run the playbook, and return the names of the changed hosts."""
         status = self._run(f'{PLAYBOOK} -vvv --diff {options}')
-        assert status == 0, f'see {self._folder}/run-{len(self.logs)}.log'
+        assert status == 0, f'see {self._directory}/run-{len(self.logs)}.log'
         recap = re.findall(r'(\S+) +: ok=\d+ +changed=(\d+)', self.logs[-1])
         assert recap
         return {host for host, count in recap if int(count)}

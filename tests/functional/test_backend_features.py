@@ -20,13 +20,13 @@ _NEEDS_RECORDS = 'requires a glance_geo metadata backend'
 
 @pytest.fixture(scope='module', params=tiers.variants(BACKENDS, ['sql']))
 def lab(request, tmp_path_factory):
-    folder = tmp_path_factory.mktemp('features-lab')
-    policy = folder / 'policy.yaml'
+    directory = tmp_path_factory.mktemp('features-lab')
+    policy = directory / 'policy.yaml'
     guests = tokens.project_id('guests')
     policy.write_text(f'"geo:set_placement": "not project_id:{guests}"\n')
     with backend_labs.running(
         request.param,
-        folder,
+        directory,
         options=[
             'default_placement = purpose=base geo_policy=everywhere',
             'metadata_project_limit = 1',
@@ -198,7 +198,7 @@ def test_several_nodes(supported, lab, tmp_path):
     overrides = tmp_path / 'second.conf'
     overrides.write_text(
         f'[glance_geo]\nnode_name = second\nlisten = 127.0.0.1:{port}\n'
-        f'agent_socket = {lab.folder}/paris/run/second.sock\n'
+        f'agent_socket = {lab.directory}/paris/run/second.sock\n'
         f'[geo]\ngeo_store_datadir = {tmp_path}/chunks\n'
     )
     agent = services.BY_ROLE['agent'](lab, 'paris')

@@ -101,7 +101,7 @@ def test_p7_owners_resolve_conflicts_within_their_rights(lab, paris):
 
 def record_time(lab, image):
     """Return ``updated_at`` at rennes, more precisely than Glance."""
-    url = f'sqlite:///{lab.folder}/rennes/metadata.db'
+    url = f'sqlite:///{lab.directory}/rennes/metadata.db'
     with contextlib.closing(open_backend(url, read_only=True)) as backend:
         record = BackendReader(backend, 'rennes').get('image', image)
     return resolved_values(record)['updated_at']

@@ -91,7 +91,7 @@ def prometheus(used):
     conf['scrape_configs'][0].update(
         scrape_interval='2s', static_configs=[{'targets': targets}]
     )
-    (used.folder / 'prometheus.yml').write_text(yaml.safe_dump(conf))
+    (used.directory / 'prometheus.yml').write_text(yaml.safe_dump(conf))
     port = servers.free_port()
     command = [
         'prometheus',
@@ -99,7 +99,7 @@ def prometheus(used):
         '--storage.tsdb.path=series',
         f'--web.listen-address=127.0.0.1:{port}',
     ]
-    with _served(command, port, '/-/ready', cwd=used.folder) as client:
+    with _served(command, port, '/-/ready', cwd=used.directory) as client:
         yield client
 
 

@@ -56,7 +56,7 @@ def configure(lab, site, directory, *lines):
     """Return the arguments that give a command further options."""
     extra = directory / 'extra.conf'
     extra.write_text('\n'.join(['[glance_geo]', *lines]))
-    own = lab.folder / site / 'etc' / 'glance-api.conf'
+    own = lab.directory / site / 'etc' / 'glance-api.conf'
     return '--config-file', own, '--config-file', extra
 
 
@@ -67,7 +67,7 @@ def stage(user, image):
 
 
 def records_of(lab, site):
-    url = f'sqlite:///{lab.folder / site}/metadata.db'
+    url = f'sqlite:///{lab.directory / site}/metadata.db'
     return contextlib.closing(open_backend(url))
 
 
@@ -109,7 +109,7 @@ def test_p1_a_backup_is_repaired_and_keeps_what_the_node_lost(
     status, second = backup(lab, tmp_path)
     assert status == 0 and len(second['repaired_packs']) == 1
 
-    for pack in (lab.folder / 'paris' / 'chunks' / 'packs').iterdir():
+    for pack in (lab.directory / 'paris' / 'chunks' / 'packs').iterdir():
         if data[700_000:700_032] in pack.read_bytes():
             pack.unlink()
     geo(lab, 'paris', 'store', 'gc')

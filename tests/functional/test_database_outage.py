@@ -27,8 +27,8 @@ from tests.support.labs import Client, wait
 )
 def lab(request, tmp_path_factory):
     backend, options = request.param
-    folder = tmp_path_factory.mktemp('outage-lab')
-    with backend_labs.running(backend, folder, options) as deployment:
+    directory = tmp_path_factory.mktemp('outage-lab')
+    with backend_labs.running(backend, directory, options) as deployment:
         yield deployment
 
 

@@ -58,7 +58,7 @@ def test_a_killed_study_resumes_and_cleans_up(tmp_path):
     with subprocess.Popen(command(*arguments)) as killed:
         before = wait(Results(tmp_path).cells, 600)
         killed.kill()
-    labs = scratch.folder_of(tmp_path)
+    labs = scratch.directory_of(tmp_path)
     assert processes.running(labs / '0')
     assert not study(*arguments)['failed']
     assert not labs.exists() and not processes.running(labs / '0')

@@ -123,4 +123,4 @@ def test_the_api_reference_matches_the_routes():
         if api_reference.REWRITES:
             path.write_text(text)
         assert path.read_text() == text, 'run "make api-ref"'
-    assert {*api_reference.FOLDER.glob('*.rst')} == {*pages}
+    assert {*api_reference.DIRECTORY.glob('*.rst')} == {*pages}

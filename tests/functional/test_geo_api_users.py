@@ -123,7 +123,7 @@ def test_p7_users_see_a_failure_without_its_details(
     assert not any(seen[key] for key in ('reason', 'node', 'sources'))
     assert seen['transferred_bytes'] is None
     responses = json.dumps([send(owner, route, image) for route in routes.ALL])
-    for secret in ('127.0.0.1', str(keystone_lab.folder), full['node']):
+    for secret in ('127.0.0.1', str(keystone_lab.directory), full['node']):
         assert secret not in responses
     assert owner.delete(image).status_code == 204
 

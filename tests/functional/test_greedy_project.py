@@ -26,7 +26,7 @@ def lab(tmp_path_factory):
 
 def configure(lab, site, old, new):
     """Change a site's configuration, and start it again."""
-    path = lab.folder / site / 'etc' / 'glance-api.conf'
+    path = lab.directory / site / 'etc' / 'glance-api.conf'
     text = path.read_text()
     assert old in text
     path.write_text(text.replace(old, new))
@@ -37,7 +37,7 @@ def configure(lab, site, old, new):
 
 def limit(lab, site, size):
     """Set the size limit of a site's store, in MiB."""
-    path = lab.folder / site / 'etc' / 'glance-api.conf'
+    path = lab.directory / site / 'etc' / 'glance-api.conf'
     (present,) = re.findall(
         r'\[geo\]\n(?:geo_store_size_limit = \d+\n)?', path.read_text()
     )
@@ -109,14 +109,14 @@ def test_p4_a_greedy_project_does_not_block_other_projects(lab):
 
 
 def test_a_policy_rule_restricts_placement_to_administrators(lab):
-    (lab.folder / 'paris' / 'etc' / 'policy.yaml').write_text(
+    (lab.directory / 'paris' / 'etc' / 'policy.yaml').write_text(
         '"geo:set_placement": "rule:context_is_admin"\n'
     )
     configure(
         lab,
         'paris',
         '[glance_store]\n',
-        f'[oslo_policy]\npolicy_file = {lab.folder}/paris/etc/'
+        f'[oslo_policy]\npolicy_file = {lab.directory}/paris/etc/'
         f'policy.yaml\n\n[glance_store]\n',
     )
     paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')

@@ -22,7 +22,7 @@ ADMIN = 'root:demo:admin'
 def _cache_images(lab):
     """Add Glance's cache to each site's pipeline, and restart the site."""
     for site in SITES:
-        etc = lab.folder / site / 'etc'
+        etc = lab.directory / site / 'etc'
         paste = etc / 'glance-api-paste.ini'
         paste.write_text(
             paste.read_text().replace(
@@ -33,7 +33,7 @@ def _cache_images(lab):
         conf.write_text(
             conf.read_text().replace(
                 '[DEFAULT]\n',
-                f'[DEFAULT]\nimage_cache_dir = {lab.folder / site}/cache\n',
+                f'[DEFAULT]\nimage_cache_dir = {lab.directory / site}/cache\n',
                 1,
             )
         )
@@ -127,8 +127,8 @@ def internal_properties(shown):
 
 def files(lab, image):
     return [
-        path.relative_to(lab.folder).parts[:2]
-        for path in lab.folder.rglob(image)
+        path.relative_to(lab.directory).parts[:2]
+        for path in lab.directory.rglob(image)
     ]
 
 
@@ -277,12 +277,12 @@ def test_our_stores_are_described_beside_others(lab, paris):
     )
     assert {store['ID']: store['Properties'] for store in stores} == {
         'geo': {
-            'data_dir': str(lab.folder / 'paris' / 'chunks'),
+            'data_dir': str(lab.directory / 'paris' / 'chunks'),
             'dedup_scope': 'project',
             'thin_provisioning': True,
         },
         'file': {
-            'data_dir': str(lab.folder / 'paris' / 'files'),
+            'data_dir': str(lab.directory / 'paris' / 'files'),
             'chunk_size': 65536,
             'thin_provisioning': False,
         },

@@ -29,7 +29,7 @@ _OCTETS = {'Content-Type': 'application/octet-stream'}
 def lab(tmp_path_factory):
     deployment = Lab(tmp_path_factory.mktemp('crashes') / 'lab')
     deployment.up(['paris'], apis=[])
-    control = str(deployment.folder / 'writes')
+    control = str(deployment.directory / 'writes')
     setup = f'from tests.support import crashes; crashes.install({control!r})'
     restart_with(deployment, 'paris', 'glance-api', setup)
     yield deployment
@@ -44,7 +44,7 @@ def user(lab):
 @contextlib.contextmanager
 def crash_after(lab, writes):
     """Yield a function that returns True once the crash has happened."""
-    control = lab.folder / 'writes'
+    control = lab.directory / 'writes'
     control.write_text(str(writes))
     try:
         yield control.with_suffix('.hit').exists
@@ -52,7 +52,7 @@ def crash_after(lab, writes):
         # do. Those writes must fail too.
         wait(lambda: not control.with_suffix('.task').exists(), 120)
     finally:
-        for path in lab.folder.glob('writes*'):
+        for path in lab.directory.glob('writes*'):
             path.unlink()
 
 
@@ -144,7 +144,7 @@ def test_p1_glance_is_killed_during_a_delete(lab, user):
     """The first write is that of the location, the second the deletion."""
     image = prepare(user, 'active')
     with crash_after(lab, 1):
-        (lab.folder / 'writes.kill').touch()
+        (lab.directory / 'writes.kill').touch()
         with pytest.raises(httpx.TransportError):
             user.delete(image)
     assert user.show(image)['status'] == 'active'

@@ -254,8 +254,8 @@ def test_p8_what_is_stored_just_before_the_unpin_stays_pinned(here):
 
 def test_p8_a_missing_pin_is_repaired(here):
     node = here.node(timeout=1.0)
-    refs = PinReferences(node, 'mend')
-    cid = store(node, data_of(2 * MIB, 31), name='mend').cid
+    refs = PinReferences(node, 'repair')
+    cid = store(node, data_of(2 * MIB, 31), name='repair').cid
     node.unpin(cids.parse(cid))
     node.collect()  # the reference still protects the file
     assert refs.repair() == [] and node.is_pinned(cids.parse(cid))
@@ -310,9 +310,9 @@ def test_a_unix_socket_and_basic_authentication(tmp_path):
     kubo.needed()
     daemon = kubo.Kubo(tmp_path / 'k')
     path = tmp_path / 'api.sock'
-    auth = daemon.folder / 'etc' / 'keys' / 'ipfs.auth'
+    auth = daemon.directory / 'etc' / 'keys' / 'ipfs.auth'
     auth.write_text('basic:glance:a:colon\n')
-    config = daemon.folder / 'ipfs' / 'config'
+    config = daemon.directory / 'ipfs' / 'config'
     daemon.init()
     document = json.loads(config.read_text())
     document['Addresses']['API'] = [daemon.site['ipfs_api'], f'/unix{path}']

@@ -33,7 +33,7 @@ def rennes(lab):
 
 
 @pytest.fixture
-def mended(lab):
+def healed(lab):
     """Restore all links and processes after the test."""
     yield
     lab.heal()
@@ -44,7 +44,7 @@ def mended(lab):
 
 
 def node(lab, site, timeout=5.0):
-    secret = lab.folder / site / 'etc' / 'keys' / 'ipfs.auth'
+    secret = lab.directory / site / 'etc' / 'keys' / 'ipfs.auth'
     return IPFSNode(
         f'{lab.sites[site]["ipfs_api"]}/http',
         secret.read_text().strip(),
@@ -132,7 +132,7 @@ def read_or_none(client, image):
 
 
 def test_p2_the_source_node_is_killed_during_a_transfer(
-    lab, paris, rennes, mended
+    lab, paris, rennes, healed
 ):
     data = data_of(120_000_000, 2)
     image = create(paris, data)
@@ -169,7 +169,7 @@ def test_p2_the_source_node_is_killed_during_a_transfer(
 
 
 @pytest.mark.long
-def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
+def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, healed):
     data = data_of(2_000_000, 3)
     image = create(paris, data)
     other = paris.create()
@@ -181,7 +181,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
     # A pooled connection may be interrupted first.
     assert re.search(
         '/tcp/.*(is unreachable|was interrupted): .',
-        (lab.folder / 'paris' / 'log' / 'glance-api.log').read_text(),
+        (lab.directory / 'paris' / 'log' / 'glance-api.log').read_text(),
     )
     state = wait(
         lambda: json.loads(
@@ -213,7 +213,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, mended):
 
 
 def test_p3_pinned_images_are_read_with_the_link_down(
-    lab, paris, rennes, mended
+    lab, paris, rennes, healed
 ):
     data = data_of(5_000_000, 4)
     pinned = create(paris, data, geo_policy='everywhere')
@@ -273,7 +273,7 @@ def test_p8_two_images_of_one_cid(lab, paris):
 
 @pytest.mark.long
 def test_p4_ipfs_data_is_restored_after_a_delete_update_conflict(
-    lab, paris, rennes, mended
+    lab, paris, rennes, healed
 ):
     data = data_of(2_000_000, 17)
     image = create(paris, data, geo_policy='everywhere')
@@ -341,7 +341,7 @@ def test_a_signed_location_of_something_else_than_a_file(lab, paris):
     """For example from a compromised store: an error, not an empty image."""
     directory = add_directory(node(lab, 'paris'))
     key_id, key = (
-        (lab.folder / 'paris' / 'etc' / 'keys' / 'location.keys')
+        (lab.directory / 'paris' / 'etc' / 'keys' / 'location.keys')
         .read_text()
         .split()[:2]
     )
@@ -386,7 +386,7 @@ def test_a_node_without_the_key_is_refused(lab, tmp_path):
     stranger = kubo.Kubo(tmp_path / 'stranger')
     try:
         paris = json.loads(
-            (lab.folder / 'paris' / 'ipfs' / 'config').read_text()
+            (lab.directory / 'paris' / 'ipfs' / 'config').read_text()
         )
         stranger.init(
             f'{paris["Addresses"]["Swarm"][0]}/p2p/'

@@ -25,11 +25,11 @@ connection_parameters = plugin=glance_geo
 [token]
 provider = fernet
 [fernet_tokens]
-key_repository = {folder}/tokens
+key_repository = {directory}/tokens
 [fernet_receipts]
-key_repository = {folder}/receipts
+key_repository = {directory}/receipts
 [credential]
-key_repository = {folder}/credentials
+key_repository = {directory}/credentials
 """
 _PASSWORD = 'a-password'
 
@@ -44,7 +44,7 @@ def keystone(tmp_path_factory):
     directory = tmp_path_factory.mktemp('keystone')
     url = cockroach.database()
     (directory / 'keystone.conf').write_text(
-        _CONF.format(url=cockroach.plain(url), folder=directory)
+        _CONF.format(url=cockroach.plain(url), directory=directory)
     )
     environment = {
         **os.environ,

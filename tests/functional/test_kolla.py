@@ -68,22 +68,22 @@ def run(*command, **variables):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def render_dockerfile(programs, folder, base):
+def render_dockerfile(programs, directory, base):
     run(
         programs / 'kolla-build',
         *('--config-file', FILES / 'kolla-build.conf'),
         *('--template-override', FILES / 'template-overrides.j2'),
-        *('--template-only', '--work-dir', folder, '--base', base),
+        *('--template-only', '--work-dir', directory, '--base', base),
         '^glance-api$',
     )
-    text = (folder / 'docker/glance/glance-api/Dockerfile').read_text()
+    text = (directory / 'docker/glance/glance-api/Dockerfile').read_text()
     return text.replace('\\\n', '')
 
 
-def render_configuration(programs, folder):
+def render_configuration(programs, directory):
     """Merge the override with kolla-ansible's template, as its role does."""
     share = programs.parent / 'share/kolla-ansible'
-    ansible, output = share / 'ansible', folder / 'glance-api.conf'
+    ansible, output = share / 'ansible', directory / 'glance-api.conf'
     role = ansible / 'roles/glance'
     sources = role / 'templates/glance-api.conf.j2', FILES / output.name
     merge = {'sources': [*map(str, sources)], 'dest': str(output)}
@@ -98,11 +98,11 @@ def render_configuration(programs, folder):
         'vars_files': [*map(str, defaults)],
         'tasks': [{'merge_configs': merge}],
     }
-    (folder / 'play.yml').write_text(yaml.dump([play]))
-    (folder / 'hosts').write_text('control1\n[memcached]\n[rabbitmq]\n')
+    (directory / 'play.yml').write_text(yaml.dump([play]))
+    (directory / 'hosts').write_text('control1\n[memcached]\n[rabbitmq]\n')
     run(
         programs / 'ansible-playbook',
-        *('-c', 'local', '-i', folder / 'hosts', folder / 'play.yml'),
+        *('-c', 'local', '-i', directory / 'hosts', directory / 'play.yml'),
         *('-e', f'ansible_python_interpreter={programs}/python'),
         *('-e', f'@{FILES}/globals.yml', '-e', 'openstack_region_name=paris'),
         *('-e', 'api_interface_address=192.0.2.1 glance_api_workers=1'),

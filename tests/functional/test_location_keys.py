@@ -21,8 +21,8 @@ def rotate(lab, site, *arguments):
 
 def copy(lab, site):
     """Copy the authority's keys to a site as "cp" does: in place."""
-    (lab.folder / site / 'etc' / 'keys' / 'location.keys').write_text(
-        (lab.folder / 'ca' / 'location.keys').read_text()
+    (lab.directory / site / 'etc' / 'keys' / 'location.keys').write_text(
+        (lab.directory / 'ca' / 'location.keys').read_text()
     )
 
 
@@ -43,8 +43,8 @@ def forge(client, key_id, key, manifest):
 @pytest.mark.long
 def test_p3_keys_change_under_load_and_no_request_fails(lab, sites):
     paris, rennes, nantes = sites
-    authority = ('--ca-dir', str(lab.folder / 'ca'))
-    old, key = (lab.folder / 'ca' / 'location.keys').read_text().split()[:2]
+    authority = ('--ca-dir', str(lab.directory / 'ca'))
+    old, key = (lab.directory / 'ca' / 'location.keys').read_text().split()[:2]
     stolen = old, bytes.fromhex(key)
     data = b'from before' * 1000
     image = Client(lab, 'paris', 'root:demo:admin').create(

@@ -76,7 +76,7 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
     # A name can be used only once, and a token is valid for only one site.
     again = [
         *('glance-geo', 'site', 'invite', 'lyon', '--address', '127.0.0.1'),
-        *('--ca-dir', str(quiet.folder / 'ca')),
+        *('--ca-dir', str(quiet.directory / 'ca')),
     ]
     refused = command(quiet, 'rennes', *again, check=False)
     assert refused.returncode and 'site lyon already exists' in refused.stderr
@@ -123,10 +123,10 @@ def test_rejected_joins_explain_what_to_do(quiet):
         return refused(
             'rennes',
             *('invite', name, '--address', '127.0.0.1', '--ca-dir'),
-            str(quiet.folder / ca_dir),
+            str(quiet.directory / ca_dir),
         )
 
-    ca.create_authority(quiet.folder / 'foreign')
+    ca.create_authority(quiet.directory / 'foreign')
     assert re.fullmatch(
         r'.*/foreign contains the CA "glance-geo authority \w+", '
         r'but site rennes trusts only '
@@ -138,7 +138,7 @@ def test_rejected_joins_explain_what_to_do(quiet):
     assert invite('lyon') == 'site lyon already exists: use another name'
     # An attacker has a copy of the site's token.
     quiet.kill('lyon', 'agent')
-    keys = quiet.folder / 'lyon' / 'etc' / 'keys'
+    keys = quiet.directory / 'lyon' / 'etc' / 'keys'
     keys.rename(keys.with_name('own'))
     assert refused('lyon', 'join', quiet.said['invite']) == (
         'site paris: this invitation token for site lyon, or a newer one, was '

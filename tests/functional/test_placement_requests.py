@@ -116,9 +116,9 @@ def names_of_ours_can_not_be_set(it):
     ids=lambda case: case.__name__,
 )
 def test_p9_placement_requests_report_their_outcome(
-    glance_work_folder, monkeypatch, case
+    glance_work_directory, monkeypatch, case
 ):
-    monkeypatch.chdir(glance_work_folder)
+    monkeypatch.chdir(glance_work_directory)
     monkeypatch.setattr(Placed, 'case', staticmethod(case))
     result = functional.test_utils.testtools.TestResult()
     Placed('runTest').run(result)

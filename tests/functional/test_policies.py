@@ -99,7 +99,7 @@ def test_idle_agents_run_few_threads(lab):
     """The threads of earlier transfers and requests exit."""
     agents = [
         pid
-        for pid, service in processes.running(lab.folder).items()
+        for pid, service in processes.running(lab.directory).items()
         if service.endswith('/agent')
     ]
     assert len(agents) == len(SITES)

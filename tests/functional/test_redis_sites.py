@@ -137,7 +137,7 @@ def test_p7_certificates_are_reloaded_on_sighup(lab):
     """systemd sends this signal on reload; nothing is restarted."""
     from geolab import processes
 
-    out = lab.folder / 'renewed'
+    out = lab.directory / 'renewed'
     (row,) = geo(
         lab,
         'paris',
@@ -145,7 +145,7 @@ def test_p7_certificates_are_reloaded_on_sighup(lab):
         'renew',
         'paris',
         '--ca-dir',
-        str(lab.folder / 'ca'),
+        str(lab.directory / 'ca'),
         '--dir',
         str(out),
         '--days',
@@ -154,11 +154,11 @@ def test_p7_certificates_are_reloaded_on_sighup(lab):
     for file in ('site.key', 'site.crt'):
         shutil.copy(
             Path(row['directory']) / file,
-            lab.folder / 'paris' / 'etc' / 'keys',
+            lab.directory / 'paris' / 'etc' / 'keys',
         )
     (agent,) = (
         pid
-        for pid, role in processes.running(lab.folder).items()
+        for pid, role in processes.running(lab.directory).items()
         if role == 'paris/agent'
     )
     os.kill(agent, signal.SIGHUP)
@@ -242,7 +242,7 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
         )
     )
     assert paris.show(alone) is None
-    file = str(lab.folder / 'unseen.geo')
+    file = str(lab.directory / 'unseen.geo')
     assert 'stop' in bootstrap_nantes(lab, file=file)
     for role in ('agent', 'glance-api'):
         lab.kill('nantes', role)
@@ -261,9 +261,9 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
         'init',
         'nantes',
         '--ca-dir',
-        str(lab.folder / 'ca'),
+        str(lab.directory / 'ca'),
         '--dir',
-        str(lab.folder / 'nantes' / 'etc' / 'keys'),
+        str(lab.directory / 'nantes' / 'etc' / 'keys'),
         '--address',
         '127.0.0.1',
         '--overwrite',

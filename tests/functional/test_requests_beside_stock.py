@@ -744,8 +744,8 @@ def answers(kind, script):
 
 
 @pytest.fixture(autouse=True)
-def in_glance_work_folder(glance_work_folder, monkeypatch):
-    monkeypatch.chdir(glance_work_folder)
+def in_glance_work_directory(glance_work_directory, monkeypatch):
+    monkeypatch.chdir(glance_work_directory)
 
 
 def is_invalid_key(request):

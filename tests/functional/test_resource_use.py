@@ -64,7 +64,7 @@ INSPECTOR_GARBAGE_MIB = MEASURED_CYCLES * IMAGES_PER_CYCLE
 def measure(lab):
     """Return the ``Usage`` of each service, by ``site/role``."""
     pids = {}
-    for pid, service in processes.running(lab.folder).items():
+    for pid, service in processes.running(lab.directory).items():
         if service.endswith(('/agent', '/glance-api')):
             pids.setdefault(service, []).append(pid)
     return {
@@ -186,7 +186,7 @@ def swarm(tmp_path):
 def test_threads_stay_bounded_in_a_swarm_of_ten_sites(swarm, rng):
     agents = {
         service: pid
-        for pid, service in processes.running(swarm.folder).items()
+        for pid, service in processes.running(swarm.directory).items()
         if service.endswith('/agent')
     }
     peaks = dict.fromkeys(sorted(agents), 0)

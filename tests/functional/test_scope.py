@@ -125,7 +125,7 @@ def test_a_site_that_is_down_is_named(alice, keystone_lab):
 def test_an_unresponsive_site_times_out_and_ctrl_c_interrupts(
     alice, keystone_lab
 ):
-    running = processes.running(keystone_lab.folder)
+    running = processes.running(keystone_lab.directory)
     pids = [pid for pid in running if running[pid] == 'nantes/glance-api']
     try:
         for pid in pids:

@@ -175,7 +175,7 @@ def test_p1_sigterm_in_an_upload_leaves_all_or_nothing(
 
 def test_a_failed_server_start_logs_the_reason(lab, kept):
     kept.kill()
-    conf = lab.folder / 'paris/etc/glance-api.conf'
+    conf = lab.directory / 'paris/etc/glance-api.conf'
     original = conf.read_text()
     conf.write_text(original.replace('sqlite:', 'sqlit:'))
     kept.log.write_text('')

@@ -32,12 +32,12 @@ enabled_backends = geo:geo
 [glance_geo]
 driver = glance_geo
 site_name = other
-metadata_backend = sqlite:///{folder}/other.db
-agent_socket = {folder}/other.sock
+metadata_backend = sqlite:///{directory}/other.db
+agent_socket = {directory}/other.sock
 listen = 127.0.0.1:1
 
 [geo]
-geo_store_datadir = {folder}/other-chunks
+geo_store_datadir = {directory}/other-chunks
 """
 POISON = """\
 [DEFAULT]
@@ -62,7 +62,7 @@ def machine(tmp_path):
     etc = tmp_path / 'etc' / 'glance'
     shutil.rmtree(etc, ignore_errors=True)  # copied from the real host
     etc.mkdir()
-    (etc / 'glance-api.conf').write_text(CONF.format(folder=tmp_path))
+    (etc / 'glance-api.conf').write_text(CONF.format(directory=tmp_path))
     data_api = api.load(f'sqlite:///{tmp_path}/other.db', site='other')
     data_api.close()
     return etc

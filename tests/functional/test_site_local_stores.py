@@ -69,7 +69,7 @@ def stored(client, data, *stores, **values):
 
 
 def files(lab, site, image):
-    return list((lab.folder / site).rglob(image))
+    return list((lab.directory / site).rglob(image))
 
 
 def test_p4_a_geo_location_that_other_sites_need_cannot_be_removed(
@@ -113,7 +113,7 @@ def test_p9_data_in_a_site_local_store_is_reported_and_freed_there(
         assert 'site paris (store file)' in answer.text
     shown = rennes.show(image)
     assert 'stores' not in shown
-    assert str(lab.folder) not in json.dumps(shown)
+    assert str(lab.directory) not in json.dumps(shown)
     for site in SITES:
         rows = json.loads(
             command(
@@ -179,9 +179,9 @@ def test_p10_glance_scrubber_leaves_the_trash_of_the_home(lab, paris, rennes):
     for image in (own, both):
         rennes.wait_active(image)
     for site in SITES:
-        path = lab.folder / site / 'etc' / 'glance-api.conf'
+        path = lab.directory / site / 'etc' / 'glance-api.conf'
         if not path.exists():
-            (path,) = (lab.folder / site).rglob('glance-api.conf')
+            (path,) = (lab.directory / site).rglob('glance-api.conf')
         path.write_text(
             path.read_text().replace(
                 'delayed_delete = false', 'delayed_delete = true'
@@ -200,7 +200,7 @@ def test_p10_glance_scrubber_leaves_the_trash_of_the_home(lab, paris, rennes):
             site,
             'glance-scrubber',
             '--config-file',
-            str(next((lab.folder / site).rglob('glance-api.conf'))),
+            str(next((lab.directory / site).rglob('glance-api.conf'))),
         )
     for image in (own, both):
         assert files(lab, 'paris', image)

@@ -33,7 +33,7 @@ def lab(tmp_path_factory):
 @pytest.fixture
 def disk(lab):
     """The stolen site's records, without the checks of an honest site."""
-    backend = open_backend(f'sqlite:///{lab.folder}/{STOLEN}/metadata.db')
+    backend = open_backend(f'sqlite:///{lab.directory}/{STOLEN}/metadata.db')
     yield RecordStore(backend, STOLEN)
     backend.close()
 

@@ -79,7 +79,7 @@ def stores_of(client, image):
 
 
 def log_of(lab, site):
-    return (lab.folder / site / 'log' / 'glance-api.log').read_text()
+    return (lab.directory / site / 'log' / 'glance-api.log').read_text()
 
 
 def test_import_into_both_stores_and_out_of_each(paris, admin):
@@ -243,7 +243,7 @@ def test_check_and_repair_from_another_site(lab, paris, rennes, rng):
         'json',
     )
     assert json.loads(clean) == []
-    packs = lab.folder / 'paris' / 'chunks' / 'packs'
+    packs = lab.directory / 'paris' / 'chunks' / 'packs'
     flip_data(packs, data, 500_000, 1_500_000, 2_500_000)
     checked = command(
         lab,
@@ -291,7 +291,7 @@ def test_p2_a_reader_of_a_damaged_image_notices_nothing(
     image = paris.create(data=data)
     rennes.wait_active(image)
     assert rennes.read(image).content == data
-    packs = lab.folder / 'paris' / 'chunks' / 'packs'
+    packs = lab.directory / 'paris' / 'chunks' / 'packs'
     flip_data(packs, data, 1_000_000)
     answer = paris.read(image)
     assert answer.status_code == 200 and answer.content == data
@@ -311,7 +311,7 @@ def test_the_index_is_rebuilt_by_command(lab, paris, rennes, rng):
     before = figures(lab, 'paris')
     for role in ('glance-api', 'agent'):
         lab.kill('paris', role)
-    for path in (lab.folder / 'paris' / 'chunks').glob('index.db*'):
+    for path in (lab.directory / 'paris' / 'chunks').glob('index.db*'):
         path.unlink()
     result = json.loads(
         command(

@@ -220,9 +220,9 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
     ],
 )
 def test_p7_responses_do_not_leak_internal_error_text(
-    glance_work_folder, monkeypatch, targets, requests, step
+    glance_work_directory, monkeypatch, targets, requests, step
 ):
-    monkeypatch.chdir(glance_work_folder)
+    monkeypatch.chdir(glance_work_directory)
     monkeypatch.setattr(Poisoned, 'targets', targets)
     monkeypatch.setattr(Poisoned, 'step', step)
     monkeypatch.setattr(

@@ -36,7 +36,7 @@ def lab(tmp_path_factory):
     deployment.up(('paris', 'rennes'), wan='delay=20ms,rate=50mbit')
     yield deployment
     deployment.down()
-    assert deployment.folder.name and not subprocess.run(
+    assert deployment.directory.name and not subprocess.run(
         ['ip', 'netns', 'list'], capture_output=True, text=True
     ).stdout.count(mark(deployment))
 
@@ -44,7 +44,7 @@ def lab(tmp_path_factory):
 def mark(lab):
     import hashlib
 
-    return 'geo-' + hashlib.sha256(str(lab.folder).encode()).hexdigest()[:5]
+    return 'geo-' + hashlib.sha256(str(lab.directory).encode()).hexdigest()[:5]
 
 
 def rtt_ms(lab):

@@ -26,8 +26,8 @@ from tests.support import metadata_backends
 
 
 @pytest.fixture(autouse=True)
-def in_glance_work_folder(glance_work_folder, monkeypatch):
-    monkeypatch.chdir(glance_work_folder)
+def in_glance_work_directory(glance_work_directory, monkeypatch):
+    monkeypatch.chdir(glance_work_directory)
 
 
 def address(test, name):

@@ -28,8 +28,8 @@ database = glance_database.database  # a fixture
 
 
 @pytest.fixture(autouse=True)
-def in_glance_work_folder(glance_work_folder, monkeypatch):
-    monkeypatch.chdir(glance_work_folder)
+def in_glance_work_directory(glance_work_directory, monkeypatch):
+    monkeypatch.chdir(glance_work_directory)
 
 
 @pytest.fixture(autouse=True)

@@ -37,7 +37,7 @@ from tests.support.servers import until
 pytestmark = pytest.mark.system
 
 _LOOKS_INTO_FILES = (
-    'looks for the image in the folder of a file store, or '
+    'looks for the image in the directory of a file store, or '
     'makes the file driver fail'
 )
 
@@ -78,8 +78,8 @@ def _getaddrinfo(host, *arguments, **options):
 
 
 @pytest.fixture(autouse=True)
-def in_glance_work_folder(glance_work_folder, monkeypatch):
-    monkeypatch.chdir(glance_work_folder)
+def in_glance_work_directory(glance_work_directory, monkeypatch):
+    monkeypatch.chdir(glance_work_directory)
     monkeypatch.setattr(socket, 'getaddrinfo', _getaddrinfo)
 
 

@@ -23,8 +23,8 @@ enabled_backends = geo:geo
 [glance_geo]
 driver = glance_geo
 site_name = {site}
-metadata_backend = sqlite:///{folder}/{site}.db
-agent_socket = {folder}/agent.sock
+metadata_backend = sqlite:///{directory}/{site}.db
+agent_socket = {directory}/agent.sock
 listen = 127.0.0.1:9494
 """
 
@@ -64,7 +64,7 @@ def run(tmp_path):
     """Write two sites' configurations; run a program that reads them."""
     for site in ('paris', 'other'):
         (tmp_path / f'{site}.conf').write_text(
-            CONF.format(site=site, folder=tmp_path)
+            CONF.format(site=site, directory=tmp_path)
         )
     (tmp_path / 'stock.conf').write_text('[DEFAULT]\n')
 
@@ -283,9 +283,9 @@ def test_our_commands_read_the_directories_that_glance_api_reads(
     run, tmp_path
 ):
     """The directories are named after glance-api, not after our command."""
-    folder = tmp_path / 'place' / 'glance-api.conf.d'
-    folder.mkdir(parents=True)
-    (folder / '50-site.conf').write_text('[glance_geo]\nnode_name = left\n')
+    directory = tmp_path / 'place' / 'glance-api.conf.d'
+    directory.mkdir(parents=True)
+    (directory / '50-site.conf').write_text('[glance_geo]\nnode_name = left\n')
     (tmp_path / 'glance-api.conf').write_text(
         (tmp_path / 'paris.conf').read_text()
     )

@@ -33,28 +33,28 @@ CONF = """\
 [DEFAULT]
 config_source = glance_geo
 enabled_backends = geo:geo
-log_file = {folder}/glance.log
+log_file = {directory}/glance.log
 worker_self_reference_url = http://127.0.0.1:9292
 [glance_store]
 default_backend = geo
 [os_glance_staging_store]
-filesystem_store_datadir = {folder}/staging
+filesystem_store_datadir = {directory}/staging
 [os_glance_tasks_store]
-filesystem_store_datadir = {folder}/tasks
+filesystem_store_datadir = {directory}/tasks
 [glance_geo]
 driver = glance_geo
 site_name = paris
-metadata_backend = sqlite:///{folder}/metadata.db
-fence_dir = {folder}
-agent_socket = {folder}/agent.sock
-location_keys_file = {folder}/keys/location.keys
-ca_file = {folder}/keys/ca.crt
-cert_file = {folder}/keys/site.crt
-key_file = {folder}/keys/site.key
+metadata_backend = sqlite:///{directory}/metadata.db
+fence_dir = {directory}
+agent_socket = {directory}/agent.sock
+location_keys_file = {directory}/keys/location.keys
+ca_file = {directory}/keys/ca.crt
+cert_file = {directory}/keys/site.crt
+key_file = {directory}/keys/site.key
 listen = 127.0.0.1:{port}
 gc_interval = 1
 [geo]
-geo_store_datadir = {folder}/chunks
+geo_store_datadir = {directory}/chunks
 """
 API = 'glance.wsgi.api:application'
 ADMIN = get_admin_context()
@@ -147,14 +147,14 @@ class Site:
     """A site with a valid configuration."""
 
     def __init__(self, directory, authority):
-        self.folder, self.port = directory, servers.free_port()
+        self.directory, self.port = directory, servers.free_port()
         ca.create_node(
             authority, directory / 'keys', 'paris', 'paris', ['127.0.0.1']
         )
         for name in ('staging', 'tasks', 'chunks'):
             (directory / name).mkdir()
         self.conf = directory / 'glance-api.conf'
-        self.conf.write_text(CONF.format(folder=directory, port=self.port))
+        self.conf.write_text(CONF.format(directory=directory, port=self.port))
 
     def option(self, name, value):
         self.conf.write_text(
@@ -173,10 +173,10 @@ class Site:
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
-            cwd=self.folder,
+            cwd=self.directory,
             env={
                 **os.environ,
-                'OS_GLANCE_CONFIG_DIR': str(self.folder),
+                'OS_GLANCE_CONFIG_DIR': str(self.directory),
                 'PYTHONWARNINGS': 'ignore',
                 'PYTHONPATH': os.pathsep.join(filter(None, sys.path)),
             },
@@ -196,22 +196,22 @@ def site(tmp_path, authority):
 
 
 def keys_missing(site):
-    (site.folder / 'keys' / 'location.keys').unlink()
+    (site.directory / 'keys' / 'location.keys').unlink()
 
 
 def keys_unreadable(site):
-    (site.folder / 'keys' / 'location.keys').write_text('no keys')
+    (site.directory / 'keys' / 'location.keys').write_text('no keys')
 
 
-def folder_missing(site):
-    (site.folder / 'chunks').rmdir()
-    (site.folder / 'chunks').write_text('in its place')
+def directory_missing(site):
+    (site.directory / 'chunks').rmdir()
+    (site.directory / 'chunks').write_text('in its place')
 
 
 def index_lost(site):
-    (site.folder / 'chunks' / 'packs').mkdir()
-    (site.folder / 'chunks' / 'packs' / f'{"0" * 32}.pack').write_text('x')
-    (site.folder / 'chunks' / 'format').write_text(
+    (site.directory / 'chunks' / 'packs').mkdir()
+    (site.directory / 'chunks' / 'packs' / f'{"0" * 32}.pack').write_text('x')
+    (site.directory / 'chunks' / 'format').write_text(
         'glance_geo chunk store 2\n'
     )
 
@@ -240,7 +240,7 @@ def port_taken(site):
 
 
 def certificate_missing(site):
-    (site.folder / 'keys' / 'site.crt').unlink()
+    (site.directory / 'keys' / 'site.crt').unlink()
 
 
 CAUSES = [
@@ -250,7 +250,11 @@ CAUSES = [
         'location_keys_file .*"glance-geo site init"',
     ),
     (keys_unreadable, ('wsgi script',), 'location.keys, line 1: expected'),
-    (folder_missing, ('wsgi script', 'agent'), 'geo_store_datadir .*/chunks'),
+    (
+        directory_missing,
+        ('wsgi script', 'agent'),
+        'geo_store_datadir .*/chunks',
+    ),
     (index_lost, ('wsgi script', 'agent'), '"glance-geo store rebuild-index"'),
     (option_wrong, ('gunicorn', 'agent'), 'site_name .*use lower-case'),
     (option_misspelt, ('wsgi script',), 'metadata_backend: unknown scheme'),
@@ -285,7 +289,7 @@ def test_a_failed_startup_prints_one_line(site, cause, program, says):
     cause(site)
     process = site.run(program)
     output, stderr = process.communicate(timeout=120)
-    log = (site.folder / 'glance.log').read_text()
+    log = (site.directory / 'glance.log').read_text()
     assert process.returncode not in (0, None), stderr
     for text in (stderr, log):
         (line,) = [
@@ -302,7 +306,7 @@ def test_a_command_reports_to_stderr_and_creates_no_log(site):
     assert process.returncode and not output
     (line,) = stderr.splitlines()
     assert 'site_name' in line
-    assert not (site.folder / 'glance.log').exists()
+    assert not (site.directory / 'glance.log').exists()
 
 
 def test_commands_load_nothing_of_glance_until_one_needs_it():
@@ -338,7 +342,7 @@ def test_a_command_that_asks_the_agent_loads_little(site):
             'ignore',
             '-c',
             program,
-            str(site.folder / 'glance-api.conf'),
+            str(site.directory / 'glance-api.conf'),
         ],
         capture_output=True,
         text=True,
@@ -364,7 +368,7 @@ def test_an_agent_loads_nothing_below_glances_data_api(site):
             '-c',
             program,
             '--config-file',
-            str(site.folder / 'glance-api.conf'),
+            str(site.directory / 'glance-api.conf'),
         ],
         capture_output=True,
         text=True,
@@ -375,7 +379,7 @@ def test_an_agent_loads_nothing_below_glances_data_api(site):
 def running(site, program='agent'):
     """Start the agent, and return its process and client once it responds."""
     process = site.run(program)
-    agent = LocalAgent(f'{site.folder}/agent.sock')
+    agent = LocalAgent(f'{site.directory}/agent.sock')
 
     def answers():
         assert process.poll() is None, process.communicate()
@@ -399,7 +403,7 @@ def end(process):
 def test_a_valid_site_starts(site):
     process, _ = running(site)
     end(process)
-    assert 'CRITICAL' not in (site.folder / 'glance.log').read_text()
+    assert 'CRITICAL' not in (site.directory / 'glance.log').read_text()
 
 
 def test_a_node_starts_with_the_data_and_options_of_0_9_0(tmp_path):
@@ -473,7 +477,8 @@ def test_p6_rates_are_reloaded_and_a_pause_survives_a_restart(site):
     process.send_signal(signal.SIGHUP)
     wait(
         lambda: (
-            'options are unchanged' in (site.folder / 'glance.log').read_text()
+            'options are unchanged'
+            in (site.directory / 'glance.log').read_text()
         )
     )
     assert rates() == {'': 20e6, 'rennes': 5e6}
@@ -512,7 +517,7 @@ def test_p3_the_agent_starts_on_a_read_only_disk_and_reports_it(site, disk):
     process, _ = running(site)
     end(process)
     open_api = functools.partial(
-        api.load, url, site='paris', fence_dir=str(site.folder)
+        api.load, url, site='paris', fence_dir=str(site.directory)
     )
     data_api = open_api()
     data_api.image_create(ADMIN, {'id': 'a', 'status': 'queued'})
@@ -530,19 +535,19 @@ def test_p3_the_agent_starts_on_a_read_only_disk_and_reports_it(site, disk):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason='of what root makes')
 def test_a_log_created_by_root_belongs_to_the_directory_owner(site):
-    os.chown(site.folder, 12345, 12345)
+    os.chown(site.directory, 12345, 12345)
     option_wrong(site)
     site.run('agent').communicate(timeout=120)
-    assert (site.folder / 'glance.log').stat().st_uid == 12345
+    assert (site.directory / 'glance.log').stat().st_uid == 12345
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason='of what root may not do')
 def test_root_cannot_run_the_agent_on_another_users_data(site):
-    os.chown(site.folder / 'chunks', 12345, 12345)
+    os.chown(site.directory / 'chunks', 12345, 12345)
     _, stderr = site.run('agent').communicate(timeout=120)
     (line,) = stderr.splitlines()
     assert 'belongs to #12345' in line and 'runuser -u' in line
-    assert not (site.folder / 'glance.log').exists()
+    assert not (site.directory / 'glance.log').exists()
 
 
 def test_the_systemd_unit_may_write_where_the_configuration_says():

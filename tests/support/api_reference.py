@@ -16,7 +16,7 @@ from glance_geo.rest import routes
 from glance_geo.rest.calls import PREFIX
 from tests.support.geo_api import ask
 
-FOLDER = Path(__file__).parents[2] / 'doc' / 'source' / 'api-ref'
+DIRECTORY = Path(__file__).parents[2] / 'doc' / 'source' / 'api-ref'
 REWRITES = bool(os.environ.get('GLANCE_GEO_TEST_WRITE_API_REF'))
 
 # Keys whose values are measured or depend on the time of the request.
@@ -33,7 +33,7 @@ _VARYING = re.compile(
 
 # -- samples --------------------------------------------------------------
 def _path(route, part):
-    return FOLDER / 'samples' / f'{route.name}-{part}.json'
+    return DIRECTORY / 'samples' / f'{route.name}-{part}.json'
 
 
 def _masked(value):
@@ -132,7 +132,7 @@ def pages():
         for title, group in routes.GROUPS.items()
     }
     return {
-        FOLDER / (re.sub(r'\W+', '-', title.lower()) + '.rst'): '\n\n'.join(
+        DIRECTORY / (re.sub(r'\W+', '-', title.lower()) + '.rst'): '\n\n'.join(
             [
                 '.. Written by "make api-ref" from glance_geo/rest.',
                 f'{title}\n{"=" * len(title)}',

@@ -22,8 +22,8 @@ class BackendLab(labs.Lab):
     :ivar database_links: the relays from rennes to the shared database
     """
 
-    def __init__(self, folder, backend):
-        super().__init__(folder)
+    def __init__(self, directory, backend):
+        super().__init__(directory)
         self.backend = backend
         self.database_links = []
 
@@ -56,7 +56,7 @@ def _metadata(backend, stack):
 
 
 @contextlib.contextmanager
-def running(backend, folder, options=(), defaults=(), **arguments):
+def running(backend, directory, options=(), defaults=(), **arguments):
     """Start a lab, and stop it afterwards.
 
     :param options: lines for the section ``[glance_geo]``
@@ -66,7 +66,7 @@ def running(backend, folder, options=(), defaults=(), **arguments):
     from geolab import databases
 
     lab, links, direct_url = (
-        BackendLab(folder, backend),
+        BackendLab(directory, backend),
         Links(),
         databases.url,
     )

@@ -97,13 +97,13 @@ class PostgreSQL:
     """One server on a port of its own, at SERIALIZABLE."""
 
     def __init__(self, *options):
-        self.folder = Path(tempfile.mkdtemp(prefix='geo-postgres-'))
+        self.directory = Path(tempfile.mkdtemp(prefix='geo-postgres-'))
         # It refuses to run as root.
         self._user = 'postgres' if os.getuid() == 0 else None
         if self._user:
             pwd.getpwnam(self._user)
-            shutil.chown(self.folder, self._user, self._user)
-        self._data = self.folder / 'data'
+            shutil.chown(self.directory, self._user, self._user)
+        self._data = self.directory / 'data'
         self._run(
             _program('initdb'),
             '-D',
@@ -130,11 +130,11 @@ class PostgreSQL:
             stdout=subprocess.DEVNULL,
             user=self._user,
             group=self._user,
-            cwd=self.folder,
+            cwd=self.directory,
         )
 
     def start(self):
-        with open(self.folder / 'log', 'a') as log:
+        with open(self.directory / 'log', 'a') as log:
             self._process = subprocess.Popen(
                 [
                     _program('postgres'),
@@ -158,9 +158,9 @@ class PostgreSQL:
                 stderr=log,
                 user=self._user,
                 group=self._user,
-                cwd=self.folder,
+                cwd=self.directory,
             )
-        until(self._answers, what=f'postgres, see {self.folder}/log')
+        until(self._answers, what=f'postgres, see {self.directory}/log')
 
     def _answers(self):
         try:
@@ -184,7 +184,7 @@ class PostgreSQL:
     def stop(self):
         if self._process.poll() is None:
             self.kill()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     def database(self):
         """Return the URL of a new database."""

@@ -16,7 +16,7 @@ enabled_backends = geo:geo
 driver = {driver}
 site_name = {site}
 metadata_backend = {metadata}
-agent_socket = {folder}/agent.sock
+agent_socket = {directory}/agent.sock
 {more}
 """
 
@@ -38,7 +38,7 @@ def run(tmp_path):
             'driver': 'glance_geo',
             'site': 'paris',
             'more': '',
-            'folder': tmp_path,
+            'directory': tmp_path,
             'metadata': f'sqlite:///{tmp_path}/m.db',
             **values,
         }

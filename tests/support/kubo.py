@@ -32,10 +32,10 @@ class Kubo:
     :param first: an existing node whose network the new node joins
     """
 
-    def __init__(self, folder, first=None):
+    def __init__(self, directory, first=None):
         ports = planning.free_ports()
-        self.folder = Path(folder)
-        (self.folder / 'etc' / 'keys').mkdir(parents=True, exist_ok=True)
+        self.directory = Path(directory)
+        (self.directory / 'etc' / 'keys').mkdir(parents=True, exist_ok=True)
         self.port = next(ports)
         self.site = {
             'ipfs_api': f'/ip4/127.0.0.1/tcp/{self.port}',
@@ -51,27 +51,29 @@ class Kubo:
 
     @property
     def secret(self):
-        return (self.folder / 'etc' / 'keys' / 'ipfs.auth').read_text().strip()
+        return (
+            (self.directory / 'etc' / 'keys' / 'ipfs.auth').read_text().strip()
+        )
 
     def init(self, *peers):
         return ipfs.init(
             lab.program('glance-geo'),
-            self.folder,
+            self.directory,
             self.site,
-            self.first.folder,
+            self.first.directory,
             peers,
         )
 
     def start(self):
-        argv, environment = ipfs.daemon(self.folder)
-        with open(self.folder / 'ipfs.log', 'ab') as log:
+        argv, environment = ipfs.daemon(self.directory)
+        with open(self.directory / 'ipfs.log', 'ab') as log:
             self.process = subprocess.Popen(
                 argv, stdout=log, stderr=log, env=environment
             )
         deadline = time.monotonic() + 60
         while not ipfs.answers(self.site['ipfs_api']):
             assert self.process.poll() is None, (
-                self.folder / 'ipfs.log'
+                self.directory / 'ipfs.log'
             ).read_text()
             assert time.monotonic() < deadline, 'Kubo does not start'
             time.sleep(0.05)
@@ -91,11 +93,13 @@ class Kubo:
         )
 
 
-def network(folder, count):
+def network(directory, count):
     """Start ``count`` nodes that are peers of each other."""
     nodes = []
     for number in range(count):
-        nodes.append(Kubo(folder / f'n{number}', nodes[0] if nodes else None))
+        nodes.append(
+            Kubo(directory / f'n{number}', nodes[0] if nodes else None)
+        )
     for node in nodes:
         node.init(*(other.peer for other in nodes if other is not node))
     for node in nodes:

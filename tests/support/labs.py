@@ -172,7 +172,7 @@ def restart_with(lab, site, role, setup):
 
 def figures(lab, site):
     """Return the figures of "glance-geo store show" without a subprocess."""
-    store = ChunkStore(lab.folder / site / 'chunks')
+    store = ChunkStore(lab.directory / site / 'chunks')
     try:
         return stores.get_usage(store)
     finally:
@@ -181,7 +181,7 @@ def figures(lab, site):
 
 def ask_agent(lab, site, path):
     """Call a site's agent directly, which is faster than a command."""
-    agent = LocalAgent(str(lab.folder / site / 'run' / 'agent.sock'))
+    agent = LocalAgent(str(lab.directory / site / 'run' / 'agent.sock'))
     return agent.call(path, {})
 
 

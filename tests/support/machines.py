@@ -58,16 +58,16 @@ def _run(*command, **options):
 
 
 def cached(recipe: str, make) -> Path:
-    """Return a layer; ``make(folder)`` fills ``folder/disk`` at first use."""
+    """Return a layer; ``make(path)`` fills ``path/disk`` at first use."""
     layer = CACHE / hashlib.sha256(recipe.encode()).hexdigest()[:12]
     CACHE.mkdir(parents=True, exist_ok=True, mode=0o700)
     # Another test process may need the same layer at the same time.
     with layer.with_suffix('.lock').open('w') as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not layer.exists():
-            with tempfile.TemporaryDirectory(dir=CACHE) as folder:
-                make(Path(folder))
-                Path(folder, 'disk').rename(layer)
+            with tempfile.TemporaryDirectory(dir=CACHE) as directory:
+                make(Path(directory))
+                Path(directory, 'disk').rename(layer)
     return layer
 
 
@@ -138,19 +138,19 @@ def _own_cgroup():
 
 
 class Machine:
-    """A running machine, whose writes go to ``folder/disk``.
+    """A running machine, whose writes go to ``directory/disk``.
 
     :param layers: the lower overlay directories, topmost first
     :param runs: arguments of systemd-nspawn
     """
 
     def __init__(
-        self, network, number, name, layers, folder, runs=('--boot',)
+        self, network, number, name, layers, directory, runs=('--boot',)
     ):
-        self.name, self.disk = name, folder / 'disk'
-        self.log = folder / 'console.log'
+        self.name, self.disk = name, directory / 'disk'
+        self.log = directory / 'console.log'
         for each in ('disk', 'work', 'root'):
-            (folder / each).mkdir(parents=True)
+            (directory / each).mkdir(parents=True)
         namespace = network.plug(number)
         self._cgroup = _own_cgroup() / namespace
         self._cgroup.mkdir()
@@ -165,7 +165,7 @@ class Machine:
                     f'--bind-ro={_TRUSTED}:/run/trusted.crt',
                     *runs,
                 ],
-                cwd=folder,
+                cwd=directory,
                 env={
                     'PATH': _PATH,
                     'CGROUP': str(self._cgroup),
@@ -242,5 +242,5 @@ class Machine:
         self.process.wait()
         events = self._cgroup / 'cgroup.events'
         until(lambda: 'populated 0' in events.read_text(), 120)
-        for folder, _, _ in os.walk(self._cgroup, topdown=False):
-            os.rmdir(folder)
+        for directory, _, _ in os.walk(self._cgroup, topdown=False):
+            os.rmdir(directory)

@@ -52,19 +52,22 @@ class RedisServer:
         binary = shutil.which('redis-server')
         if binary is None:
             pytest.skip('needs Redis: apt-get install redis-server')
-        self.folder = Path(tempfile.mkdtemp(prefix='geo-redis-'))
+        self.directory = Path(tempfile.mkdtemp(prefix='geo-redis-'))
         self.port = free_port()
         self._options = [binary]
         if sentinel:
-            (self.folder / 'sentinel.conf').write_text('')
-            self._options += [str(self.folder / 'sentinel.conf'), '--sentinel']
+            (self.directory / 'sentinel.conf').write_text('')
+            self._options += [
+                str(self.directory / 'sentinel.conf'),
+                '--sentinel',
+            ]
         self._options += [
             '--port',
             str(self.port),
             '--bind',
             '127.0.0.1',
             '--dir',
-            str(self.folder),
+            str(self.directory),
             '--save',
             '',
             *options,
@@ -73,11 +76,11 @@ class RedisServer:
         self.start()
 
     def start(self):
-        with open(self.folder / 'log', 'a') as log:
+        with open(self.directory / 'log', 'a') as log:
             self._process = subprocess.Popen(
                 self._options, stdout=log, stderr=log
             )
-        until(self._answers, what=f'redis-server, see {self.folder}/log')
+        until(self._answers, what=f'redis-server, see {self.directory}/log')
 
     def _answers(self):
         try:
@@ -101,7 +104,7 @@ class RedisServer:
     def wipe(self):
         """Simulate a lost disk: kill, delete all data, and restart."""
         self.kill()
-        for path in self.folder.iterdir():
+        for path in self.directory.iterdir():
             if path.name != 'log':
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
         self.start()
@@ -110,7 +113,7 @@ class RedisServer:
         if self._process.poll() is None:
             self.resume()
             self.kill()
-        shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     @property
     def url(self):

@@ -25,15 +25,15 @@ _MODULES = '/usr/lib/apache2/modules'
 # The relevant settings of Debian's apache2.conf and its enabled modules.
 _APACHE = """\
 ServerName localhost
-PidFile {folder}/run/apache.pid
-DefaultRuntimeDir {folder}/run
-ErrorLog {folder}/log/glance-api.log
+PidFile {directory}/run/apache.pid
+DefaultRuntimeDir {directory}/run
+ErrorLog {directory}/log/glance-api.log
 LoadModule mpm_event_module {modules}/mod_mpm_event.so
 LoadModule authz_core_module {modules}/mod_authz_core.so
 LoadModule reqtimeout_module {modules}/mod_reqtimeout.so
 RequestReadTimeout body=10,minrate=500
 {wsgi}
-WSGISocketPrefix {folder}/run/wsgi
+WSGISocketPrefix {directory}/run/wsgi
 <Directory />
     Require all denied
 </Directory>
@@ -45,30 +45,30 @@ def _program(name):
     return beside or shutil.which(name) or pytest.skip(f'needs {name}')
 
 
-def _written(folder, name, text):
-    (folder / 'etc' / name).write_text(text)
-    return str(folder / 'etc' / name)
+def _written(directory, name, text):
+    (directory / 'etc' / name).write_text(text)
+    return str(directory / 'etc' / name)
 
 
-def gunicorn(folder, address):
+def gunicorn(directory, address):
     sample = (_ETC / 'gunicorn/glance-api.py').read_text()
-    file = _written(folder, 'server.py', sample.replace(_ADDRESS, address))
+    file = _written(directory, 'server.py', sample.replace(_ADDRESS, address))
     return [sys.executable, '-m', 'gunicorn', '--config', file]
 
 
-def _uwsgi(folder, text):
+def _uwsgi(directory, text):
     """Return the uWSGI command line, preferring Debian's Python variant."""
     program = shutil.which('uwsgi_python3') or _program('uwsgi')
-    file = _written(folder, 'server.ini', text)
+    file = _written(directory, 'server.ini', text)
     return [program, '--ini', file, '--virtualenv', sys.prefix]
 
 
-def uwsgi(folder, address):
+def uwsgi(directory, address):
     sample = (_ETC / 'uwsgi/glance-api.ini').read_text()
-    return _uwsgi(folder, sample.replace(_ADDRESS, address))
+    return _uwsgi(directory, sample.replace(_ADDRESS, address))
 
 
-def debians_uwsgi(folder, address):
+def debians_uwsgi(directory, address):
     """Use Debian's uWSGI configuration, and add a socket as its unit does."""
     if not _DEBIANS.exists():
         pytest.skip("needs Debian's glance-api")
@@ -77,10 +77,10 @@ def debians_uwsgi(folder, address):
         for line in _DEBIANS.read_text().splitlines()
         if not line.startswith(('uid', 'gid', 'chdir', 'logto', 'plugins'))
     ]
-    return [*_uwsgi(folder, '\n'.join(lines)), '--http-socket', address]
+    return [*_uwsgi(directory, '\n'.join(lines)), '--http-socket', address]
 
 
-def mod_wsgi(folder, address):
+def mod_wsgi(directory, address):
     load = f'LoadModule wsgi_module {_MODULES}/mod_wsgi.so'
     if not os.path.exists(load.split()[-1]):
         express = [_program('mod_wsgi-express'), 'module-config']
@@ -95,17 +95,20 @@ def mod_wsgi(folder, address):
         )
         .replace('/usr/share/glance-geo', str(_ETC))
     )
-    text = _APACHE.format(folder=folder, modules=_MODULES, wsgi=load) + sample
+    text = (
+        _APACHE.format(directory=directory, modules=_MODULES, wsgi=load)
+        + sample
+    )
     # mod_wsgi refuses to run as root, which may own the lab's files.
     nobody = ['unshare', '--map-user=65534', '--map-group=65534']
     return [
         *(() if os.geteuid() else nobody),
         *(_program('apache2'), '-DFOREGROUND'),
-        *('-f', _written(folder, 'apache.conf', text)),
+        *('-f', _written(directory, 'apache.conf', text)),
     ]
 
 
-def eventlet(folder, address):
+def eventlet(directory, address):
     if int(metadata.version('glance').partition('.')[0]) >= 33:
         pytest.skip('Glance 33 and later have no server of their own')
     host, port = address.split(':')
@@ -113,8 +116,8 @@ def eventlet(folder, address):
     text = sample.replace('0.0.0.0', host).replace('9292', port)
     return [
         _program('glance-api'),
-        *('--config-file', str(folder / 'etc' / 'glance-api.conf')),
-        *('--config-file', _written(folder, 'server.conf', text)),
+        *('--config-file', str(directory / 'etc' / 'glance-api.conf')),
+        *('--config-file', _written(directory, 'server.conf', text)),
     ]
 
 
@@ -126,9 +129,9 @@ class Server:
 
     def __init__(self, kind, lab, site):
         self.kind, self._lab, self._site = kind, lab, site
-        self.log = lab.folder / site / 'log' / 'glance-api.log'
+        self.log = lab.directory / site / 'log' / 'glance-api.log'
         address = urlsplit(lab.sites[site]['endpoint']).netloc
-        self._argv = kind(lab.folder / site, address)
+        self._argv = kind(lab.directory / site, address)
 
     def spawn(self):
         """Start the server without waiting for it."""
@@ -149,7 +152,7 @@ class Server:
 
     def pids(self):
         """Return the ids of all its processes, including the master."""
-        running = processes.running(self._lab.folder).items()
+        running = processes.running(self._lab.directory).items()
         role = f'{self._site}/glance-api'
         return {pid for pid, process_role in running if process_role == role}
 

@@ -75,12 +75,12 @@ class Backend:
 
     store = 'file', 'filesystem_store_datadir'
 
-    def __init__(self, name, folder):
+    def __init__(self, name, directory):
         self.name = name
-        self.folder = folder / name
-        self.folder.mkdir()
+        self.directory = directory / name
+        self.directory.mkdir()
         self._processes = []
-        self._api_log = self.folder / 'api-log'
+        self._api_log = self.directory / 'api-log'
         self.url = ''
         self.start()
 
@@ -88,13 +88,13 @@ class Backend:
         """Start the server and set ``url``."""
 
     def spawn(self, command, env=None, user=None, log='log'):
-        with open(self.folder / log, 'ab') as file:
+        with open(self.directory / log, 'ab') as file:
             self._processes.append(
                 subprocess.Popen(
                     command,
                     stdout=file,
                     stderr=file,
-                    cwd=self.folder,
+                    cwd=self.directory,
                     user=user,
                     group=user,
                     env=env or apart.environment(),
@@ -122,9 +122,9 @@ class Backend:
         """Start glance-api, and set ``endpoint``."""
         address = f'127.0.0.1:{free_port()}'
         self.endpoint = f'http://{address}'
-        etc = self.folder / 'etc'
+        etc = self.directory / 'etc'
         for name in ('etc', 'images', 'staging', 'tasks'):
-            (self.folder / name).mkdir(exist_ok=True)
+            (self.directory / name).mkdir(exist_ok=True)
         layout._write_paste(etc / 'glance-api-paste.ini')
         default, section = self.options()
         kind, option = self.store
@@ -137,11 +137,11 @@ image_tag_quota = -1
 [glance_store]
 default_backend = {kind}
 [{kind}]
-{option} = {self.folder}/images
+{option} = {self.directory}/images
 [os_glance_staging_store]
-filesystem_store_datadir = {self.folder}/staging
+filesystem_store_datadir = {self.directory}/staging
 [os_glance_tasks_store]
-filesystem_store_datadir = {self.folder}/tasks
+filesystem_store_datadir = {self.directory}/tasks
 [paste_deploy]
 flavor = lab
 config_file = {etc}/glance-api-paste.ini
@@ -170,10 +170,10 @@ class GeoSQLite(Backend):
     store = 'geo', 'geo_store_datadir'
 
     def start(self):
-        self.url = f'sqlite:///{self.folder}/metadata.db'
+        self.url = f'sqlite:///{self.directory}/metadata.db'
 
     def options(self):
-        keys = self.folder / 'location.keys'
+        keys = self.directory / 'location.keys'
         keys.write_text(f'k1 {"5a" * 32}\n')
         return (
             'config_source = glance_geo',
@@ -181,7 +181,7 @@ class GeoSQLite(Backend):
 driver = glance_geo
 site_name = bench
 metadata_backend = {self.url}
-agent_socket = {self.folder}/agent.sock
+agent_socket = {self.directory}/agent.sock
 location_keys_file = {keys}
 """,
         )
@@ -204,7 +204,7 @@ class GeoRedis(GeoSQLite):
                 '--save',
                 '',
                 '--dir',
-                str(self.folder),
+                str(self.directory),
             ]
         )
         until(lambda: listens(self.port), 10, 'redis-server')
@@ -228,7 +228,7 @@ class GeoRiak(GeoSQLite):
             [sys.executable, '-m', 'tests.riak'],
             {**apart.environment(), 'PYTHONPATH': str(root)},
         )
-        log = self.folder / 'log'
+        log = self.directory / 'log'
         until(lambda: log.read_text().endswith('\n'), 30, 'the Riak simulator')
         self.url = log.read_text().split()[-1]
 
@@ -240,9 +240,9 @@ class PostgreSQL(Backend):
         postgres = program('postgres', f'{pattern}postgres')
         # PostgreSQL refuses to run as root.
         user = 'postgres' if os.getuid() == 0 else None
-        data = self.folder / 'data'
+        data = self.directory / 'data'
         data.mkdir()
-        for path in (self.folder, data):
+        for path in (self.directory, data):
             if user:
                 shutil.chown(path, user, user)
         subprocess.run(
@@ -251,7 +251,7 @@ class PostgreSQL(Backend):
             stdout=subprocess.DEVNULL,
             user=user,
             group=user,
-            cwd=self.folder,
+            cwd=self.directory,
         )
         self.port = free_port()
         self.spawn(
@@ -279,9 +279,9 @@ class MariaDB(Backend):
         install = program('mariadb-install-db')
         daemon = program('mariadbd', '/usr/sbin/mariadbd')
         user = 'mysql' if os.getuid() == 0 else None
-        data = self.folder / 'data'
+        data = self.directory / 'data'
         data.mkdir()
-        for path in (self.folder, data):
+        for path in (self.directory, data):
             if user:
                 shutil.chown(path, user, user)
         subprocess.run(
@@ -297,7 +297,7 @@ class MariaDB(Backend):
             group=user,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
-            cwd=self.folder,
+            cwd=self.directory,
         )
         self.port = free_port()
         self.spawn(
@@ -307,7 +307,7 @@ class MariaDB(Backend):
                 f'--datadir={data}',
                 f'--port={self.port}',
                 '--bind-address=127.0.0.1',
-                f'--socket={self.folder}/sock',
+                f'--socket={self.directory}/sock',
             ],
             user=user,
         )
@@ -334,17 +334,17 @@ KINDS = {
 RIAK = {'geo-riak': GeoRiak}
 
 
-def start(folder, kinds):
+def start(directory, kinds):
     """Start and return a backend of each kind that is installed.
 
-    :param folder: parent of the backends' directories
+    :param directory: parent of the backends' directories
     :param kinds: {name: class}
     :raises Unavailable: no glance_geo backend or no SQL backend is available
     """
     running, missing = [], []
     with ThreadPoolExecutor(4) as pool:
         starts = {
-            name: pool.submit(kind, name, folder)
+            name: pool.submit(kind, name, directory)
             for name, kind in kinds.items()
         }
     for name, future in starts.items():

@@ -173,10 +173,10 @@ def _read_remotely(
 ) -> RemoteRead:
     project = Project(lab)
     first_id = project.upload(first)
-    cpu_before = processes.cpu_seconds(lab.folder, 'agent')
+    cpu_before = processes.cpu_seconds(lab.directory, 'agent')
     with measuring.measured(lab) as first_read:
         seconds = project.download(_READER, first_id)
-    cpu = processes.cpu_seconds(lab.folder, 'agent') - cpu_before
+    cpu = processes.cpu_seconds(lab.directory, 'agent') - cpu_before
     stock_id = project.upload(first, 'file')
     with measuring.measured(lab) as stock_read:
         stock_seconds = project.download(_READER, stock_id, source=_ORIGIN)
@@ -206,14 +206,14 @@ def _read_locally(
     lab: Lab, path: Path, updated: Path, store: str
 ) -> LocalRead:
     project = Project(lab)
-    directory = lab.folder / _ORIGIN / _STORE_DIRECTORIES[store]
+    directory = lab.directory / _ORIGIN / _STORE_DIRECTORIES[store]
     bytes_before = _disk_bytes(directory)
     image = project.upload(path, store)
     bytes_with_image = _disk_bytes(directory)
     project.download(_ORIGIN, image)  # fills the page cache
-    cpu_before = processes.cpu_seconds(lab.folder, 'glance-api')
+    cpu_before = processes.cpu_seconds(lab.directory, 'glance-api')
     seconds = [project.download(_ORIGIN, image) for _ in range(_LOCAL_ROUNDS)]
-    cpu = processes.cpu_seconds(lab.folder, 'glance-api') - cpu_before
+    cpu = processes.cpu_seconds(lab.directory, 'glance-api') - cpu_before
     gigabytes = _LOCAL_ROUNDS * path.stat().st_size / 1e9
     project.upload(updated, store)
     return LocalRead(
@@ -249,7 +249,7 @@ def _measure(
             for store in _STORE_DIRECTORIES
         }
         minimal_cpu[name] = minimal_loop.cpu_seconds(
-            first, lab.folder / _ORIGIN / 'etc' / 'keys'
+            first, lab.directory / _ORIGIN / 'etc' / 'keys'
         )
     for link in links:
         lab.link(*_SITES, [_shape(link)])
@@ -290,8 +290,8 @@ def run(
     if not shutil.which('curl'):
         raise Unavailable('curl is not installed')
     links = list(filter(None, options.links.split(',')))
-    with tempfile.TemporaryDirectory(prefix='geo-bench-') as folder:
-        work = Path(folder)
+    with tempfile.TemporaryDirectory(prefix='geo-bench-') as directory:
+        work = Path(directory)
         lab = wansites.new_lab(work / 'lab')
         try:
             for link in links:

@@ -30,7 +30,7 @@ class Worker(Helper):
             'benchlib.worker',
             backend.name.partition('-')[0],
             backend.url,
-            log=backend.folder / 'worker.log',
+            log=backend.directory / 'worker.log',
         )
 
     def round(self, *arguments):
@@ -122,10 +122,10 @@ def run(sizes, rounds, seed, with_riak=False):
 
     :raises Unavailable: no baseline is installed
     """
-    folder = Path(tempfile.mkdtemp(prefix='geo-bench-'))
-    folder.chmod(0o755)
+    directory = Path(tempfile.mkdtemp(prefix='geo-bench-'))
+    directory.chmod(0o755)
     running = backends.start(
-        folder, backends.KINDS | (backends.RIAK if with_riak else {})
+        directory, backends.KINDS | (backends.RIAK if with_riak else {})
     )
     results, filled, first_round = {}, 0, 0
     try:
@@ -166,4 +166,4 @@ def run(sizes, rounds, seed, with_riak=False):
     finally:
         for backend in running:
             backend.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)

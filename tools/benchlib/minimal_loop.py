@@ -31,14 +31,14 @@ Batch = tuple[Path, list[packs.PackEntry]]
 """A pack file, and consecutive entries in that file."""
 
 
-def _store(image: Path, folder: Path) -> list[Batch]:
+def _store(image: Path, directory: Path) -> list[Batch]:
     with (
-        contextlib.closing(ChunkStore(folder)) as store,
+        contextlib.closing(ChunkStore(directory)) as store,
         open(image, 'rb') as source,
     ):
         upload(store, _IMAGE, '0' * 16, source, 0, 'sha512')
     batches = []
-    for pack in folder.glob('packs/*.pack'):
+    for pack in directory.glob('packs/*.pack'):
         entries = list(packs.entries(pack))
         for start in range(0, len(entries), _BATCH):
             batches.append((pack, entries[start : start + _BATCH]))
@@ -68,13 +68,15 @@ def _send(address: tuple[str, int], keys: Path, batches: list[Batch]) -> None:
 
 
 def _receive(
-    stream: ssl.SSLSocket, folder: Path, batches: list[Batch]
+    stream: ssl.SSLSocket, directory: Path, batches: list[Batch]
 ) -> None:
     decompressor = zstandard.ZstdDecompressor()
     with (
         stream.makefile('rb') as reader,
-        open(folder / 'received.pack', 'wb', buffering=0) as pack,
-        contextlib.closing(sqlite3.connect(folder / 'received.db')) as index,
+        open(directory / 'received.pack', 'wb', buffering=0) as pack,
+        contextlib.closing(
+            sqlite3.connect(directory / 'received.db')
+        ) as index,
     ):
         index.execute('PRAGMA journal_mode=WAL')
         index.execute('CREATE TABLE chunks (name PRIMARY KEY, offset)')

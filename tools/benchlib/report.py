@@ -104,9 +104,9 @@ def plot(results, path):
     pyplot.close(figure)
 
 
-def write(results, folder):
+def write(results, directory):
     """Write the JSON results, the table and the plot to a directory."""
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / 'metadata.json').write_text(json.dumps(results, indent=1))
-    (folder / 'metadata.txt').write_text(table(results) + '\n')
-    plot(results, folder / 'metadata.png')
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / 'metadata.json').write_text(json.dumps(results, indent=1))
+    (directory / 'metadata.txt').write_text(table(results) + '\n')
+    plot(results, directory / 'metadata.png')

@@ -65,32 +65,32 @@ class Drain:
 class Stores:
     """Both drivers, as Glance would load them."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         import glance_store
         from glance_store import location
         from oslo_config import cfg
 
-        self.folder = folder
-        (folder / 'files').mkdir()
-        (folder / 'keys').write_text(f'k1 {"5a" * 32}\n')
-        (folder / 'glance-api.conf').write_text(f"""
+        self.directory = directory
+        (directory / 'files').mkdir()
+        (directory / 'keys').write_text(f'k1 {"5a" * 32}\n')
+        (directory / 'glance-api.conf').write_text(f"""
 [DEFAULT]
 enabled_backends = geo:geo,file:file
 [glance_store]
 default_backend = geo
 [geo]
-geo_store_datadir = {folder}/chunks
+geo_store_datadir = {directory}/chunks
 [file]
-filesystem_store_datadir = {folder}/files
+filesystem_store_datadir = {directory}/files
 [glance_geo]
 site_name = bench
 agent_socket =
-location_keys_file = {folder}/keys
+location_keys_file = {directory}/keys
 """)
         conf = cfg.CONF
         with contextlib.suppress(cfg.DuplicateOptError):
             conf.register_opt(cfg.DictOpt('enabled_backends'))
-        conf(['--config-file', str(folder / 'glance-api.conf')])
+        conf(['--config-file', str(directory / 'glance-api.conf')])
         glance_store.register_store_opts(conf)
         glance_store.create_multi_stores(conf)
         self._location = lambda uri, name: (
@@ -111,8 +111,8 @@ location_keys_file = {folder}/keys
             )[0]
         if name == 'file':
             for each, flags in (
-                (self.folder / 'files' / image, os.O_RDONLY),
-                (self.folder / 'files', os.O_RDONLY | os.O_DIRECTORY),
+                (self.directory / 'files' / image, os.O_RDONLY),
+                (self.directory / 'files', os.O_RDONLY | os.O_DIRECTORY),
             ):
                 descriptor = os.open(each, flags)
                 os.fsync(descriptor)
@@ -137,7 +137,7 @@ location_keys_file = {folder}/keys
         """Evict the files of both stores from the page cache."""
         os.sync()
         for path in [
-            *(self.folder / 'files').iterdir(),
+            *(self.directory / 'files').iterdir(),
             *self.chunks.pack_files(),
         ]:
             with open(path, 'rb') as file:

@@ -59,7 +59,7 @@ def _dense(source, path, seed):
                     out.write(rng.randbytes(_BLOCK))
 
 
-def make(folder, names):
+def make(directory, names):
     """Return the paths of tools/make-images images, building missing ones.
 
     :raises Unavailable: the images cannot be built on this machine
@@ -69,7 +69,7 @@ def make(folder, names):
             sys.executable,
             str(_TOOLS / 'make-images'),
             '--dir',
-            str(folder),
+            str(directory),
             '--extra',
             str(_FREE),
             *names,
@@ -80,17 +80,17 @@ def make(folder, names):
     if result.returncode:
         raise Unavailable(result.stderr.strip().splitlines()[-1])
     return [
-        folder / f'{name}.{"qcow2" if "qcow2" in name else "raw"}'
+        directory / f'{name}.{"qcow2" if "qcow2" in name else "raw"}'
         for name in names
     ]
 
 
-def debian(folder, work, seed):
+def debian(directory, work, seed):
     """Return Debian input images, building them if necessary.
 
     :raises Unavailable: the images cannot be built on this machine
     """
-    paths = make(folder, (*_NAMES, _COMPRESSED))
+    paths = make(directory, (*_NAMES, _COMPRESSED))
     web, updated = (paths[_NAMES.index(n)] for n in ('web', 'web-updated'))
     dense = work / 'dense.raw'
     _dense(web, dense, seed)

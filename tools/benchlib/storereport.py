@@ -64,14 +64,14 @@ def table(results):
     return '\n'.join(lines)
 
 
-def plot(results, folder):
+def plot(results, directory):
     """Draw the ratios with their goals, and the stored bytes."""
     import matplotlib
 
     matplotlib.use('Agg')
     from matplotlib import pyplot
 
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     figure, (speed, size) = pyplot.subplots(
         1, 2, figsize=(12, 5), gridspec_kw={'width_ratios': [2, 1]}
     )
@@ -107,5 +107,5 @@ def plot(results, folder):
     size.invert_yaxis()
     size.set_xlabel('MiB stored for the set of images')
     figure.tight_layout()
-    figure.savefig(folder / 'store.png')
+    figure.savefig(directory / 'store.png')
     pyplot.close(figure)

@@ -40,20 +40,20 @@ def real(most: int | None = None) -> Iterator[Topology]:
     :raises Unavailable: topohub is not installed
     """
     try:
-        folder = importlib.resources.files('topohub.data')
+        directory = importlib.resources.files('topohub.data')
     except ModuleNotFoundError:
         raise Unavailable(
             'topohub is not installed: pip install -r '
             'tools/bench-requirements.txt'
         )
-    for name, path in _files(folder, ''):
+    for name, path in _files(directory, ''):
         graph = json.loads(path.read_text())
         if most is None or len(graph['nodes']) <= most:
             yield Topology(name, _round_trips(graph))
 
 
-def _files(folder: Any, prefix: str) -> Iterator[tuple[str, Any]]:
-    for entry in sorted(folder.iterdir(), key=lambda its: its.name):
+def _files(directory: Any, prefix: str) -> Iterator[tuple[str, Any]]:
+    for entry in sorted(directory.iterdir(), key=lambda its: its.name):
         if entry.is_dir():
             yield from _files(entry, f'{prefix}{entry.name}/')
         elif entry.name.endswith('.json'):

@@ -156,7 +156,7 @@ class Pair:
             argv, environment = self._lab.command(
                 _READER, rival.command(self._images.path(what))
             )
-            log = self._lab.folder / 'run' / f'{kind.name}.log'
+            log = self._lab.directory / 'run' / f'{kind.name}.log'
             download = Command(argv, environment, log)
             reading = Reading(self._lab, _ORIGIN, self._limit)
             whole = reading.follow(download.begin, download.ended)

@@ -26,7 +26,7 @@ with urllib.request.urlopen(sys.argv[1]) as answer:
 """
 _RSYNC = """\
 use chroot = no
-pid file = {folder}/run/rsyncd.pid
+pid file = {directory}/run/rsyncd.pid
 [images]
 path = {images}
 uid = 0
@@ -87,7 +87,7 @@ class TransferBaseline:
 
     def __init__(self, lab: Any, origin: str, images: Path):
         self.lab, self.origin, self.images = lab, origin, images
-        self.target = lab.folder / 'got.raw'
+        self.target = lab.directory / 'got.raw'
         self.target.unlink(missing_ok=True)
         links = lab.links
         (link,) = lab.state['links']['links']
@@ -104,10 +104,10 @@ class TransferBaseline:
     def serve(self, port: int, *command: str) -> None:
         """Start a server at the origin; it stops with the lab."""
         role = f'{self.origin}/{self.name}'
-        log = self.lab.folder / 'run' / f'{self.name} server.log'
-        if role not in processes.running(self.lab.folder).values():
+        log = self.lab.directory / 'run' / f'{self.name} server.log'
+        if role not in processes.running(self.lab.directory).values():
             processes.start(
-                self.lab.folder,
+                self.lab.directory,
                 role,
                 list(command),
                 log,
@@ -154,9 +154,9 @@ class Rsync(TransferBaseline):
         return shutil.which('rsync') is not None
 
     def start(self) -> None:
-        conf = self.lab.folder / 'run' / 'rsyncd.conf'
+        conf = self.lab.directory / 'run' / 'rsyncd.conf'
         conf.write_text(
-            _RSYNC.format(folder=self.lab.folder, images=self.images)
+            _RSYNC.format(directory=self.lab.directory, images=self.images)
         )
         self.serve(
             _RSYNC_PORT,
@@ -180,7 +180,7 @@ class Kubo(TransferBaseline):
         return kubo.binary() is not None
 
     def _secret(self, site: str) -> str:
-        path = self.lab.folder / site / 'etc' / 'keys' / 'ipfs.auth'
+        path = self.lab.directory / site / 'etc' / 'keys' / 'ipfs.auth'
         return str(path.read_text().strip())
 
     def command(self, path: Path) -> list[str]:

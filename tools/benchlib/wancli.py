@@ -160,13 +160,13 @@ def run(options: argparse.Namespace, progress: Any) -> dict[str, Any]:
         tuple(options.series.split(',')),
     )
     with tempfile.TemporaryDirectory(prefix='geo-bench-') as work:
-        folder, seed = Path(work), options.seed
+        directory, seed = Path(work), options.seed
         images = (
-            wanimages.generated(folder, 16, 48, seed)
+            wanimages.generated(directory, 16, 48, seed)
             if options.quick
-            else wanimages.debian(plan.made, folder, 256, seed)
+            else wanimages.debian(plan.made, directory, 256, seed)
         )
-        results = wan.run(plan, images, folder, seed, progress)
+        results = wan.run(plan, images, directory, seed, progress)
     return {
         'summary': wanfigures.summary(results),
         'void': wanfigures.void(results),

@@ -46,7 +46,7 @@ def _long(work: Path, mib: int, seed: int) -> Path:
     return path
 
 
-def debian(folder: Path, work: Path, mib: int, seed: int) -> Images:
+def debian(directory: Path, work: Path, mib: int, seed: int) -> Images:
     """Return Debian images, building them with ``tools/make-images`` if
     needed.
 
@@ -54,7 +54,7 @@ def debian(folder: Path, work: Path, mib: int, seed: int) -> Images:
     :raises Unavailable: the images cannot be built on this machine
     """
     first, updated, third = storeinputs.make(
-        folder, ('web', 'web-updated', 'python')
+        directory, ('web', 'web-updated', 'python')
     )
     return Images(first, updated, third, _long(work, mib, seed))
 

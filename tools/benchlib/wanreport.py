@@ -140,14 +140,14 @@ def _notes(results: dict[str, Any]) -> list[str]:
     return notes
 
 
-def plot(results: dict[str, Any], folder: Path) -> None:
+def plot(results: dict[str, Any], directory: Path) -> None:
     """Plot the first download's duration per link, and the bytes sent."""
     import matplotlib
 
     matplotlib.use('Agg')
     from matplotlib import pyplot, ticker
 
-    folder.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(parents=True, exist_ok=True)
     rows = results['rows']
     figure, (times, sizes) = pyplot.subplots(1, 2, figsize=(12, 5))
     colours = {'cubic': '#762a83', 'bbr': '#1b7837'}
@@ -193,5 +193,5 @@ def plot(results: dict[str, Any], folder: Path) -> None:
     sizes.set_title('Bytes transferred / non-zero bytes')
     sizes.legend()
     figure.tight_layout()
-    figure.savefig(folder / 'wan.png')
+    figure.savefig(directory / 'wan.png')
     pyplot.close(figure)

@@ -57,11 +57,11 @@ class _Caller:
 class _Node:
     """The parts of a node that glance-api uses."""
 
-    def __init__(self, folder: Path, site: str):
-        self.agent = LocalAgent(str(folder / 'run' / 'agent.sock'))
-        self.store = ChunkStore(folder / 'chunks')
+    def __init__(self, directory: Path, site: str):
+        self.agent = LocalAgent(str(directory / 'run' / 'agent.sock'))
+        self.store = ChunkStore(directory / 'chunks')
         self.data: Any = api.load(
-            f'sqlite:///{folder}/metadata.db', site, node_agent=self.agent
+            f'sqlite:///{directory}/metadata.db', site, node_agent=self.agent
         )
 
     def put(self, path: Path, seed: str) -> Image:
@@ -161,8 +161,8 @@ class _Node:
         return first, time.monotonic() - started
 
 
-def _serve(folder: Path, site: str, pipe: Any) -> None:
-    node = _Node(folder, site)
+def _serve(directory: Path, site: str, pipe: Any) -> None:
+    node = _Node(directory, site)
     while True:
         try:
             call, arguments = pipe.recv()
@@ -187,7 +187,7 @@ class Site:
         self._answers, pipe = _FORK.Pipe()
         self._process = _FORK.Process(
             target=_serve,
-            args=(self.lab.folder / self.name, self.name, pipe),
+            args=(self.lab.directory / self.name, self.name, pipe),
             daemon=True,
         )
         self._process.start()
@@ -232,9 +232,9 @@ class Site:
         self._begin()
 
 
-def new_lab(folder: Path) -> Lab:
+def new_lab(directory: Path) -> Lab:
     """Return a lab, not yet started, with the default sync interval."""
-    lab = Lab(folder)
+    lab = Lab(directory)
     lab.sync_interval = _SYNC_INTERVAL
     return lab
 
@@ -249,7 +249,7 @@ def publish(sites: Sequence[Site], path: Path, seed: str) -> Image:
 
 @contextlib.contextmanager
 def connected(
-    folder: Path, names: Sequence[str], wan: str
+    directory: Path, names: Sequence[str], wan: str
 ) -> Iterator[tuple[Lab, list[Site]]]:
     """Yield a new lab and its sites, each connected to the first site.
 
@@ -257,7 +257,7 @@ def connected(
 
     :param wan: the shape of all links
     """
-    lab, sites = new_lab(folder), []
+    lab, sites = new_lab(directory), []
     try:
         lab.up(names, wan=wan, apis=())
         sites += [Site(lab, name) for name in names]
@@ -269,4 +269,4 @@ def connected(
         for site in sites:
             site.close()
         lab.down()
-    shutil.rmtree(folder)
+    shutil.rmtree(directory)

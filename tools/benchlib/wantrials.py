@@ -172,7 +172,7 @@ def memory(work: Path, size: int) -> dict[str, Any]:
     with connected(work / 'memory', _ENDS, _WIDE) as (lab, sites):
         agents = {
             role.partition('/')[0]: pid
-            for pid, role in processes.running(lab.folder).items()
+            for pid, role in processes.running(lab.directory).items()
             if role.endswith('/agent')
         }
         idle = {

@@ -58,7 +58,7 @@ class _Creators(Helper):
             'benchlib.creators',
             backend.name.partition('-')[0],
             backend.url,
-            log=backend.folder / 'creators.log',
+            log=backend.directory / 'creators.log',
         )
         self.wait()
 
@@ -100,10 +100,10 @@ def run(counts, seconds, rounds, progress):
     :param seconds: duration of each interval
     :raises Unavailable: no baseline is installed
     """
-    folder = Path(tempfile.mkdtemp(prefix='geo-bench-'))
-    folder.chmod(0o755)
+    directory = Path(tempfile.mkdtemp(prefix='geo-bench-'))
+    directory.chmod(0o755)
     progress('databases')
-    running = backends.start(folder, backends.KINDS)
+    running = backends.start(directory, backends.KINDS)
     try:
         population.fill(running, 0, _IMAGES, seed=1)
         creators = {backend.name: _Creators(backend) for backend in running}
@@ -137,7 +137,7 @@ def run(counts, seconds, rounds, progress):
     finally:
         for backend in running:
             backend.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def table(results):

@@ -46,22 +46,28 @@ class Experiment:
     Closing ``stack`` removes the deployment. The machines stay reserved for
     the next experiment.
 
-    :param folder: directory that contains ``source.tar`` and the sites'
+    :param directory: directory that contains ``source.tar`` and the sites'
         certificate authority ``ca``
     """
 
-    def __init__(self, testbed, folder, stack):
-        self._described, self._folder, self._stack = testbed, folder, stack
+    def __init__(self, testbed, directory, stack):
+        self._described, self._directory, self._stack = (
+            testbed,
+            directory,
+            stack,
+        )
         self._variables = {
             'ansible_python_interpreter': '{{ geo_interpreter }}',
-            'geo_files': str(folder),
+            'geo_files': str(directory),
             **testbed.get('variables', {}),
         }
         self.links = None
 
     def _machines(self, names, cc):
         if self._described['provider'] == OURS:
-            testbed_provider = self.links = Namespaces(self._folder, names, cc)
+            testbed_provider = self.links = Namespaces(
+                self._directory, names, cc
+            )
             self._stack.callback(testbed_provider.destroy)
         else:
             testbed_provider = provider(self._described)
@@ -114,7 +120,7 @@ class Experiment:
         return [measuring.ticks(line) for line in lines]
 
 
-def serve(testbed, folder):
+def serve(testbed, directory):
     """Serve JSON requests from standard input until it is closed."""
     # Hide both streams from Ansible, which would consume requests and write
     # between the responses.
@@ -123,7 +129,7 @@ def serve(testbed, folder):
     os.dup2(2, 1)
     en.set_config(ansible_stdout='classic', ansible_forks=16)
     with contextlib.ExitStack() as stack:
-        experiment = Experiment(testbed, folder, stack)
+        experiment = Experiment(testbed, directory, stack)
         for name, *arguments in map(json.loads, calls):
             target = (
                 experiment if hasattr(experiment, name) else experiment.links
@@ -146,7 +152,7 @@ def main():
     )
     parser.add_argument('testbed', type=Path)
     parser.add_argument(
-        'folder',
+        'directory',
         type=Path,
         nargs='?',
         help='working directory, required by serve',
@@ -154,7 +160,7 @@ def main():
     options = parser.parse_args()
     testbed = yaml.safe_load(options.testbed.read_text())
     if options.command == 'serve':
-        serve(testbed, options.folder)
+        serve(testbed, options.directory)
     elif testbed['provider'] != OURS:
         provider(testbed).destroy()
 

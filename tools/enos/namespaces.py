@@ -19,10 +19,10 @@ class Namespaces(en.Static):
     It also implements the methods of ``netem.Links``. Requires root.
     """
 
-    def __init__(self, folder, names, cc):
-        self._folder, self._names = folder, names
-        plan = planning.wan(folder, names, f'cc={cc}')['links']
-        self._links = WanLinks(folder, plan)
+    def __init__(self, directory, names, cc):
+        self._directory, self._names = directory, names
+        plan = planning.wan(directory, names, f'cc={cc}')['links']
+        self._links = WanLinks(directory, plan)
         configuration = en.StaticConf()
         for name in names:
             configuration.add_machine(
@@ -31,19 +31,19 @@ class Namespaces(en.Static):
                 address=plan['sites'][name]['address'],
                 extra={
                     'ansible_connection': 'local',
-                    'geo_interpreter': str(folder / 'run' / name),
-                    'geo_prefix': str(folder / 'opt'),
+                    'geo_interpreter': str(directory / 'run' / name),
+                    'geo_prefix': str(directory / 'opt'),
                     'geo_shares_files': name != names[0],
                 },
             )
         super().__init__(configuration)
 
     def init(self, *arguments, **options):
-        (self._folder / 'run').mkdir()
+        (self._directory / 'run').mkdir()
         self._links.start()
         for name in self._names:
             self._links.route_to(name)
-            python = self._folder / 'run' / name
+            python = self._directory / 'run' / name
             inside = f'ip netns exec {self._links.netns(name)}'
             python.write_text(
                 f'#!/bin/sh\nexec {inside} {sys.executable} "$@"\n'
@@ -52,7 +52,7 @@ class Namespaces(en.Static):
         return super().init(*arguments, **options)
 
     def destroy(self, wait=False, **options):
-        processes.end(self._folder)
+        processes.end(self._directory)
         self._links.remove()
 
     def shape(self, delay, loss, rate):

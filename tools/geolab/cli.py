@@ -217,7 +217,7 @@ def _client(lab, site):
     """Return the command line that runs the openstack client at a site."""
     site_info = lab.sites[site]
     if site_info['keystone']:
-        options = f'--dir {lab.folder} --user alice'
+        options = f'--dir {lab.directory} --user alice'
         return f'tools/lab exec {options} {site} -- openstack'
     return (
         f'openstack --os-auth-type none --os-endpoint {site_info["endpoint"]}'

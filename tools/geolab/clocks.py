@@ -18,17 +18,17 @@ if it exists when the process starts.
 _SECONDS = struct.Struct('q')
 
 
-def set_ahead(folder, seconds):
+def set_ahead(directory, seconds):
     """Set a site's clock offset in seconds; a negative offset is behind."""
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / FILE).touch()
-    with open(folder / FILE, 'r+b') as file:  # Mapped files may not shrink.
+    directory.mkdir(parents=True, exist_ok=True)
+    (directory / FILE).touch()
+    with open(directory / FILE, 'r+b') as file:  # Mapped files may not shrink.
         file.write(_SECONDS.pack(seconds))
 
 
-def follow(folder):
+def follow(directory):
     """Apply a site's clock offset to this process, if the site has one."""
-    path = os.path.join(folder, FILE)
+    path = os.path.join(directory, FILE)
     if not os.path.exists(path):
         return
     with open(path, 'rb') as file:

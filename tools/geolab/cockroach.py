@@ -37,7 +37,7 @@ def nodes(sites):
     }
 
 
-def start_command(name, folder, cluster):
+def start_command(name, directory, cluster):
     """Return the command that starts a site's node."""
     host, sql, http = cluster[name]
     join = ','.join(f'{host}:{port}' for host, port, _ in cluster.values())
@@ -45,7 +45,7 @@ def start_command(name, folder, cluster):
         binary(),
         'start',
         '--insecure',
-        f'--store={folder}/cockroach',
+        f'--store={directory}/cockroach',
         f'--listen-addr={host}:{sql}',
         f'--http-addr={host}:{http}',
         f'--locality=region={name}',

@@ -19,7 +19,7 @@ ROLE = 'database'
 BY_ADDRESS = 'central+'
 _PORT = 7000
 _URLS = {
-    'sqlite': 'sqlite:///{folder}/metadata.db',
+    'sqlite': 'sqlite:///{directory}/metadata.db',
     'redis': 'redis://127.0.0.1:{port}',
     'cockroachdb': '',
     'central-redis': 'redis://:{password}@{centre}',
@@ -83,7 +83,7 @@ def _external_address(metadata):
 
 def _password(lab):
     """Derive the database password from the CA key, which all hosts share."""
-    key = (lab.folder / 'ca' / 'ca.key').read_bytes()
+    key = (lab.directory / 'ca' / 'ca.key').read_bytes()
     return hashlib.sha256(b'database' + key).hexdigest()[:32]
 
 
@@ -102,7 +102,7 @@ def url(lab, metadata, name, sites):
         external_url = metadata.removeprefix(BY_ADDRESS)
         return external_url.replace(_external_address(metadata), centre)
     return _URLS.get(metadata, metadata).format(
-        folder=lab.folder / name,
+        directory=lab.directory / name,
         port=sites[name]['redis_port'],
         centre=centre,
         password=_password(lab),
@@ -128,7 +128,7 @@ def start(lab, metadata, sites, here):
         _start_central(lab, metadata, centre, host)
     if url(lab, metadata, centre, sites).startswith(layout.SQL):
         command = 'glance-manage' if lab.state['stock'] else 'glance-geo'
-        conf = lab.folder / centre / 'etc' / 'glance-api.conf'
+        conf = lab.directory / centre / 'etc' / 'glance-api.conf'
         argv = [program(command), '--config-file', str(conf), 'db', 'sync']
         processes.check([*lab.inside(centre), *argv])
 
@@ -148,27 +148,27 @@ def _redis(data, host, port):
 def start_redis(lab, name):
     """Start a site's own durable Redis server and wait until it responds."""
     port = lab.sites[name]['redis_port']
-    data = lab.folder / name / 'redis'
+    data = lab.directory / name / 'redis'
     lab.spawn(name, 'redis', _redis(data, '127.0.0.1', port))
     ping = [*lab.inside(name), program('redis-cli'), '-p', str(port), 'ping']
     lab.wait(name, 'redis', lambda: 'PONG' in processes.run(ping).stdout)
 
 
-def _prepare_user(user, folder):
+def _prepare_user(user, directory):
     """Create a user's directory; return a prefix to run as that user."""
-    folder.mkdir(exist_ok=True, mode=0o700)
-    shutil.chown(folder, user, user)
+    directory.mkdir(exist_ok=True, mode=0o700)
+    shutil.chown(directory, user, user)
     return ['setpriv', '--reuid', user, '--regid', user, '--clear-groups']
 
 
-def _postgresql(folder, host, password):
-    user, data = _prepare_user('postgres', folder), folder / 'data'
+def _postgresql(directory, host, password):
+    user, data = _prepare_user('postgres', directory), directory / 'data'
     if not data.exists():
-        (folder / 'password').write_text(password)
+        (directory / 'password').write_text(password)
         processes.check(
             [
                 *(*user, _server('initdb'), '-D', str(data), '-U', 'glance'),
-                *('-A', 'scram-sha-256', f'--pwfile={folder}/password'),
+                *('-A', 'scram-sha-256', f'--pwfile={directory}/password'),
                 *('-E', 'UTF8', '--no-sync'),
             ]
         )
@@ -179,32 +179,32 @@ def _postgresql(folder, host, password):
     ]
 
 
-def _mariadb(folder, host, password):
-    user = _prepare_user('mysql', folder)
-    options = ['--no-defaults', f'--datadir={folder}/data']
-    if not (folder / 'data').exists():
+def _mariadb(directory, host, password):
+    user = _prepare_user('mysql', directory)
+    options = ['--no-defaults', f'--datadir={directory}/data']
+    if not (directory / 'data').exists():
         install = _server('mariadb-install-db')
         processes.check([*user, install, *options, '--skip-test-db'])
-    (folder / 'first.sql').write_text(
+    (directory / 'first.sql').write_text(
         'CREATE DATABASE IF NOT EXISTS glance CHARACTER SET utf8mb3;\n'
         f"GRANT ALL ON glance.* TO glance IDENTIFIED BY '{password}';\n"
     )
     return [
         *(*user, _server('mariadbd'), *options, '--skip-name-resolve'),
         *(f'--bind-address={host}', f'--port={_PORT}'),
-        *(f'--socket={folder}/sock', f'--init-file={folder}/first.sql'),
+        *(f'--socket={directory}/sock', f'--init-file={directory}/first.sql'),
         '--max-connections=500',
     ]
 
 
 def _start_central(lab, metadata, name, host):
-    folder, password = lab.folder / ROLE, _password(lab)
+    directory, password = lab.directory / ROLE, _password(lab)
     if metadata == 'central-redis':
-        argv = [*_redis(folder, host, _PORT), '--requirepass', password]
+        argv = [*_redis(directory, host, _PORT), '--requirepass', password]
     elif metadata == 'central-postgresql':
-        argv = _postgresql(folder, host, password)
+        argv = _postgresql(directory, host, password)
     elif metadata == 'central-mariadb':
-        argv = _mariadb(folder, host, password)
+        argv = _mariadb(directory, host, password)
     else:
         argv = gateways.out_of_site(
             lab, name, _PORT, _external_address(metadata)
@@ -221,7 +221,7 @@ def _start_central(lab, metadata, name, host):
 def _start_cockroach(lab, sites):
     nodes, first = cockroach.nodes(sites), next(iter(sites))
     for name in sites:
-        argv = cockroach.start_command(name, lab.folder / name, nodes)
+        argv = cockroach.start_command(name, lab.directory / name, nodes)
         lab.spawn(name, cockroach.ROLE, argv)
 
     def is_done(command):

@@ -12,7 +12,7 @@ from geolab import processes
 TOP = Path(__file__).resolve().parents[2]
 
 
-def installed(folder, requirements):
+def installed(directory, requirements):
     """Return the ``bin`` directory of a virtual environment.
 
     The environment is created if it is missing or incomplete, or if the
@@ -20,13 +20,17 @@ def installed(folder, requirements):
 
     :raises LabError: the requirements cannot be installed
     """
-    required, stamp = requirements.read_text(), folder / '.installed'
+    required, stamp = requirements.read_text(), directory / '.installed'
     if not stamp.exists() or stamp.read_text() != required:
-        print(f'Installing {requirements.name} in {folder}', file=sys.stderr)
-        processes.check([sys.executable, '-m', 'venv', folder])
-        processes.check([folder / 'bin/pip', 'install', '-qr', requirements])
+        print(
+            f'Installing {requirements.name} in {directory}', file=sys.stderr
+        )
+        processes.check([sys.executable, '-m', 'venv', directory])
+        processes.check(
+            [directory / 'bin/pip', 'install', '-qr', requirements]
+        )
         stamp.write_text(required)
-    return folder / 'bin'
+    return directory / 'bin'
 
 
 def commit():

@@ -30,12 +30,12 @@ def out_of_site(lab, name, port, address):
     Starts the half of the gateway outside the namespace, and returns the
     command for the half inside it.
     """
-    path = lab.folder / name / 'run' / 'gateway.sock'
+    path = lab.directory / name / 'run' / 'gateway.sock'
     processes.start(
-        lab.folder,
+        lab.directory,
         'gateway',
         _socat(f'UNIX-LISTEN:{path},unlink-early', f'TCP:{address},nodelay'),
-        lab.folder / 'run' / 'gateway.log',
+        lab.directory / 'run' / 'gateway.log',
     )
     return _socat(_listening(port), f'UNIX-CONNECT:{path}')
 

@@ -11,9 +11,9 @@ import sys
 from geolab.lab import Lab
 
 
-def main(folder):
-    lab = Lab(folder)
-    lab.up(**json.loads((lab.folder / 'up.json').read_text()))
+def main(directory):
+    lab = Lab(directory)
+    lab.up(**json.loads((lab.directory / 'up.json').read_text()))
 
 
 if __name__ == '__main__':

@@ -38,7 +38,7 @@ def needed():
     return path
 
 
-def init(command, folder, site, first, peers=()):
+def init(command, directory, site, first, peers=()):
     """Create a site's IPFS node or update its peers; return its peer ID.
 
     :param command: path of ``glance-geo``
@@ -46,10 +46,10 @@ def init(command, folder, site, first, peers=()):
     :param first: directory of the site that generates the swarm key
     :param peers: multiaddrs of the other sites' nodes, including their IDs
     """
-    repo = folder / 'ipfs'
+    repo = directory / 'ipfs'
     key = (
         ['--new-swarm-key']
-        if folder == first
+        if directory == first
         else ['--swarm-key', str(first / 'ipfs' / 'swarm.key')]
     )
     if (repo / 'swarm.key').exists():
@@ -71,7 +71,7 @@ def init(command, folder, site, first, peers=()):
         '--ipfs',
         needed(),
         '--auth-file',
-        str(folder / 'etc' / 'keys' / 'ipfs.auth'),
+        str(directory / 'etc' / 'keys' / 'ipfs.auth'),
         *(word for peer in peers for word in ('--peer', peer)),
         '-f',
         'json',
@@ -82,10 +82,10 @@ def init(command, folder, site, first, peers=()):
     return json.loads(result.stdout)['peer_id']
 
 
-def daemon(folder):
+def daemon(directory):
     """Return (argv, environment) of a site's node."""
     return [needed(), 'daemon', '--enable-gc'], {
-        'IPFS_PATH': str(folder / 'ipfs'),
+        'IPFS_PATH': str(directory / 'ipfs'),
         'LIBP2P_FORCE_PNET': '1',
         'IPFS_TELEMETRY': 'off',
     }

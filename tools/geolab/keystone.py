@@ -31,7 +31,7 @@ _CONF = """\
 [DEFAULT]
 use_stderr = true
 [database]
-connection = sqlite:///{folder}/keystone.db
+connection = sqlite:///{directory}/keystone.db
 sqlite_synchronous = false
 [cache]
 # With a single process, an in-memory cache is never stale.
@@ -43,11 +43,11 @@ password_hash_rounds = 4
 [token]
 expiration = 86400
 [fernet_tokens]
-key_repository = {folder}/keys
+key_repository = {directory}/keys
 [fernet_receipts]
-key_repository = {folder}/keys
+key_repository = {directory}/keys
 [credential]
-key_repository = {folder}/keys
+key_repository = {directory}/keys
 """
 # One request at a time: SQLite refuses concurrent writers.
 _GUNICORN = """\
@@ -143,7 +143,7 @@ def client_environment(name, site):
     }
 
 
-def install(folder, sites):
+def install(directory, sites):
     """Write the files of a lab's Keystones, and configure Glance to use them.
 
     Files of an earlier Keystone are replaced, because the catalogue contains
@@ -151,24 +151,26 @@ def install(folder, sites):
     """
     key = Fernet.generate_key()
     for name in hosts(sites):
-        _write_files(folder / name / ROLE, sites[name][ROLE]['listen'], key)
-    first, *others = (folder / name / ROLE for name in hosts(sites))
+        _write_files(directory / name / ROLE, sites[name][ROLE]['listen'], key)
+    first, *others = (directory / name / ROLE for name in hosts(sites))
     _fill_database(first, sites)
     for other in others:
         shutil.copy(first / 'keystone.db', other)
     for name, site in sites.items():
-        _configure_glance(folder / name / 'etc', name, site[ROLE])
+        _configure_glance(directory / name / 'etc', name, site[ROLE])
 
 
-def _write_files(folder, listen, key):
-    shutil.rmtree(folder, ignore_errors=True)
-    (folder / 'keys').mkdir(mode=0o700, parents=True)
-    (folder / 'keys' / '0').write_bytes(key)
-    (folder / 'keystone.conf').write_text(_CONF.format(folder=folder))
-    (folder / 'gunicorn.conf.py').write_text(_GUNICORN.format(listen=listen))
+def _write_files(directory, listen, key):
+    shutil.rmtree(directory, ignore_errors=True)
+    (directory / 'keys').mkdir(mode=0o700, parents=True)
+    (directory / 'keys' / '0').write_bytes(key)
+    (directory / 'keystone.conf').write_text(_CONF.format(directory=directory))
+    (directory / 'gunicorn.conf.py').write_text(
+        _GUNICORN.format(listen=listen)
+    )
 
 
-def _fill_database(folder, sites):
+def _fill_database(directory, sites):
     interfaces = 'public', 'internal'
     catalogue = {
         name: {
@@ -182,7 +184,7 @@ def _fill_database(folder, sites):
     result = processes.run(
         [
             *(sys.executable, '-m', 'geolab.keystone_database'),
-            str(folder / 'keystone.conf'),
+            str(directory / 'keystone.conf'),
             json.dumps(catalogue),
         ]
     )
@@ -210,15 +212,15 @@ def command(lab, name):
     """Return (argv, environment) of the Keystone of a site."""
     if name not in hosts(lab.sites):
         raise LabError(f'{name} has no Keystone of its own')
-    folder = lab.folder / name / ROLE
+    directory = lab.directory / name / ROLE
     return (
         # Pass gunicorn's arguments in the environment, or Keystone would parse
         # them.
         [sys.executable, '-m', 'gunicorn'],
         {
-            **apart.environment(folder),
-            'GUNICORN_CMD_ARGS': f'--config "{folder}/gunicorn.conf.py"',
-            'OS_KEYSTONE_CONFIG_DIR': str(folder),
+            **apart.environment(directory),
+            'GUNICORN_CMD_ARGS': f'--config "{directory}/gunicorn.conf.py"',
+            'OS_KEYSTONE_CONFIG_DIR': str(directory),
             'PYTHONWARNINGS': 'ignore',
         },
     )

@@ -43,12 +43,12 @@ class Lab:
     :ivar sync_interval: sync interval of each agent, in seconds
     """
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         self.code = {}
         self.workers = 2
         self.sync_interval = layout.SYNC_INTERVAL
-        self.folder = Path(folder).absolute()
-        self._state_file = self.folder / 'lab.json'
+        self.directory = Path(directory).absolute()
+        self._state_file = self.directory / 'lab.json'
         self._started = {}
 
     # -- state ------------------------------------------------------------
@@ -58,20 +58,20 @@ class Lab:
             return json.loads(self._state_file.read_text())
         except FileNotFoundError:
             raise LabError(
-                f'no lab in {self.folder}; start one with '
-                f'"tools/lab up --dir {self.folder}"'
+                f'no lab in {self.directory}; start one with '
+                f'"tools/lab up --dir {self.directory}"'
             ) from None
 
     @property
     def links(self):
         state = self.state
-        return _LINKS[state['links']['kind']](self.folder, state['links'])
+        return _LINKS[state['links']['kind']](self.directory, state['links'])
 
     @property
     def sites(self):
         if not self._state_file.exists():
             return self.state  # raises LabError: there is no lab
-        return json.loads((self.folder / 'sites.json').read_text())
+        return json.loads((self.directory / 'sites.json').read_text())
 
     def _site(self, name):
         if name not in self.sites:
@@ -112,8 +112,8 @@ class Lab:
         cores = cores or all_sites[:1]
         if unknown := sorted({*cores} - {*all_sites}):
             raise LabError(f'--core {unknown[0]}: use a name from --sites')
-        (self.folder / 'run').mkdir(parents=True, exist_ok=True)
-        plan = planning.of(self.folder, names, wan, hosts)
+        (self.directory / 'run').mkdir(parents=True, exist_ok=True)
+        plan = planning.of(self.directory, names, wan, hosts)
         if keystone:
             keystones.add_to_plan(plan, keystone)
             extra = (keystones.LIMITS_ON, *extra)
@@ -135,7 +135,7 @@ class Lab:
             self._keys(plan['sites'], cores)
             for name, site in plan['sites'].items():
                 layout.write_site(
-                    self.folder / name,
+                    self.directory / name,
                     name,
                     site['endpoint'],
                     site['listen'],
@@ -150,10 +150,10 @@ class Lab:
                     sync_interval=self.sync_interval,
                 )
             if status_page:
-                monitoring.switch_on(self.folder, plan['sites'])
+                monitoring.switch_on(self.directory, plan['sites'])
             self.links.start()
             if keystone:
-                keystones.install(self.folder, plan['sites'])
+                keystones.install(self.directory, plan['sites'])
             if stores.uses_ipfs:
                 self._start_swarm(plan['sites'])
             databases.start(self, metadata, plan['sites'], names)
@@ -174,10 +174,10 @@ class Lab:
             ipfs.needed()
         if len(set(names)) != len(names):
             raise LabError('--sites: site names must be unique')
-        if self._state_file.exists() or processes.running(self.folder):
+        if self._state_file.exists() or processes.running(self.directory):
             raise LabError(
-                f'a lab already exists in {self.folder}; run "tools/lab down '
-                f'--dir {self.folder}" first'
+                f'a lab already exists in {self.directory}; run '
+                f'"tools/lab down --dir {self.directory}" first'
             )
 
     def _start_services(self, names, apis):
@@ -209,9 +209,9 @@ class Lab:
         if name in self.sites:
             raise LabError(f'site {name} already exists')
         self._site(by)
-        site, folder = planning.joining_site(), self.folder / name
+        site, directory = planning.joining_site(), self.directory / name
         layout.write_site(
-            folder,
+            directory,
             name,
             site['endpoint'],
             site['listen'],
@@ -225,7 +225,7 @@ class Lab:
         token = self.say(
             by,
             *('site', 'invite', name, '--address', '127.0.0.1'),
-            *('--ca-dir', str(self.folder / 'ca'), '-f', 'value'),
+            *('--ca-dir', str(self.directory / 'ca'), '-f', 'value'),
             *('-c', 'token'),
         )
         self._write_sites({name: site}, self.sites)
@@ -244,7 +244,7 @@ class Lab:
         return result.stdout.strip()
 
     def _write_sites(self, sites, present=()):
-        (self.folder / 'sites.json').write_text(
+        (self.directory / 'sites.json').write_text(
             json.dumps(
                 {
                     **dict(present),
@@ -259,7 +259,7 @@ class Lab:
 
     def _written(self, name, site):
         """Return the ``sites.json`` entry of a site."""
-        etc = self.folder / name / 'etc'
+        etc = self.directory / name / 'etc'
         return {
             'endpoint': site['endpoint'],
             'agent': site['listen'],
@@ -278,14 +278,14 @@ class Lab:
         }
 
     def _keys(self, sites, cores):
-        ca_dir = self.folder / 'ca'
+        ca_dir = self.directory / 'ca'
         # A lab that is restarted in its directory keeps its data and keys.
         if not ca_dir.exists():
             ca.create_authority(ca_dir)
         for name, site in sites.items():
             ca.create_node(
                 ca_dir,
-                self.folder / name / 'etc' / 'keys',
+                self.directory / name / 'etc' / 'keys',
                 name,
                 name,
                 site['addresses'],
@@ -296,7 +296,7 @@ class Lab:
     # -- processes --------------------------------------------------------
     def environment(self, name):
         """Return the environment of a site's processes."""
-        etc = self.folder / name / 'etc'
+        etc = self.directory / name / 'etc'
         isolated = apart.environment(etc)
         if name in self.code:
             isolated['PYTHONPATH'] = (
@@ -316,10 +316,10 @@ class Lab:
     def spawn(self, name, role, argv, environment=None):
         """Start a process of a site and return it without waiting."""
         self._started[f'{name}/{role}'] = started = processes.start(
-            self.folder,
+            self.directory,
             f'{name}/{role}',
             argv,
-            self.folder / name / 'log' / f'{role}.log',
+            self.directory / name / 'log' / f'{role}.log',
             environment,
             self.links.netns(name),
         )
@@ -338,15 +338,18 @@ class Lab:
 
     def _start_swarm(self, sites):
         """Configure the sites' IPFS nodes as peers, and start them."""
-        command, first = program('glance-geo'), self.folder / next(iter(sites))
+        command, first = (
+            program('glance-geo'),
+            self.directory / next(iter(sites)),
+        )
         ids = {
-            name: ipfs.init(command, self.folder / name, site, first)
+            name: ipfs.init(command, self.directory / name, site, first)
             for name, site in sites.items()
         }
         for name, site in sites.items():
             ipfs.init(
                 command,
-                self.folder / name,
+                self.directory / name,
                 site,
                 first,
                 [
@@ -357,14 +360,14 @@ class Lab:
         self._start_all((name, ipfs.ROLE) for name in sites)
 
     def _alive(self, role):
-        return role in processes.running(self.folder).values()
+        return role in processes.running(self.directory).values()
 
     def wait(self, name, role, ready):
         """Wait until ``ready()`` is true for a spawned process.
 
         :raises LabError: the process exited, or the wait timed out
         """
-        log = self.folder / name / 'log' / f'{role}.log'
+        log = self.directory / name / 'log' / f'{role}.log'
 
         def condition():
             # Use poll(): a new process's environment is not readable at once.
@@ -386,7 +389,7 @@ class Lab:
     def kill(self, name, role):
         """Kill a site's process as a power cut would."""
         processes.end(
-            self.folder, f'{self._site(name)}/{role}', signal.SIGKILL
+            self.directory, f'{self._site(name)}/{role}', signal.SIGKILL
         )
 
     def start(self, name, role):
@@ -401,7 +404,7 @@ class Lab:
     # -- down -------------------------------------------------------------
     def down(self):
         """Stop all processes, even those of a crashed lab; keep the files."""
-        processes.end(self.folder)
+        processes.end(self.directory)
         if self._state_file.exists():
             self.links.remove()
             self._state_file.unlink()
@@ -445,7 +448,7 @@ class Lab:
 
     def status(self):
         """Return the state of each site's services, and the cut links."""
-        running = sorted(processes.running(self.folder).values())
+        running = sorted(processes.running(self.directory).values())
         return {
             'sites': {
                 name: {

@@ -21,17 +21,17 @@ default_backend = {default}
 
 {stores}
 [os_glance_staging_store]
-filesystem_store_datadir = {folder}/staging
+filesystem_store_datadir = {directory}/staging
 
 [os_glance_tasks_store]
-filesystem_store_datadir = {folder}/tasks
+filesystem_store_datadir = {directory}/tasks
 
 [oslo_concurrency]
-lock_path = {folder}/run
+lock_path = {directory}/run
 
 {database}[paste_deploy]
 flavor = lab
-config_file = {folder}/etc/glance-api-paste.ini
+config_file = {directory}/etc/glance-api-paste.ini
 """
 SYNC_INTERVAL = 2.0
 """In seconds. Below the default, so that sites sync soon after a heal."""
@@ -45,13 +45,13 @@ _GEO = """\
 driver = glance_geo
 site_name = {site}
 metadata_backend = {metadata}
-agent_socket = {folder}/run/agent.sock
+agent_socket = {directory}/run/agent.sock
 listen = {listen}
 peers = {peers}
-ca_file = {folder}/etc/keys/ca.crt
-cert_file = {folder}/etc/keys/site.crt
-key_file = {folder}/etc/keys/site.key
-location_keys_file = {folder}/etc/keys/location.keys
+ca_file = {directory}/etc/keys/ca.crt
+cert_file = {directory}/etc/keys/site.crt
+key_file = {directory}/etc/keys/site.key
+location_keys_file = {directory}/etc/keys/location.keys
 sync_interval = {sync_interval:g}
 peer_timeout = 5
 
@@ -59,19 +59,19 @@ peer_timeout = 5
 _STORES = {
     'geo': """\
 [geo]
-geo_store_datadir = {folder}/chunks
+geo_store_datadir = {directory}/chunks
 store_description = Chunk store of site {site}
 """,
     'file': """\
 [file]
-filesystem_store_datadir = {folder}/files
+filesystem_store_datadir = {directory}/files
 """,
     'web': '[web]\n',
     'swarm': """\
 [swarm]
 store_description = IPFS node of site {site}
 ipfs_api = {ipfs_api}/http
-ipfs_auth_file = {folder}/etc/keys/ipfs.auth
+ipfs_auth_file = {directory}/etc/keys/ipfs.auth
 ipfs_timeout = {ipfs_timeout:g}
 """,
 }
@@ -154,7 +154,7 @@ def _write_paste(path, geo_api=False, code=None):
 
 
 def write_site(
-    folder,
+    directory,
     site,
     endpoint,
     listen,
@@ -184,12 +184,12 @@ def write_site(
     if stock:
         stores = Stores(('file',))
     for name in ('etc', 'run', 'log', 'staging', 'tasks'):
-        (folder / name).mkdir(parents=True, exist_ok=True)
-    (folder / 'run').chmod(0o750)
-    (folder / 'etc' / 'glance-api.conf').write_text(
+        (directory / name).mkdir(parents=True, exist_ok=True)
+    (directory / 'run').chmod(0o750)
+    (directory / 'etc' / 'glance-api.conf').write_text(
         template.format(
             site=site,
-            folder=folder,
+            directory=directory,
             endpoint=endpoint,
             listen=listen,
             metadata='sql' if metadata.startswith(SQL) else metadata,
@@ -202,14 +202,16 @@ def write_site(
             sync_interval=sync_interval,
             backends=stores.backends,
             default=stores.default or stores.names[0],
-            stores=stores.sections(folder=folder, site=site, ipfs_api=ipfs_api)
+            stores=stores.sections(
+                directory=directory, site=site, ipfs_api=ipfs_api
+            )
             + (_CONVERT if convert else ''),
             peers=','.join(
                 f'{name}@{host}:{port}' for name, (host, port) in peers.items()
             ),
         )
     )
-    paste = folder / 'etc' / 'glance-api-paste.ini'
+    paste = directory / 'etc' / 'glance-api-paste.ini'
     _write_paste(paste, not (stock or code), code)
     # Keep the client from reading the user's or the system's clouds.yaml.
-    (folder / 'etc' / 'clouds.yaml').write_text('clouds: {}\n')
+    (directory / 'etc' / 'clouds.yaml').write_text('clouds: {}\n')

@@ -7,7 +7,7 @@ class HostLinks:
 
     kind = 'hosts'
 
-    def __init__(self, folder, state):
+    def __init__(self, directory, state):
         pass
 
     def netns(self, site):

@@ -94,10 +94,10 @@ class RelayLinks:
 
     kind = 'relay'
 
-    def __init__(self, folder, state):
-        self._folder = folder
+    def __init__(self, directory, state):
+        self._directory = directory
         self._state = state
-        self._control = str(folder / 'run' / 'relay.sock')
+        self._control = str(directory / 'run' / 'relay.sock')
 
     @staticmethod
     def plan(sites, ports, to):
@@ -111,11 +111,11 @@ class RelayLinks:
         ]
 
     def start(self):
-        plan = self._folder / 'run' / 'relay.json'
+        plan = self._directory / 'run' / 'relay.json'
         plan.write_text(json.dumps({'routes': self._state['routes']}))
-        log = self._folder / 'run' / 'relay.log'
+        log = self._directory / 'run' / 'relay.log'
         processes.start(
-            self._folder,
+            self._directory,
             'relay',
             [
                 sys.executable,

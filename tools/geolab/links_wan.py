@@ -101,13 +101,13 @@ class WanLinks:
 
     kind = 'wan'
 
-    def __init__(self, folder, state):
-        self._folder = folder
+    def __init__(self, directory, state):
+        self._directory = directory
         self._state = state
-        self._control = str(folder / 'run' / 'links.sock')
+        self._control = str(directory / 'run' / 'links.sock')
 
     @staticmethod
-    def plan(folder, names):
+    def plan(directory, names):
         """Return addresses for the sites and their links."""
         if os.geteuid() != 0:
             raise LabError('--wan needs root (network namespaces)')
@@ -115,7 +115,7 @@ class WanLinks:
             raise LabError('--wan needs ip: apt-get install iproute2')
         if not os.path.exists(forwarder.TUN):
             raise LabError(f'--wan needs {forwarder.TUN}: modprobe tun')
-        mark = hashlib.sha256(str(folder).encode()).hexdigest()[:5]
+        mark = hashlib.sha256(str(directory).encode()).hexdigest()[:5]
         if len(names) > MOST_SITES:
             raise LabError(f'--wan supports at most {MOST_SITES} sites')
         third = _free_network(int(mark[:2], 16))
@@ -211,7 +211,7 @@ class WanLinks:
             _ip([f'route replace {address} via {via}'], self.netns(other))
 
     def _start_forwarder(self):
-        plan = self._folder / 'run' / 'links.json'
+        plan = self._directory / 'run' / 'links.json'
         plan.write_text(
             json.dumps(
                 {
@@ -221,10 +221,10 @@ class WanLinks:
                 }
             )
         )
-        log = self._folder / 'run' / 'links.log'
+        log = self._directory / 'run' / 'links.log'
         Path(self._control).unlink(missing_ok=True)
         processes.start(
-            self._folder,
+            self._directory,
             'links',
             [
                 sys.executable,
@@ -260,7 +260,7 @@ class WanLinks:
             except (OSError, zlib.error) as error:
                 raise LabError(
                     f'the link emulator does not respond ({error}); see '
-                    f'{self._folder}/run/links.log'
+                    f'{self._directory}/run/links.log'
                 ) from error
 
     def _change(self, links, change, one_way):

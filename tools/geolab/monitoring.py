@@ -15,10 +15,10 @@ def add_to_plan(plan):
         site['metrics'] = f'http://{host}:{next(ports)}/metrics'
 
 
-def switch_on(folder, sites):
+def switch_on(directory, sites):
     """Enable the status page and metrics in each site's configuration."""
     for name, site in sites.items():
-        conf = folder / name / 'etc' / 'glance-api.conf'
+        conf = directory / name / 'etc' / 'glance-api.conf'
         conf.write_text(
             conf.read_text().replace(
                 '[glance_geo]\n',

@@ -94,12 +94,12 @@ def joining_site():
     }
 
 
-def wan(folder, names, shape):
+def wan(directory, names, shape):
     """Return a plan of sites in namespaces, with links of one shape."""
-    plan = WanLinks.plan(folder, names)
+    plan = WanLinks.plan(directory, names)
     parsed, algorithm = parse(shape)
     plan.update(kind='wan', shape=dataclasses.asdict(parsed), cc=algorithm)
-    links = WanLinks(folder, plan)
+    links = WanLinks(directory, plan)
     sites = {}
     for name in names:
         address = plan['sites'][name]['address']
@@ -153,8 +153,8 @@ def hosts(addresses):
     return {'sites': sites, 'links': {'kind': 'hosts'}}
 
 
-def of(folder, names, shape, addresses):
+def of(directory, names, shape, addresses):
     """Return a plan for dedicated hosts, WAN namespaces or loopback."""
     if addresses:
         return hosts(addresses)
-    return relay(names) if shape is None else wan(folder, names, shape)
+    return relay(names) if shape is None else wan(directory, names, shape)

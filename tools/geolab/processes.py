@@ -84,7 +84,7 @@ def check(command, env=None):
     return result.stdout
 
 
-def start(folder, role, command, log, env=None, netns=None):
+def start(directory, role, command, log, env=None, netns=None):
     """Start a process in its own session; return it.
 
     :param role: a label that identifies the process, such as ``paris/agent``
@@ -96,7 +96,7 @@ def start(folder, role, command, log, env=None, netns=None):
     # we recognise processes by.
     environment = {
         **(env or apart.environment()),
-        MARK: str(folder),
+        MARK: str(directory),
         ROLE: role,
         'SPT_NOENV': '1',
     }
@@ -109,13 +109,13 @@ def start(folder, role, command, log, env=None, netns=None):
             stderr=output,
             env=environment,
             start_new_session=True,
-            cwd=folder,
+            cwd=directory,
         )
 
 
-def running(folder):
+def running(directory):
     """Return {pid: role} of the lab's live processes."""
-    mark = f'{MARK}={folder}'.encode()
+    mark = f'{MARK}={directory}'.encode()
     roles = {}
     for entry in Path('/proc').iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
@@ -137,12 +137,12 @@ def running(folder):
     return roles
 
 
-def cpu_seconds(folder, role):
+def cpu_seconds(directory, role):
     """Return the CPU seconds that the live processes with a role, such as
     ``agent``, have used at all sites.
     """
     ticks = 0
-    for pid, full_role in running(folder).items():
+    for pid, full_role in running(directory).items():
         if full_role.endswith(f'/{role}'):
             stat = Path(f'/proc/{pid}/stat').read_text()
             user, system = stat.rpartition(')')[2].split()[11:13]
@@ -162,7 +162,7 @@ def reset_peak_memory(pid):
     Path(f'/proc/{pid}/clear_refs').write_text('5')
 
 
-def end(folder, role=None, number=signal.SIGTERM, grace=10.0):
+def end(directory, role=None, number=signal.SIGTERM, grace=10.0):
     """Stop the lab's processes, or only those of one role.
 
     Sends signal ``number``, then SIGKILL after ``grace`` seconds. On return,
@@ -171,7 +171,7 @@ def end(folder, role=None, number=signal.SIGTERM, grace=10.0):
     """
     while pids := [
         pid
-        for pid, process_role in running(folder).items()
+        for pid, process_role in running(directory).items()
         if role is None or process_role == role
     ]:
         _end(pids, number, grace)

@@ -45,21 +45,21 @@ def _api(lab, name):
 
 
 def _agent(lab, name):
-    folder = lab.folder / name
+    directory = lab.directory / name
 
     def answers():
         with socket.socket(socket.AF_UNIX) as probe:
-            return not probe.connect_ex(str(folder / 'run' / 'agent.sock'))
+            return not probe.connect_ex(str(directory / 'run' / 'agent.sock'))
 
     argv = [
         program('glance-geo-agent', lab.code.get(name)),
-        *('--config-file', str(folder / 'etc' / 'glance-api.conf')),
+        *('--config-file', str(directory / 'etc' / 'glance-api.conf')),
     ]
     return Service(argv, lab.environment(name), answers)
 
 
 def _ipfs(lab, name):
-    argv, environment = ipfs.daemon(lab.folder / name)
+    argv, environment = ipfs.daemon(lab.directory / name)
     return Service(
         argv,
         {**apart.environment(), **environment},

@@ -26,9 +26,9 @@ _REQUIREMENTS = _ROOT / 'tools' / 'tempest-requirements.txt'
 _IMAGE_BYTES = 4 << 20
 _CONF = """\
 [DEFAULT]
-log_file = {folder}/tempest.log
+log_file = {directory}/tempest.log
 [oslo_concurrency]
-lock_path = {folder}/locks
+lock_path = {directory}/locks
 [auth]
 admin_username = admin
 admin_password = {password}
@@ -122,16 +122,16 @@ def _start(lab, sites):
 
 def _serve_an_image(lab, port):
     """Serve the image that the web-download and location tests fetch."""
-    folder = lab.folder / 'web'
-    folder.mkdir(exist_ok=True)
+    directory = lab.directory / 'web'
+    directory.mkdir(exist_ok=True)
     data = random.Random(0).randbytes(_IMAGE_BYTES)
-    (folder / 'image.raw').write_bytes(data)
+    (directory / 'image.raw').write_bytes(data)
     server = [sys.executable, '-m', 'http.server', '-b', '127.0.0.1']
     processes.start(
-        lab.folder,
+        lab.directory,
         'web',
-        [*server, '-d', str(folder), str(port)],
-        lab.folder / 'run' / 'web.log',
+        [*server, '-d', str(directory), str(port)],
+        lab.directory / 'run' / 'web.log',
     )
 
 
@@ -149,12 +149,12 @@ def _load_definitions(lab, site):
 
 def _passes(lab, site, program, regex, web_port):
     """Run the tests at a site and print totals; return whether they passed."""
-    folder = lab.folder / site / 'tempest'
-    folder.mkdir(exist_ok=True)
-    config, results = folder / 'tempest.conf', folder / 'results.txt'
+    directory = lab.directory / site / 'tempest'
+    directory.mkdir(exist_ok=True)
+    config, results = directory / 'tempest.conf', directory / 'results.txt'
     config.write_text(
         _CONF.format(
-            folder=folder,
+            directory=directory,
             site=site,
             password=accounts.PASSWORD,
             keystone=lab.sites[site][keystone.ROLE]['public'],
@@ -165,7 +165,7 @@ def _passes(lab, site, program, regex, web_port):
     with open(results, 'w') as output:
         result = subprocess.run(
             [program, 'run', '--serial', '--config-file', config, '-r', regex],
-            cwd=folder,
+            cwd=directory,
             env={
                 **apart.environment(),
                 'PYTHON': str(program.with_name('python')),

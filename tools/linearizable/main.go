@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-// Command linearizable checks that the bits of each image behave as one
+// Command linearizable checks that the data of each image behaves as one
 // register that is set once, by compare-and-set, wherever clients ask.
 //
 // It reads {image: [operation]} as JSON, and prints the images whose
@@ -21,7 +21,7 @@ type operation struct {
 	Began, Ended      int64
 }
 
-// The zero value is an image without bits.
+// The zero value is an image without data.
 type register struct{ value, home string }
 
 func step(state, input, _ interface{}) (bool, interface{}) {

@@ -16,8 +16,8 @@ from geolab import processes
 from geolab.lab import Lab
 
 
-def _clear(folder: Path) -> None:
-    for lab_dir in folder.iterdir():
+def _clear(directory: Path) -> None:
+    for lab_dir in directory.iterdir():
         Lab(lab_dir).down()
         for disk in filter(Path.is_mount, lab_dir.iterdir()):
             processes.check(['umount', '--lazy', disk])
@@ -31,7 +31,7 @@ def keep_logs(lab: Path, out: Path) -> None:
         shutil.copy(log, out / f'{log.parts[-3]}-{log.name}')
 
 
-def folder_of(out: Path) -> Path:
+def directory_of(out: Path) -> Path:
     """Return the working directory of all runs that write results to ``out``.
 
     It is in the temporary directory because socket paths must be short, and
@@ -47,14 +47,14 @@ def of(out: Path) -> Iterator[Path]:
 
     :raises LabError: another run or another user owns the directory
     """
-    folder = folder_of(out)
-    folder.mkdir(exist_ok=True)
+    directory = directory_of(out)
+    directory.mkdir(exist_ok=True)
     with contextlib.ExitStack() as stack:
-        handle = os.open(folder, os.O_DIRECTORY | os.O_NOFOLLOW)
+        handle = os.open(directory, os.O_DIRECTORY | os.O_NOFOLLOW)
         stack.callback(os.close, handle)
         if os.fstat(handle).st_uid != os.geteuid():
             raise processes.LabError(
-                f'{folder} belongs to another user: remove it'
+                f'{directory} belongs to another user: remove it'
             )
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -62,7 +62,7 @@ def of(out: Path) -> Iterator[Path]:
             raise processes.LabError(f'another study is using {out}') from None
         before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
         stack.callback(signal.signal, signal.SIGTERM, before)
-        stack.callback(folder.rmdir)
-        stack.callback(_clear, folder)
-        _clear(folder)
-        yield folder
+        stack.callback(directory.rmdir)
+        stack.callback(_clear, directory)
+        _clear(directory)
+        yield directory

@@ -22,13 +22,13 @@ class User:
     """An image API client. Failed calls raise ``httpx.HTTPError`` without
     retry.
 
-    :param patience: seconds without a response before a request times out
+    :param timeout: seconds without a response before a request times out
     """
 
-    def __init__(self, endpoint: str, patience: float = 120.0):
+    def __init__(self, endpoint: str, timeout: float = 120.0):
         self.http = httpx.Client(
             base_url=f'{endpoint}/v2',
-            timeout=patience,
+            timeout=timeout,
             trust_env=False,
             verify=_TLS,
             # The server may close a kept connection just as a write is sent.

@@ -5,6 +5,6 @@ geo_prefix: /opt/glance-geo-study
 geo_install: true
 geo_python: "{{ geo_prefix }}/venv/bin/python"
 geo_packages: [python3-venv, redis-server, postgresql, mariadb-server, socat]
-geo_folder: "{{ geo_prefix }}/{{ geo_site }}"
+geo_directory: "{{ geo_prefix }}/{{ geo_site }}"
 geo_shares_files: false
 geo_interpreter: python3

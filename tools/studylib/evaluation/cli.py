@@ -248,9 +248,9 @@ def _run(options, results, chosen):
         'cc': options.cc,
         'testbed': testbed and testbed.name,
     }
-    with scratch.of(options.out) as folder:
+    with scratch.of(options.out) as directory:
         results.begin(conditions, _this_run())
-        runner = running.Runner(results, settings, folder)
+        runner = running.Runner(results, settings, directory)
         return runner.run(chosen, options.seed, options.budget)
 
 

@@ -59,9 +59,9 @@ class Cloud(abc.ABC):
     """
 
     def __init__(
-        self, folder: Path, deployment: Deployment, settings: Settings
+        self, directory: Path, deployment: Deployment, settings: Settings
     ):
-        self.folder, self.settings = folder, settings
+        self.directory, self.settings = directory, settings
         self.names = [*(f'edge{n}' for n in range(1, deployment.sites)), CORE]
         self.is_stock = ENGINES[deployment.engine].is_stock
         self.sites: dict[str, dict] = {}
@@ -128,19 +128,19 @@ class Cloud(abc.ABC):
         )
         self.shape()
 
-    def user(self, site: str, patience: float = 120.0) -> User:
-        return User(self.sites[site]['endpoint'], patience)
+    def user(self, site: str, timeout: float = 120.0) -> User:
+        return User(self.sites[site]['endpoint'], timeout)
 
-    def reader(self, site: str, patience: float) -> User:
+    def reader(self, site: str, timeout: float) -> User:
         """Return a user at ``site`` who reads images uploaded at the core.
 
         Stock Glance stores the data only at the core, so its users connect
         there.
         """
         if not self.is_stock:
-            return self.user(site, patience)
+            return self.user(site, timeout)
         host = urlsplit(self.sites[site]['endpoint']).hostname
-        return User(f'http://{host}:{gateways.CENTRAL_API_PORT}', patience)
+        return User(f'http://{host}:{gateways.CENTRAL_API_PORT}', timeout)
 
     def wait_until_shown(self, image: str, status: str | None) -> None:
         """Wait until every site shows an image in a status (None: absent)."""
@@ -193,9 +193,9 @@ class Cloud(abc.ABC):
 class LabCloud(Cloud):
     """A cloud of network namespaces on this machine."""
 
-    def __init__(self, folder, deployment, settings):
-        super().__init__(folder, deployment, settings)
-        self.lab = Lab(folder)
+    def __init__(self, directory, deployment, settings):
+        super().__init__(directory, deployment, settings)
+        self.lab = Lab(directory)
         self.lab.workers = 1
 
     def up(self):

@@ -26,7 +26,7 @@ _ITERATIONS = 5
 # would dominate the measurement.
 _CONF = """\
 [database]
-connection = sqlite:///{folder}/rally.db
+connection = sqlite:///{directory}/rally.db
 [openstack]
 glance_image_create_prepoll_delay = 0
 glance_image_create_poll_interval = 0.05
@@ -47,22 +47,26 @@ def programs() -> Path:
     )
 
 
-def _rally(folder, *arguments):
+def _rally(directory, *arguments):
     return processes.check(
         [
             programs() / 'rally',
             '--config-file',
-            folder / 'rally.conf',
+            directory / 'rally.conf',
             *arguments,
         ],
-        {'HOME': str(folder), 'PATH': os.defpath, 'PYTHONWARNINGS': 'ignore'},
+        {
+            'HOME': str(directory),
+            'PATH': os.defpath,
+            'PYTHONWARNINGS': 'ignore',
+        },
     )
 
 
-def _set_up(folder, site):
-    folder.mkdir(parents=True)
-    (folder / 'rally.conf').write_text(_CONF.format(folder=folder))
-    (folder / 'image').write_bytes(random.Random(0).randbytes(_IMAGE_BYTES))
+def _set_up(directory, site):
+    directory.mkdir(parents=True)
+    (directory / 'rally.conf').write_text(_CONF.format(directory=directory))
+    (directory / 'image').write_bytes(random.Random(0).randbytes(_IMAGE_BYTES))
     user = {
         'username': 'alice',
         'password': accounts.PASSWORD,
@@ -75,10 +79,10 @@ def _set_up(folder, site):
         'region_name': EDGE,
         'users': [user],
     }
-    spec = folder / 'cloud.json'
+    spec = directory / 'cloud.json'
     spec.write_text(json.dumps({'existing@openstack': cloud}))
-    _rally(folder, 'db', 'create')
-    _rally(folder, 'env', 'create', '--name', 'lab', '--spec', spec)
+    _rally(directory, 'db', 'create')
+    _rally(directory, 'env', 'create', '--name', 'lab', '--spec', spec)
 
 
 def _task(image, times):
@@ -136,14 +140,14 @@ def figures(report: dict) -> dict:
 
 def rally(cloud, cell, wan):
     """The scenario; see ``scenarios``."""
-    folder = cloud.folder / 'rally'
-    if not folder.exists():
-        _set_up(folder, cloud.sites[EDGE])
+    directory = cloud.directory / 'rally'
+    if not directory.exists():
+        _set_up(directory, cloud.sites[EDGE])
     # Iterations hardly vary when link delay dominates their duration.
     times = 1 if cell.waiting > 0.3 else _ITERATIONS
-    task, report = folder / 'task.json', folder / 'report.json'
-    task.write_text(json.dumps(_task(folder / 'image', times)))
+    task, report = directory / 'task.json', directory / 'report.json'
+    task.write_text(json.dumps(_task(directory / 'image', times)))
     with wan():
-        _rally(folder, 'task', 'start', task)
-    _rally(folder, 'task', 'report', '--json', '--out', report)
+        _rally(directory, 'task', 'start', task)
+    _rally(directory, 'task', 'report', '--json', '--out', report)
     return figures(json.loads(report.read_text()))

@@ -48,7 +48,7 @@ def _backend_chart(
     grid = figures.grid(results.cells(), scenario)
     if not grid or grid != figures.valid(grid):
         raise LabError(
-            f'cells of the scenario "{scenario}" in {results.folder} are '
+            f'cells of the scenario "{scenario}" in {results.directory} are '
             'missing or invalid: measure them again on an idle machine'
         )
     backends = sorted(

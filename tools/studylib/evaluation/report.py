@@ -53,7 +53,11 @@ def _trouble(result: dict) -> str | None:
 
 def write(results: Results) -> dict:
     """Write the three report files and the plots; return the JSON document."""
-    about, cells, directory = results.about(), results.cells(), results.folder
+    about, cells, directory = (
+        results.about(),
+        results.cells(),
+        results.directory,
+    )
     conclusions = findings.of(cells)
     document = {
         **about,

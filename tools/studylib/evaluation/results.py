@@ -36,15 +36,15 @@ def _read(path: Path) -> dict:
 class Results:
     """The result directory of a study."""
 
-    def __init__(self, folder: Path):
-        self.folder = folder
-        self._about = folder / 'study.json'
+    def __init__(self, directory: Path):
+        self.directory = directory
+        self._about = directory / 'study.json'
 
     def about(self) -> dict:
         """Return ``conditions``, which all cells share, and ``runs``."""
         if not self._about.exists():
             raise LabError(
-                f'{self.folder} has no study: run "tools/study wan"'
+                f'{self.directory} has no study: run "tools/study wan"'
             )
         return _read(self._about)
 
@@ -60,18 +60,18 @@ class Results:
         for name, value in about['conditions'].items():
             if conditions.get(name) != value:
                 raise LabError(
-                    f'the study in {self.folder} has {name} {value}, not '
+                    f'the study in {self.directory} has {name} {value}, not '
                     f'{conditions.get(name)}: use another directory with --out'
                 )
         _write(self._about, {**about, 'runs': [*about['runs'], run]})
 
     def keep(self, cell: Cell, result: dict) -> None:
         """Save a cell's ``figures`` and ``cpu``, or its ``error``."""
-        path = self.folder / 'cells' / f'{cell}.json'
+        path = self.directory / 'cells' / f'{cell}.json'
         _write(path, {'cell': dataclasses.asdict(cell), **result})
 
     def cells(self) -> dict[Cell, dict]:
-        documents = map(_read, sorted(self.folder.glob('cells/*.json')))
+        documents = map(_read, sorted(self.directory.glob('cells/*.json')))
         return {Cell(**document['cell']): document for document in documents}
 
     def lacking(self, wanted: list[Cell]) -> list[Cell]:

@@ -29,12 +29,12 @@ _SCENARIOS = {
 class Runner:
     """Starts each cloud for its first cell, and stops it after its last.
 
-    :param folder: working directory for the clouds
+    :param directory: working directory for the clouds
     """
 
-    def __init__(self, results: Results, settings: Settings, folder: Path):
+    def __init__(self, results: Results, settings: Settings, directory: Path):
         self._results, self._settings = results, settings
-        self._folders = (folder / str(n) for n in itertools.count())
+        self._directories = (directory / str(n) for n in itertools.count())
         self._clouds: dict[Deployment, Cloud] = {}
         self._unable: dict[Deployment, Exception] = {}
 
@@ -72,8 +72,8 @@ class Runner:
             result = {'error': f'{type(error).__name__}: {error}'}
             line = f'failed: {error}'
             if cloud := self._clouds.get(cell.deployment):
-                logs = self._results.folder / 'logs' / str(cell)
-                scratch.keep_logs(cloud.folder, logs)
+                logs = self._results.directory / 'logs' / str(cell)
+                scratch.keep_logs(cloud.directory, logs)
                 line += f'; logs are in {logs}'
             self._take_down(cell.deployment)  # Its state is unknown.
         self._results.keep(cell, result)
@@ -85,7 +85,7 @@ class Runner:
             raise self._unable[deployment]
         if deployment not in self._clouds:
             kind = Testbed if self._settings.testbed else LabCloud
-            cloud = kind(next(self._folders), deployment, self._settings)
+            cloud = kind(next(self._directories), deployment, self._settings)
             self._clouds[deployment] = cloud
             try:
                 cloud.up()
@@ -99,7 +99,7 @@ class Runner:
     def _take_down(self, deployment: Deployment) -> None:
         if cloud := self._clouds.pop(deployment, None):
             cloud.down()
-            shutil.rmtree(cloud.folder, ignore_errors=True)
+            shutil.rmtree(cloud.directory, ignore_errors=True)
 
 
 def _measure(cloud: Cloud, cell: Cell) -> dict:

@@ -121,9 +121,9 @@ def _remove(cloud, site, images):
 
 
 @functools.cache
-def _images(folder):
-    folder.mkdir()
-    return wanimages.generated(folder, _IMAGE_MIB, 0, 1)
+def _images(directory):
+    directory.mkdir()
+    return wanimages.generated(directory, _IMAGE_MIB, 0, 1)
 
 
 def _reads(cloud, image, data, site):
@@ -147,7 +147,7 @@ def distribution(cloud, cell, wan):
     """Read a new image of the core, then its update, at all other sites."""
     figures, images = {}, []
     for version in ('first', 'updated'):
-        path = _images(cloud.folder.parent / 'images').path(version)
+        path = _images(cloud.directory.parent / 'images').path(version)
         disguised = wanimages.SubstitutedFile(path, str(cell.point))
         with contextlib.closing(disguised):
             data = disguised.read()

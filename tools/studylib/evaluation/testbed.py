@@ -33,10 +33,10 @@ class Testbed(Cloud):
         return answer['result']
 
     def up(self):
-        logs, programs = self.folder / 'enos' / 'log', rally.programs()
+        logs, programs = self.directory / 'enos' / 'log', rally.programs()
         logs.mkdir(parents=True)
-        ca.create_authority(self.folder / 'ca')
-        source = self.folder / 'source.tar'
+        ca.create_authority(self.directory / 'ca')
+        source = self.directory / 'source.tar'
         processes.check(
             ['git', '-C', environments.TOP, 'archive', '-o', source, 'HEAD']
         )
@@ -47,7 +47,7 @@ class Testbed(Cloud):
                     _EXPERIMENT,
                     'serve',
                     str(self.settings.testbed),
-                    self.folder,
+                    self.directory,
                 ],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,

@@ -129,9 +129,9 @@ def _partitions(options):
     )
     options.out.mkdir(parents=True, exist_ok=True)
     for name in options.nemesis or nemeses.ALL:
-        with scratch.of(options.out) as folder:
+        with scratch.of(options.out) as directory:
             try:
-                lab = runs.lab_for(name, options.engine, folder / 'lab')
+                lab = runs.lab_for(name, options.engine, directory / 'lab')
                 for seed in tqdm(seeds, name, disable=None, leave=False):
                     path = options.out / f'{name}-seed-{seed}.jsonl'
                     events.write(
@@ -139,5 +139,7 @@ def _partitions(options):
                     )
                     results.append(_check_history(path))
             finally:
-                scratch.keep_logs(folder / 'lab', options.out / f'{name}-logs')
+                scratch.keep_logs(
+                    directory / 'lab', options.out / f'{name}-logs'
+                )
     return _print_summary(results, options)

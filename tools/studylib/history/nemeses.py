@@ -52,10 +52,12 @@ def clock(lab, rng, recorder):
     The partition causes conflicts that the timestamps have to resolve.
     """
     for site in SITES:
-        clocks.set_ahead(lab.folder / site / 'etc', rng.randint(-_DAY, _DAY))
+        clocks.set_ahead(
+            lab.directory / site / 'etc', rng.randint(-_DAY, _DAY)
+        )
     yield from partition(lab, rng, recorder)
     for site in SITES:
-        clocks.set_ahead(lab.folder / site / 'etc', 0)
+        clocks.set_ahead(lab.directory / site / 'etc', 0)
 
 
 def kill(lab, rng, recorder):
@@ -73,7 +75,7 @@ def kill(lab, rng, recorder):
 
 def disk_full(lab, rng, recorder):
     """Fill a site's disk completely."""
-    taken = lab.folder / SMALL_DISK / 'ballast'
+    taken = lab.directory / SMALL_DISK / 'ballast'
     with (
         contextlib.suppress(OSError),
         open('/dev/zero', 'rb') as zeros,
@@ -91,7 +93,7 @@ def disk_full(lab, rng, recorder):
 def bit_flip(lab, rng, recorder):
     """Flip a bit near the end of each pack, which holds the active images."""
     for site in rng.sample(SITES, 2):
-        for pack in sorted((lab.folder / site).glob('chunks/packs/*.pack')):
+        for pack in sorted((lab.directory / site).glob('chunks/packs/*.pack')):
             with (
                 contextlib.suppress(FileNotFoundError),
                 open(pack, 'r+b') as file,

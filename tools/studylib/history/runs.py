@@ -17,17 +17,17 @@ _BEFORE, _DURING = 15, 30
 """Number of responses to wait for before and during a fault."""
 
 
-def lab_for(nemesis: str, engine: str, folder: Path) -> Lab:
+def lab_for(nemesis: str, engine: str, directory: Path) -> Lab:
     """Start a lab that suits a nemesis. ``scratch`` unmounts its disk."""
     if nemesis == 'disk-full':
-        disk = folder / nemeses.SMALL_DISK
+        disk = directory / nemeses.SMALL_DISK
         disk.mkdir(parents=True)
         processes.check(
             ['mount', '-t', 'tmpfs', '-o', 'size=256m', 'lab', disk]
         )
     for site in nemeses.SITES:
-        clocks.set_ahead(folder / site / 'etc', 0)
-    lab = Lab(folder)
+        clocks.set_ahead(directory / site / 'etc', 0)
+    lab = Lab(directory)
     # Sites can't join a lab whose links are shaped.
     wan = None if nemesis == 'membership' else 'delay=10ms'
     # The membership nemesis invites and retires at any of these sites.
