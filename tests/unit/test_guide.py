@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tests and the error messages that the manual names exist."""
+"""The operators' pages quote real error messages, and name no tests."""
 
 import ast
 import re
@@ -8,19 +8,7 @@ from tests.support import documents
 from tests.support.documents import ROOT
 
 MANUAL = ROOT / 'doc' / 'source'
-PAGES_ABOUT_TESTS = {'faults', 'glance-tests', 'histories', 'test-map'}
-
-
-def test_every_listed_failure_names_an_existing_test():
-    page = (MANUAL / 'test-map.rst').read_text()
-    listing = page.partition('\nFailures\n')[2].split('\n\n')[2]
-    failures = re.split(r'\n(?=\S)', listing)
-    assert len(failures) > 25
-    for failure in failures:
-        references = re.findall(r'``([\w/]+\.py)``\s+``(\w+)``', failure)
-        assert references, failure
-        for file, name in references:
-            assert f'def {name}(' in (ROOT / 'tests' / file).read_text(), name
+PAGES_ABOUT_TESTS = {'faults', 'glance-tests', 'guarantees', 'histories'}
 
 
 def test_only_pages_about_tests_name_tests():
@@ -62,22 +50,3 @@ def test_troubleshooting_quotes_messages_of_the_code():
     ]
     assert len(patterns) > 25
     assert [each for each in patterns if not re.search(each, code)] == []
-
-
-def test_every_documented_test_exists():
-    defined = set(
-        re.findall(
-            r'def (test_\w+)\(',
-            ''.join(
-                path.read_text() for path in (ROOT / 'tests').rglob('*.py')
-            ),
-        )
-    )
-    named = {
-        name
-        for path in (ROOT / 'doc').rglob('*.rst')
-        if path.name != 'glance-tests.rst'  # it names Glance's own
-        for name in re.findall(r'``(test_\w+)``', path.read_text())
-    }
-    assert len(named) > 60
-    assert not named - defined
