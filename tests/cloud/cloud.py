@@ -58,7 +58,7 @@ class Cloud:
     def start(self):
         """Start all stopped nodes, and wait until the sites have synced."""
         for node in self:
-            if node.agent is None:
+            if not node.is_running:
                 node.start()
         self.sync()
 
@@ -108,7 +108,7 @@ class Cloud:
 
         :param nodes: by default, all nodes whose agents run
         """
-        nodes = nodes or [node for node in self if node.agent]
+        nodes = nodes or [node for node in self if node.is_running]
         written = {}
         for node in nodes:
             written = join(written, node.records.replication.vector())

@@ -202,6 +202,14 @@ class Images:
             # glance-api would abort the response.
             raise RequestFailed(503, error) from error
 
+    @_request
+    def abort_download(self, id):
+        """Request all of an image's data, and disconnect after one piece."""
+        location = self._parse(self._repo.get(id).locations[0])
+        pieces, _ = self._api.store.get(location, context=self.context)
+        with contextlib.closing(iter(pieces)) as response:
+            next(response)
+
     def _parse(self, location):
         return Location(
             'geo',

@@ -3,7 +3,9 @@
 
 import configparser
 import contextlib
+import os
 import shutil
+import signal
 
 from glance_geo.assembly import agent, local, metadata, stores
 from glance_geo.core.images.image_info import read_image_info
@@ -13,6 +15,7 @@ from glance_geo.replication.pki import ca
 from tests.cloud import programs
 from tests.cloud.images import GlanceAPI, Images
 from tests.cloud.programs import CommandFailed, Program
+from tests.support import preloaded
 
 _STORE_OPTIONS = (
     'geo_store_',
@@ -28,6 +31,7 @@ class Node:
 
     :ivar name: ``<site>/<node>``
     :ivar agent: the running ``Agent``, or None. Prefer ``run`` and ``status``.
+    :ivar process: the agent's process after ``spawn``, or None
     :ivar data: the directory of the metadata and the chunk store
     :ivar clock_error: seconds by which the wall clock is ahead; only in
         simulated time
@@ -43,7 +47,7 @@ class Node:
         self.data, self.keys = self.directory / 'data', self.directory / 'keys'
         self.config_file = self.directory / 'glance-api.conf'
         self.address = f'127.0.0.1:{cloud.environment.new_port()}'
-        self.agent = self.agent_program = self._api = None
+        self.agent = self.agent_program = self._api = self.process = None
         self.clock_error = 0.0
         self.tamper, self.requests = {}, []
         self._cloud, self._environment = cloud, cloud.environment
@@ -110,8 +114,45 @@ class Node:
         program = self.agent_program = Program(self, self._environment)
         self.agent = program.run(_start_agent, program.conf)
 
+    def spawn(self, **options):
+        """Restart the agent as a real process; only in real time.
+
+        ``stop``, ``kill``, ``suspend`` and ``resume`` then send real signals.
+        The agent logs to ``agent.log``, and ignores the cuts of links.
+        """
+        self.stop()
+        self.configure(**options)
+        log = self.directory / 'agent.log'
+        log.unlink(missing_ok=True)
+        self.process = preloaded.start(
+            [
+                'glance-geo-agent',
+                f'--config-file={self.config_file}',
+                f'--log-file={log}',
+            ]
+        )
+
+        def is_listening():
+            assert self.process.poll() is None, f'the agent of {self} exited'
+            return log.exists() and 'is listening on' in log.read_text()
+
+        self._cloud.wait_for(is_listening)
+
+    @property
+    def is_running(self):
+        """Whether the agent was started, in either way."""
+        return bool(self.agent or self.process)
+
+    def _end_process(self, number):
+        if self.process is not None:
+            self.resume()
+            os.kill(self.process.pid, number)
+            self.process.wait()
+            self.process = None
+
     def stop(self):
         """Stop the agent as SIGTERM does, and stop glance-api."""
+        self._end_process(signal.SIGTERM)
         if self.agent is not None:
             self.resume()
             self.agent_program.run(self.agent.stop)
@@ -131,22 +172,35 @@ class Node:
 
     def kill(self):
         """End the services in the middle of their work, as SIGKILL does."""
+        self._end_process(signal.SIGKILL)
         self._environment.kill(self)
         self._end_programs()
 
     def suspend(self):
-        """Suspend the agent as SIGSTOP does; only in simulated time."""
-        self.agent_program.process.stall()
+        """Suspend the agent as SIGSTOP does, in simulation or ``spawn``."""
+        if self.process is not None:
+            os.kill(self.process.pid, signal.SIGSTOP)
+        else:
+            self.agent_program.process.stall()
 
     def resume(self):
         """Continue the agent if it is suspended."""
-        if self.is_suspended:
+        if self.process is not None:
+            os.kill(self.process.pid, signal.SIGCONT)
+        elif self.is_suspended:
             self.agent_program.process.go_on()
 
     @property
     def is_suspended(self):
         process = self.agent_program and self.agent_program.process
         return bool(process and process.stands)
+
+    def lose_notifications(self):
+        """Drop the datagrams that tell the agent of a local write, until it
+        restarts; only in simulated time.
+        """
+        servers = self._environment.network.servers
+        servers[str(self.directory / 'agent.sock')].on_change = lambda: None
 
     def lose_disk(self):
         """Kill the services, and replace the data disk with an empty one."""

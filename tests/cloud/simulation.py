@@ -19,7 +19,7 @@ from glance_geo.assembly import agent as assembly
 from glance_geo.replication import agent
 from glance_geo.replication.rpc import local_client
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.store import download
+from glance_geo.store import body, download
 from tests.cloud import environment, network, programs
 
 # A command or request that takes longer than this is taken to hang.
@@ -37,7 +37,7 @@ class _NodeProcess(Process):
 
 
 class _InlineExecutor(Executor):
-    """Replaces the read-ahead threads of a download."""
+    """Replaces the threads of an upload or a download."""
 
     def __init__(self, *arguments, **options):
         pass
@@ -80,6 +80,7 @@ class Simulation(environment.Environment):
         self.patch(random, 'random', self._rng.random)
         self.patch(secrets, 'token_bytes', self._rng.randbytes)
         self.patch(Runtime, 'system', self._new_runtime)
+        self.patch(body, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(download, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(agent, 'serve_local', self._serve_local)
         self.patch(agent, 'serve_peers', self._serve_peers)
