@@ -1,7 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Observes and damages the replicas of images."""
 
+import collections
+
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.replication.monitoring.metrics import StatusCollector
 from tests.support.packs import flip
 
 MB = 1_000_000
@@ -58,3 +61,12 @@ def delete_packs(node):
     """Delete the files with a node's image data, but not their index."""
     for path in node.store.pack_files():
         path.unlink()
+
+
+def metrics(node):
+    """Return a node's Prometheus metrics, summed over their labels."""
+    values = collections.Counter()
+    for metric in StatusCollector(node.status).collect():
+        for sample in metric.samples:
+            values[sample.name] += sample.value
+    return dict(values)

@@ -6,6 +6,7 @@ waits, so an hour takes seconds. The disks are real.
 """
 
 import datetime
+import functools
 import itertools
 import random
 import secrets
@@ -16,6 +17,8 @@ from oslo_utils import timeutils
 from studylib.clock import Clock, Process
 
 from glance_geo.assembly import agent as assembly
+from glance_geo.db.records import node_registry
+from glance_geo.operations import backups
 from glance_geo.replication import agent
 from glance_geo.replication.rpc import local_client
 from glance_geo.replication.runtime.runtime import Runtime
@@ -76,6 +79,13 @@ class Simulation(environment.Environment):
 
     def __enter__(self):
         self.enter_context(self.clock.patch_time())
+        self._bind(
+            node_registry,
+            'BackendNodeRegistry',
+            clock=time.monotonic,
+            sleep=time.sleep,
+        )
+        self._bind(backups, 'create', clock=time.time)
         self.patch(timeutils, 'utcnow', _utcnow)
         self.patch(random, 'random', self._rng.random)
         self.patch(secrets, 'token_bytes', self._rng.randbytes)
@@ -89,6 +99,11 @@ class Simulation(environment.Environment):
             local_client, 'LocalAgent', network.local_agent_class(self.network)
         )
         return super().__enter__()
+
+    def _bind(self, module, name, **clocks):
+        """Replace default arguments that were bound to the real clock."""
+        original = getattr(module, name)
+        self.patch(module, name, functools.partial(original, **clocks))
 
     def _new_runtime(self):
         return self.clock.runtime(self.clock.process)
