@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 # make demo [IMAGE=path]   replicate images between three sites on this machine
-# make test                lint, types and the fast tests; needs no root
-# make test-system         the manual, and the slower tests with real processes
+# make test                the tests in tests/fast.txt; needs no root
+# make lint                the linters and the type checker
+# make test-system         the manual, and all other tests that are not long
 # make test-long SHARD=x   one shard of the long suite; lists them without SHARD
 # make docs                the manual, in .cache/docs
 # make dist                wheels and source distributions, in dist/python
@@ -13,7 +14,7 @@
 #                          root, 25 minutes); replaces doc/source/results
 # make kubo                install Kubo (IPFS) from conda-forge in .cache/kubo,
 #                          for the tests and the lab
-# make venv                the environment that the demo uses, in .venv-lab
+# make venv                the environment of the demo and the tests, in .venv-lab
 
 PYTHON ?= python3
 # Not .venv: tox writes a file of that name.
@@ -24,7 +25,7 @@ KUBO_VERSION := 0.40
 CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v $(program))))
 
 .PHONY: needs demo bench evaluation results venv images config kubo clean
-.PHONY: test test-system test-long test-env lint docs dist
+.PHONY: test test-system test-long test-env system-env lint docs dist
 
 # Reports all missing prerequisites before the slow installation starts.
 needs:
@@ -35,13 +36,18 @@ needs:
 	  lacks="$$lacks e2fsprogs"; \
 	[ -z "$$lacks" ] || { echo "make: this needs Python 3.11 or later, and: apt-get install$$lacks"; exit 1; }
 
+# Compiling every module would take as long as the rest of the installation.
+# Python compiles those that are used, and must be allowed to save them.
+INSTALL := $(VENV)/bin/pip install -q --no-compile
+unexport PYTHONDONTWRITEBYTECODE
+
 # setuptools prints a notice about every editable installation, which has no
 # remedy. The filter hides that one notice, and no other build warning.
 $(STAMP): setup.cfg requirements.txt tools/requirements.txt client/pyproject.toml | needs
 	$(PYTHON) -m venv $(VENV)
-	$(VENV)/bin/pip install -q --upgrade pip
+	$(INSTALL) --upgrade pip
 	PYTHONWARNINGS='ignore:Editable installation' \
-	  $(VENV)/bin/pip install -q -r tools/requirements.txt -e . -e ./client
+	  $(INSTALL) -r tools/requirements.txt -e . -e ./client
 	@touch $@
 
 venv: $(STAMP)
@@ -62,39 +68,49 @@ $(TOX): | needs
 	$(PYTHON) -m venv .venv-tox
 	.venv-tox/bin/pip install -q 'tox>=4'
 
-# Without Kubo, the IPFS tests are skipped and the summary says so.
-HAS_KUBO = $(GLANCE_GEO_IPFS)$(shell command -v ipfs)
-test-env: $(TOX) $(if $(HAS_KUBO),,$(if $(CONDA),kubo))
-	$(TOX) run -q -e py3 --notest
-
 lint: $(TOX)
 	$(TOX) run -q -e lint,types
 
-# Runs pytest with the arguments that follow; test-env has installed the package.
-PYTEST = $(TOX) run -q -e py3 --skip-pkg-install --
-# Tests wait for timers and processes about half of the time, so four workers
-# fill two cores. Each file runs in one worker, which sets its fixtures up once.
-PARALLEL = -q -n 4 --dist loadfile --no-loadscope-reorder
+# The tests extend the demo's environment in two steps.
+$(VENV)/.fast: $(STAMP) tests/requirements.txt
+	$(INSTALL) -r tests/requirements.txt
+	@touch $@
 
-# pip uses one core, so the linters run on the other during the installation.
-test: $(TOX)
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-env lint
-	$(PYTEST) --suite fast $(PARALLEL)
+$(VENV)/.system: $(VENV)/.fast test-requirements.txt tools/bench-requirements.txt
+	$(INSTALL) -r test-requirements.txt
+	@touch $@
+
+test-env: $(VENV)/.fast
+
+# Without Kubo, the IPFS tests are skipped and the summary says so.
+HAS_KUBO = $(GLANCE_GEO_IPFS)$(shell command -v ipfs)
+system-env: $(VENV)/.system $(if $(HAS_KUBO),,$(if $(CONDA),kubo))
+
+# Each file runs in one worker, which sets its fixtures up once. Tests also wait
+# for timers and processes, so two cores need more than two workers.
+WORKERS ?= 3
+PYTEST = PATH="$(CURDIR)/$(VENV)/bin:$$PATH" PYTHONWARNINGS=ignore \
+  pytest -n $(WORKERS) --dist loadfile --no-loadscope-reorder
+FIXED_SEEDS = PYTHONHASHSEED=$${PYTHONHASHSEED:-0}
+
+test: test-env
+	$(FIXED_SEEDS) $(PYTEST) -q --suite fast
 
 # The references import the package, so Sphinx runs in the tests' environment.
 # A syntax error or a broken reference fails the build.
-docs: test-env
-	PYTHONWARNINGS=ignore .tox/py3/bin/sphinx-build -q -E -W --keep-going doc/source .cache/docs
+docs: $(VENV)/.system
+	PYTHONWARNINGS=ignore $(VENV)/bin/sphinx-build -q -E -W --keep-going doc/source .cache/docs
 
-test-system: docs
-	$(PYTEST) --suite system $(PARALLEL)
+test-system: WORKERS = 4
+test-system: system-env docs
+	$(FIXED_SEEDS) $(PYTEST) -q --suite system
 
-# A shard runs in one process on all cores, so that the threads of a test can
-# run at the same instant. Each run uses new random seeds, and prints them.
+# Each run uses new random seeds, and prints them.
+test-long: WORKERS = 2
 test-long:
 	@$(PYTHON) tests/support/shards.py '$(SHARD)'
-	@$(MAKE) --no-print-directory test-env
-	$(if $(filter nova,$(SHARD)),$(TOX) run -q -e nova)
+	@$(MAKE) --no-print-directory system-env $(if $(filter deployment,$(SHARD)),$(TOX))
+	$(if $(filter deployment,$(SHARD)),$(TOX) run -q -e nova)
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
 	  $(PYTEST) --shard $(SHARD)
@@ -105,17 +121,17 @@ dist: $(TOX)
 	$(TOX) run -e dist
 
 bench: $(STAMP)
-	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt
+	$(INSTALL) -r tools/bench-requirements.txt
 	$(VENV)/bin/python -W ignore tools/bench metadata --out .cache/bench $(if $(QUICK),--quick)
 	$(VENV)/bin/python -W ignore tools/bench store --out .cache/bench $(if $(QUICK),--quick)
 
 evaluation: $(STAMP)
-	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt keystone
+	$(INSTALL) -r tools/bench-requirements.txt keystone
 	$(VENV)/bin/python -W ignore tools/study wan --sites 3 --budget 20m
 
 RESULTS := doc/source/results
 results: $(STAMP)
-	$(VENV)/bin/pip install -q -r tools/bench-requirements.txt
+	$(INSTALL) -r tools/bench-requirements.txt
 	rm -rf $(RESULTS)
 	$(VENV)/bin/python -W ignore tools/study wan --scenarios requests,partition \
 	  --sites 3 --rtts 0,20,100 --losses 0 --out $(RESULTS)
@@ -132,8 +148,8 @@ config: $(STAMP)
 	$(VENV)/bin/oslo-config-generator --config-file etc/config-generator.conf
 
 .PHONY: api-ref
-api-ref:
-	GLANCE_GEO_TEST_WRITE_API_REF=1 $(PYTHON) -m pytest tests/functional/test_geo_api_reference.py
+api-ref: system-env
+	GLANCE_GEO_TEST_WRITE_API_REF=1 $(VENV)/bin/pytest tests/functional/test_geo_api_reference.py
 
 clean:
 	rm -rf $(VENV) .venv-tox .venv-evaluation .tox .cache

@@ -16,7 +16,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / 'tools'))
 from geolab import apart, layout, planning, processes  # noqa: E402
 
 from glance_geo.db.records import fence  # noqa: E402
-from tests.support import kubo, preloaded, seeds  # noqa: E402
+from tests.support import kubo, library_costs, preloaded, seeds  # noqa: E402
 
 pytest_plugins = [
     'tests.cloud.fixtures',
@@ -34,14 +34,9 @@ if worker := os.environ.get('PYTEST_XDIST_WORKER'):
     share = len(planning.PORTS) // workers
     mine = planning.PORTS[number * share :][:share]
     os.environ[planning.PORTS_VARIABLE] = f'{mine[0]}-{mine[-1]}'
-    # Each worker is pinned to its share of the cores, or to one core if there
-    # are more workers than cores. Otherwise the dozen processes of one test
-    # starve all other workers, and threads that pass the interpreter lock
-    # between two busy cores take twice as long.
-    cores = sorted(os.sched_getaffinity(0))
-    os.sched_setaffinity(0, cores[number % len(cores) :: workers])
 
 processes.popen = preloaded.start
+library_costs.reduce()
 # Otherwise the first progress bar starts a thread that never exits.
 tqdm.tqdm.monitor_interval = 0
 

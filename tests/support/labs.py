@@ -41,6 +41,7 @@ class Client:
             base_url=lab.sites[site]['endpoint'],
             timeout=120,
             trust_env=False,
+            verify=False,  # Loading certificates is slow, and HTTP has none.
             headers={'X-Auth-Token': token},
             # Gunicorn closes connections after two idle seconds, possibly just
             # as a request arrives that is not safe to retry.

@@ -30,11 +30,16 @@ import sys
 from importlib import metadata
 from pathlib import Path
 
+import stevedore
 from cliff import help
 from geolab import apart
 
+from tests.support import library_costs
+
 # Gunicorn is not preloaded: it records the working directory on import.
 _GLANCE = (
+    'barbicanclient.v1.client',
+    'castellan.key_manager.barbican_key_manager',
     'geolab.tokens',
     'glance.api.middleware.cache',
     'glance.api.middleware.context',
@@ -47,11 +52,14 @@ _GLANCE = (
     'glance_geo.plugins.config_source',
     'glance_geo.plugins.geo_store',
     'glance_geo.replication.rpc.local_client',
+    'glance_geo.rest.routes',
     'glance_store._drivers.s3',
     'glance_store._drivers.swift.store',
+    'httpcore',
     'oslo_messaging._drivers.impl_rabbit',
 )
 _OURS = (
+    'castellan.options',
     'glance.db.sqlalchemy.api',
     'glance_geo.cmd.agent',
     'glance_geo.cmd.main',
@@ -60,6 +68,10 @@ _OURS = (
     'glance_geo.db.backends.sqlite.backend',
     'glance_geo.db.migration.metadef_files',
     'glance_geo.plugins.config_source',
+    'glance_geo.replication.agent',
+    'glance_geo.replication.rpc.local_client',
+    'httpcore',
+    'httpx',
 )
 IMPORTS = {
     'glance-geo': _OURS,
@@ -194,13 +206,14 @@ def _server(imports, variables):
         server = subprocess.Popen(
             [
                 sys.executable,
-                __file__,
+                *('-m', __name__),
                 str(remote_end.fileno()),
                 next(name for name in IMPORTS if IMPORTS[name] == imports),
                 *imports,
             ],
             pass_fds=[remote_end.fileno()],
             stdin=subprocess.DEVNULL,
+            cwd=Path(__file__).parents[2],
             env={
                 **apart.environment(),
                 **dict(variables),
@@ -275,14 +288,37 @@ def _show_environment():
     ctypes.memmove(first, text.ljust(end - first, b'\0'), end - first)
 
 
+class _EntryPoints(dict):
+    """All installed entry points by group, in place of stevedore's cache.
+
+    That cache depends on ``sys.path``, to which gunicorn adds the lab's
+    directory. Each worker would spend a second on building it again.
+    """
+
+    def __init__(self):
+        installed = metadata.entry_points()
+        super().__init__(
+            (group, [*installed.select(group=group)])
+            for group in installed.groups
+        )
+
+    def __contains__(self, group):
+        return True
+
+    def __missing__(self, group):
+        return []
+
+
 def _main():
     """Import the modules and serve. Returns only in a forked child."""
     _, request_socket, program, *imports = sys.argv
     sys.argv[:] = [program]
+    stevedore.ExtensionManager.ENTRY_POINT_CACHE = _EntryPoints()
     for name in imports:
         # The program itself handles or reports a missing module.
         with contextlib.suppress(ImportError):
             importlib.import_module(name)
+    library_costs.reduce()
     if program == 'openstack':
         # The client imports all commands, even to run only one.
         client = metadata.distribution('python-openstackclient')

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A pytest plugin that selects a suite and reports what the run left out.
+"""A pytest plugin that selects a suite, schedules it and summarizes the run.
 
 fast (``make test``)
-    Every test that is in neither of the other suites.
+    The tests in ``tests/fast.txt``, except for those marked ``long``.
 system (``make test-system``)
-    Tests marked ``system``, and ``tests/functional`` except for one scenario.
+    All other tests that are not marked ``long``.
 long (``make test-long``)
     Tests marked ``long``. It also repeats all generated tests with new seeds.
 
@@ -12,19 +12,38 @@ Without ``--suite`` or ``--shard``, pytest runs every test that it is given.
 """
 
 import collections
+import time
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.support import shards
 
-THREE_SITE_SCENARIO = 'tests/functional/test_sites.py'
-"""The only functional module in the fast suite."""
-
-_COMMANDS = {
-    'fast': ('make test', 'lint, types and the fast tests'),
-    'system': ('make test-system', 'slower tests with real processes'),
-    'long': ('make test-long SHARD=name', 'soak tests and other releases'),
+_TESTS = Path(__file__).parents[1]
+_FAST = [
+    f'tests/{line}'
+    for line in (_TESTS / 'fast.txt').read_text().splitlines()
+    if line and not line.startswith('#')
+]
+_SHARED_FIXTURES = {
+    f'tests/functional/test_{name}.py': fixture
+    for fixture, names in {
+        'keystone_lab': ('client', 'geo_api_users', 'keystone_users', 'scope'),
+        'lab': ('bad_input', 'consumers', 'data_safety', 'prefetch'),
+    }.items()
+    for name in names
 }
+"""Modules that run in one worker, so that their lab starts only once."""
+_SLOW_DIRECTORIES = 'releases', 'functional', 'glance', 'faults', 'model'
+"""These start first, so that no worker ends with a slow module."""
+_COMMANDS = {
+    'lint': ('make lint', 'the linters and the type checker'),
+    'fast': ('make test', 'the tests in tests/fast.txt'),
+    'system': ('make test-system', 'the manual, and all other regular tests'),
+    'long': ('make test-long', 'lists the shards: new seeds, other releases'),
+}
+_STARTED_AT = time.monotonic()
 
 
 def pytest_addoption(parser):
@@ -36,30 +55,78 @@ def pytest_addoption(parser):
     )
     group.addoption(
         '--shard',
-        choices=shards.NAMES,
+        choices=shards.BY_NAME,
         help='run only the tests of one shard of "make test-long"',
     )
 
 
-def suite_of(item: pytest.Item) -> str:
-    """Return ``fast``, ``system`` or ``long``."""
+def _module(node_id: str) -> str:
+    return node_id.partition('::')[0]
+
+
+def _is_complete_run(config: pytest.Config) -> bool:
+    """Return whether the command line names no files."""
+    return config.args_source != pytest.Config.ArgsSource.ARGS
+
+
+def pytest_configure(config):
+    """Collect only the modules of the fast suite or of the shard."""
+    if not _is_complete_run(config):
+        return
+    if config.getoption('suite') == 'fast':
+        config.args = _existing(map(_module, _FAST), 'tests/fast.txt')
+    elif name := config.getoption('shard'):
+        paths = (f'tests/{path}' for path in shards.BY_NAME[name].paths)
+        config.args = _existing(paths, 'tests/support/shards.py')
+
+
+def _existing(names: Iterator[str], source: str) -> list[str]:
+    paths = [_TESTS.parent / name for name in dict.fromkeys(names)]
+    if missing := [str(path) for path in paths if not path.exists()]:
+        raise pytest.UsageError(f'{source}: not found: {", ".join(missing)}')
+    return [str(path) for path in paths]
+
+
+def _lists(entry: str, item: pytest.Item) -> bool:
+    return f'{item.nodeid}::'.startswith((f'{entry}::', f'{entry}['))
+
+
+def _suite_of(item: pytest.Item) -> str:
     if item.get_closest_marker('long'):
         return 'long'
-    module = item.nodeid.partition('::')[0]
-    if item.get_closest_marker('system') or (
-        module.startswith('tests/functional/')
-        and module != THREE_SITE_SCENARIO
+    return 'fast' if any(_lists(entry, item) for entry in _FAST) else 'system'
+
+
+def _is_selected(item: pytest.Item, config: pytest.Config) -> bool:
+    if shard := config.getoption('shard'):
+        return shards.shard_of(item.nodeid) == shard and any(
+            map(item.get_closest_marker, ('long', 'generated'))
+        )
+    return config.getoption('suite') in (None, _suite_of(item))
+
+
+def _problems_of_fast_suite(items: list[pytest.Item]) -> Iterator[str]:
+    from tests.support import metadata_backends
+
+    for entry in _FAST:
+        if not any(_lists(entry, item) for item in items):
+            yield f'tests/fast.txt: {entry} matches no test'
+    for part in (
+        *(f'_p{number}_' for number in range(1, 11)),
+        *(f'[{name}]' for name in metadata_backends.NAMES),
     ):
-        return 'system'
-    return 'fast'
+        if not any(part in item.name for item in items):
+            yield f'tests/fast.txt: list a test with {part} in its name'
 
 
-def is_in_long_suite(item: pytest.Item) -> bool:
-    """Return whether one of the shards has to run the test."""
-    return any(map(item.get_closest_marker, ('long', 'generated')))
+def _start_order(item: pytest.Item) -> tuple[bool, str, int]:
+    directory = item.nodeid.split('/')[1]
+    fixture = _SHARED_FIXTURES.get(_module(item.nodeid), '')
+    rank = (*_SLOW_DIRECTORIES, directory).index(directory)
+    return not fixture, fixture, rank
 
 
-@pytest.hookimpl(tryfirst=True)  # so that "-m generated" works
+@pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config, items):
     selected, deselected = [], []
     for item in items:
@@ -69,15 +136,38 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker('generated')
         (selected if _is_selected(item, config) else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
-    items[:] = selected
-
-
-def _is_selected(item: pytest.Item, config: pytest.Config) -> bool:
-    if shard := config.getoption('shard'):
-        return is_in_long_suite(item) and shard in shards.shards_of(
-            item.nodeid
+    problems = {
+        f'tests/support/shards.py: no shard has {_module(item.nodeid)}'
+        for item in deselected
+        if not shards.shard_of(item.nodeid)
+    }
+    if config.getoption('suite') == 'fast' and _is_complete_run(config):
+        problems.update(_problems_of_fast_suite(selected))
+    if problems:
+        # pytest-xdist shows a collection error, but not a usage error.
+        report = pytest.CollectReport(
+            'tests', 'failed', '\n'.join(sorted(problems)), []
         )
-    return config.getoption('suite') in (None, suite_of(item))
+        config.hook.pytest_collectreport(report=report)
+    items[:] = selected
+    result = yield  # pytest applies -k and -m, and groups the parameters
+    if config.getoption('suite') == 'system' or config.getoption('shard'):
+        items.sort(key=_start_order)
+    return result
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config, log):
+    """Extend ``--dist loadfile`` to the modules that share a lab."""
+    from xdist.scheduler import LoadFileScheduling
+
+    class Scheduling(LoadFileScheduling):
+        def _split_scope(self, nodeid):
+            return _SHARED_FIXTURES.get(_module(nodeid), _module(nodeid))
+
+    if config.getoption('dist') == 'loadfile':
+        return Scheduling(config, log)
+    return None
 
 
 def pytest_terminal_summary(terminalreporter, config):
@@ -90,8 +180,18 @@ def pytest_terminal_summary(terminalreporter, config):
         terminalreporter.section('skipped')
         for reason, count in reasons.most_common():
             terminalreporter.line(f'{count:5}  {reason}')
-    if suite:
-        terminalreporter.section('not part of this run')
-        for other, (command, tests) in _COMMANDS.items():
-            if other != suite:
-                terminalreporter.line(f'{command:27}{tests}')
+    if not suite or config.getoption('collectonly'):
+        return
+    seconds = collections.Counter()
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            if isinstance(report, pytest.TestReport):
+                seconds[_module(report.nodeid)] += report.duration
+    total = time.monotonic() - _STARTED_AT
+    terminalreporter.section(f'slowest files, of a run of {total:.0f} s')
+    for module, duration in seconds.most_common(5):
+        terminalreporter.line(f'{duration:5.0f} s  {module}')
+    terminalreporter.section('not part of this run')
+    for other, (command, tests) in _COMMANDS.items():
+        if other != suite:
+            terminalreporter.line(f'{command:18}{tests}')
