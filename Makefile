@@ -105,7 +105,8 @@ test-system: WORKERS = 4
 test-system: system-env docs
 	$(FIXED_SEEDS) $(PYTEST) -q --suite system
 
-# Each run uses new random seeds, and prints them.
+# Each run uses new random seeds, and prints them. The model test is one file,
+# which the workers share.
 test-long: WORKERS = 2
 test-long:
 	@$(PYTHON) tests/support/shards.py '$(SHARD)'
@@ -113,7 +114,7 @@ test-long:
 	$(if $(filter deployment,$(SHARD)),$(TOX) run -q -e nova)
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
-	  $(PYTEST) --shard $(SHARD)
+	  $(PYTEST) --shard $(SHARD) $(if $(filter model,$(SHARD)),--dist load)
 
 # setuptools would reuse the file lists of an earlier build.
 dist: $(TOX)

@@ -4,7 +4,7 @@
 Clients create, place, read and delete images at all sites. Acknowledged
 changes must converge and replicas must match the policies.
 ``placement_rounds`` defines the workload and checks, and ``placement_faults``
-the faults. Each fault runs once with real processes; ``test_simulated_cloud``
+the faults. Each fault runs once with real processes; ``tests/model``
 repeats the faults with many seeds.
 """
 

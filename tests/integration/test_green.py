@@ -9,7 +9,7 @@ import pytest
 
 pytestmark = pytest.mark.skipif(
     not importlib.util.find_spec('eventlet'),
-    reason='needs eventlet: make test-long SHARD=release-2025.1',
+    reason='needs eventlet: make test-long SHARD=releases',
 )
 
 _BEGIN = """

@@ -13,7 +13,7 @@ from typing import NamedTuple
 class Shard(NamedTuple):
     """A part of the long suite.
 
-    :ivar minutes: the approximate duration on two idle cores
+    :ivar minutes: an estimate of the duration on two idle cores
     :ivar paths: directories and modules, relative to ``tests/``. A module
         belongs to the shard with the longest matching path.
     :ivar release_only: whether the shard is needed only before a release
@@ -29,7 +29,7 @@ class Shard(NamedTuple):
 SHARDS = (
     Shard(
         'model',
-        40,
+        30,
         'the whole product under random operations and faults',
         ('model/',),
     ),

@@ -1,0 +1,14 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A model test of the whole product, in simulated time.
+
+A seed generates a cloud and a history of user requests, operator commands and
+faults. The test runs the history on the cloud fixture, repairs all faults, and
+checks the guarantees. FoundationDB and TigerBeetle are tested in this way.
+
+- ``history``: generates, runs and shortens histories
+- ``actions``: the steps of a history
+- ``ledger``: what the cloud has acknowledged, and what faults have destroyed
+- ``checks``: compares the cloud with the ledger
+
+``python -m tests.model SEED...`` runs histories outside of pytest.
+"""

@@ -1,0 +1,157 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Generates, runs and shortens histories."""
+
+import random
+from typing import NamedTuple
+
+from glance_geo.core.roles import Role
+from tests.cloud.fixtures import open_cloud
+from tests.model.actions import WEIGHTS, Actions
+from tests.model.checks import Checks
+from tests.model.ledger import Ledger, Violation
+
+_ZONES = {
+    'paris': 'west',
+    'rennes': 'east',
+    'nantes': 'west',
+    'brest': 'east',
+    'lille': 'west',
+}
+_INITIAL_IMAGES = 3
+_PAUSES = (0.01, 0.1, 1, 1, 5, 30)
+_MAX_SHRINK_RUNS = 60
+
+
+class Step(NamedTuple):
+    """One action of a history, and the seconds that pass after it.
+
+    :ivar label: identifies the step and any image that it creates, and seeds
+        the action's random choices
+    :ivar node: the node's name, or a site's name for its first node
+    :ivar image: the label of the step that created the image to act on
+    """
+
+    label: int
+    action: str
+    node: str
+    image: int = 0
+    pause: float = 5
+
+
+class History(NamedTuple):
+    """A cloud and the steps to run on it. Its ``repr`` can be run again.
+
+    :ivar nodes: the node names, separated by spaces
+    :ivar edge: the names of the edge sites, separated by spaces
+    """
+
+    seed: int
+    nodes: str
+    edge: str
+    steps: list[Step]
+
+    def __str__(self):
+        steps = ''.join(f'    Step{tuple(step)},\n' for step in self.steps)
+        return (
+            f'History({self.seed}, {self.nodes!r}, {self.edge!r}, [\n{steps}])'
+        )
+
+
+def generate(seed, length=40) -> History:
+    """Return a random history of three to five sites, one with two nodes."""
+    rng = random.Random(seed)
+    sites = list(_ZONES)[: rng.randint(3, 5)]
+    edge = sites[rng.choice((1, 2, 2)) :]
+    large = rng.choice(sites)
+    nodes = [*(s for s in sites if s != large), f'{large}/a', f'{large}/b']
+    # Leaving out some actions lets the others go deeper ("swarm testing",
+    # Groce et al., 2012).
+    weights = {a: w for a, w in WEIGHTS.items() if rng.random() < 0.7}
+    steps, images = [], [0]
+    for label in range(1, length + 1):
+        (action,) = rng.choices(list(weights), list(weights.values()))
+        if label <= _INITIAL_IMAGES:
+            action = 'create'
+        image = rng.choice(images[1:] or images)
+        steps.append(
+            Step(label, action, rng.choice(nodes), image, rng.choice(_PAUSES))
+        )
+        if action in ('create', 'adopt', 'restore_from_trash'):
+            images.append(label)
+    return History(seed, ' '.join(nodes), ' '.join(edge), steps)
+
+
+def run(history: History, known_faults=()):
+    """Run a history, and return the traffic as a fingerprint of the run.
+
+    :param known_faults: the rules whose violations are ignored
+    :raises Violation: the cloud broke a rule
+    """
+    with open_cloud(history.seed) as cloud:
+        _start(cloud, history)
+        ledger = Ledger(_ZONES, known_faults)
+        actions = Actions(cloud, ledger)
+        checks = Checks(cloud, ledger, actions)
+        for step in history.steps:
+            for node in cloud:
+                if (
+                    step.node in (node.name, node.site)
+                    and not node.is_suspended
+                ):
+                    actions.label = step.label
+                    getattr(actions, step.action)(
+                        node,
+                        ledger.images.get(step.image),
+                        random.Random(f'{history.seed} {step.label}'),
+                    )
+                    break
+            cloud.sleep(step.pause)
+            checks.after_step()
+        actions.label = max((step.label for step in history.steps), default=0)
+        actions.heal(None, None, None)
+        checks.after_healing()
+        return cloud.environment.clock.now, [node.requests for node in cloud]
+
+
+def _start(cloud, history):
+    for name in history.nodes.split():
+        is_edge = name.partition('/')[0] in history.edge.split()
+        cloud.add(name, Role.EDGE if is_edge else Role.CORE)
+    cloud.start()
+    core = next(node for node in cloud if node.role is Role.CORE)
+    for site in sorted({node.site for node in cloud}):
+        core.run('site', 'set', site, '--zone', _ZONES[site])
+    cloud.sync()
+
+
+def failure_of(history, known_faults):
+    """Run a history, and return its exception or None."""
+    try:
+        run(history, known_faults)
+    except Exception as error:
+        return error
+    return None
+
+
+def shorten(history, failure, known_faults) -> History:
+    """Remove the steps without which a history fails in the same way.
+
+    This is delta debugging (Zeller and Hildebrandt, 2002), with a limit on the
+    number of runs.
+    """
+    size, runs = len(history.steps) // 2, 0
+    while size and runs < _MAX_SHRINK_RUNS:
+        start = 0
+        while start < len(history.steps) and runs < _MAX_SHRINK_RUNS:
+            steps = history.steps[:start] + history.steps[start + size :]
+            shorter, runs = history._replace(steps=steps), runs + 1
+            if _kind(failure_of(shorter, known_faults)) == _kind(failure):
+                history = shorter
+            else:
+                start += size
+        size //= 2
+    return history
+
+
+def _kind(failure):
+    return failure.rule if isinstance(failure, Violation) else type(failure)

@@ -1,0 +1,55 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rules that the product is known to break, with an example of each.
+
+Random histories ignore these rules. Each example is a strict expected failure,
+so the change that fixes a fault must also remove its entry.
+"""
+
+from tests.model.history import History, Step
+
+NODES = 'rennes nantes paris/a paris/b'
+
+
+def _history(seed, *steps):
+    """Return a history in which only nantes is an edge site.
+
+    :param seed: selects the placement of the image that the first step creates
+    :param steps: (action, node) pairs, which all concern that image
+    """
+    numbered = enumerate(steps, 1)
+    steps = [Step(label, *step, image=1, pause=60) for label, step in numbered]
+    return History(seed, NODES, 'nantes', steps)
+
+
+_ON_DEMAND, _QUEUED, _THREE_REPLICAS, _EVERYWHERE = 2, 5, 7, 19
+
+KNOWN_FAULTS = {
+    # Each of the three sites expects another one to keep the data.
+    'a deleted image is in the trash': _history(
+        _THREE_REPLICAS, ('create', 'rennes'), ('delete', 'rennes')
+    ),
+    # "site leave" does not hand over the replicas of images in the trash.
+    'an image in the trash can be restored': _history(
+        _ON_DEMAND,
+        ('create', 'paris'),
+        ('delete', 'rennes'),
+        ('leave', 'paris'),
+    ),
+    # "site revert" and "trash restore" report success without any data.
+    'a restore finds the data': _history(
+        _QUEUED,
+        ('create', 'rennes'),
+        ('upload', 'nantes'),
+        ('delete', 'nantes'),
+        ('revert', 'nantes'),
+    ),
+    # The traffic counters of a retired site and the pause of a deleted image
+    # remain.
+    'P9: "transfer list" forgets what was removed': _history(
+        _EVERYWHERE, ('create', 'rennes'), ('lose_site', 'nantes')
+    ),
+    # "audit" contacts a retired site that is still in the option "peers".
+    'P9: "audit" forgets what was removed': _history(
+        _ON_DEMAND, ('retire', 'nantes')
+    ),
+}
