@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Chunk boundaries depend only on the content, and manifests round-trip."""
 
+import contextlib
 import random
 
 import pytest
@@ -137,15 +138,12 @@ def test_manifest_round_trip(found):
 
 @given(extents(), st.data())
 def test_p2_a_damaged_manifest_never_parses_as_another_size(found, data):
-    root, segments = build(found)
-    offset = data.draw(st.integers(0, len(root) - 1))
-    damaged = bytearray(root)
+    damaged = bytearray(build(found)[0])
+    offset = data.draw(st.integers(0, len(damaged) - 1))
     damaged[offset] ^= 1 << data.draw(st.integers(0, 7))
-    try:
-        parsed = manifest.parse_root(bytes(damaged))
-    except errors.ManifestInvalid:
-        return
-    assert parsed.size == sum(ref.length for ref in parsed.segments)
+    with contextlib.suppress(errors.ManifestInvalid):
+        size = manifest.parse_root(bytes(damaged)).size
+        assert size == sum(extent.length for extent in found)
 
 
 @pytest.mark.parametrize(

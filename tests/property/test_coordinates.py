@@ -195,20 +195,21 @@ def test_p7_peer_positions_cannot_make_the_local_position_invalid(
         assert math.dist(decoded, position) < 1e-3
 
 
-@given(
-    st.recursive(
-        st.none() | st.booleans() | st.integers() | st.floats() | st.text(),
-        lambda its: st.lists(its, max_size=4),
-    )
+@pytest.mark.parametrize(
+    'value',
+    [
+        None,
+        'abc',
+        [1, 2],
+        [1, 2, 3, 4],
+        [1, 2, math.nan],
+        [1, 2, True],
+        [1, 2, -1],
+        [10**9, 2, 3],
+    ],
 )
-def test_p7_an_invalid_position_decodes_to_none(said):
-    position = coordinates.decode_position(said)
-    assert position is None or (
-        isinstance(position, Position)
-        and all(abs(value) <= 3.1 for value in position)
-    )
-    assert coordinates.decode_position([1, 2, math.nan]) is None
-    assert coordinates.decode_position([1, 2, -1]) is None
+def test_p7_an_invalid_position_decodes_to_none(value):
+    assert coordinates.decode_position(value) is None
 
 
 def test_distance_is_the_planar_distance_plus_both_heights():

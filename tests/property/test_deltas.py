@@ -54,22 +54,27 @@ def test_an_unrelated_chunk_matches_no_base():
     assert index.find(b'') == []
 
 
-@given(st.binary(max_size=200))
+INVALID = {
+    'too long': zstandard.compress(bytes(MAXIMUM + 1)),
+    'no length': zstandard.ZstdCompressor(write_content_size=False).compress(
+        b'x'
+    ),
+    'wrong magic number': b'x' + deltas.encode_delta(b'x', [b'base'])[1:],
+    'another base': deltas.encode_delta(
+        bytes(range(256)), [bytes(range(256))]
+    ),
+}
+
+
+@pytest.mark.parametrize('delta', INVALID.values(), ids=INVALID)
 def test_p7_invalid_deltas_are_rejected(delta):
-    try:
-        deltas.decode_delta(delta, [b'base'])
-    except errors.PeerMisbehaved:
-        pass
-
-
-@pytest.mark.parametrize(
-    'delta',
-    [
-        zstandard.ZstdCompressor().compress(bytes(MAXIMUM + 1)),
-        zstandard.ZstdCompressor(write_content_size=False).compress(b'x'),
-    ],
-    ids=['too long', 'of no length'],
-)
-def test_p7_a_delta_cannot_expand_beyond_the_maximum_chunk_size(delta):
     with pytest.raises(errors.PeerMisbehaved):
         deltas.decode_delta(delta, [b'base'])
+
+
+@given(st.binary(min_size=1, max_size=200))
+def test_p7_a_truncated_delta_is_rejected(data):
+    delta = deltas.encode_delta(data, [b'base'])
+    for length in range(len(delta)):
+        with pytest.raises(errors.PeerMisbehaved):
+            deltas.decode_delta(delta[:length], [b'base'])

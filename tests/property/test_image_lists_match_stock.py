@@ -371,6 +371,7 @@ def check_pages(data_api, query, full_list):
     # The marker image must itself be visible, and only an administrator sees
     # all images.
     while page := answer(data_api, query, marker=marker, limit=query['size']):
+        assert not failed(page), (query, page)
         if isinstance(page, str):
             return
         rows += page

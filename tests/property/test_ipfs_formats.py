@@ -31,20 +31,23 @@ def test_cid_round_trips_as_text_and_binary(cid):
     assert cids.from_binary(cid.binary) == cid
 
 
-@given(st.text(max_size=120))
-def test_p7_non_canonical_cid_text_is_rejected(text):
-    try:
-        assert str(cids.parse(text)) == text
-    except errors.CIDInvalid:
-        pass
+@given(any_cid, st.text(min_size=1))
+def test_p7_non_canonical_cid_text_is_rejected(cid, extra):
+    text = str(cid)
+    # The last character has two padding bits, which must be zero.
+    padded = text[:-1] + chr(ord(text[-1]) + 1)
+    for other in (text.upper(), text[1:], text[:-1], text + extra, padded):
+        with pytest.raises(errors.CIDInvalid):
+            cids.parse(other)
 
 
-@given(st.binary(max_size=50))
-def test_non_canonical_cid_bytes_are_rejected(data):
-    try:
-        assert cids.from_binary(data).binary == data
-    except errors.CIDInvalid:
-        pass
+@given(any_cid, st.binary(min_size=1))
+def test_non_canonical_cid_bytes_are_rejected(cid, extra):
+    data = cid.binary
+    overlong_version = b'\x81\x00' + data[1:]
+    for other in (data[1:], data[:-1], data + extra, overlong_version):
+        with pytest.raises(errors.CIDInvalid):
+            cids.from_binary(other)
 
 
 @given(st.binary(max_size=2000), st.integers(0, 15999))
@@ -66,7 +69,7 @@ def test_file_node_round_trip(given_links):
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_parse_or_are_refused(data):
+def test_parsing_arbitrary_bytes_raises_only_cid_invalid(data):
     try:
         unixfs.parse_file(data)
     except errors.CIDInvalid:

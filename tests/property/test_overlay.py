@@ -62,14 +62,10 @@ def test_p4_gossip_reaches_all_live_sites(count, dead, rng):
         assert hop_count <= 5
 
 
-@given(st.integers(1, 12), st.integers())
+@given(st.integers(1, 4), st.integers())
 def test_p4_a_small_cloud_is_a_full_mesh(count, draw):
     sites = {f's{n}': None for n in range(count)}
-    if count <= overlay.degree(count + 1):
-        assert (
-            overlay.select_gossip_peers('me', sites, {'s0'}, draw)
-            == sites.keys()
-        )
+    assert overlay.select_gossip_peers('me', sites, {'s0'}, draw) == {*sites}
 
 
 def test_p4_unreachable_sites_are_retried_occasionally():

@@ -52,7 +52,7 @@ def test_a_scope_round_trips_as_text_and_json(scope, blank):
 
 
 @given(st.text() | st.text('ab&|%(), {}":1'))
-def test_any_text_is_parsed_or_rejected(text):
+def test_parsing_arbitrary_text_raises_only_usage_errors(text):
     with contextlib.suppress(errors.UsageInvalid):
         grammar.configured_scope(text, {})
 

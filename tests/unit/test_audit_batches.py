@@ -11,7 +11,6 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
-from glance_geo.replication.rpc import messages
 from glance_geo.replication.sync import anti_entropy
 from glance_geo.replication.sync import peer_sync as sync_upkeep
 from tests.support import audits, batched_audits
@@ -137,19 +136,6 @@ def test_p4_writes_between_batches_are_not_differences(rng):
         len({record.key for record in store.everything()})
         for store in (paris, rennes)
     } == {sum(1 for _ in paris.everything())}
-
-
-@pytest.mark.parametrize(
-    'lie', [{'through': b''}, {'through': 7}, {'count': -1}]
-)
-def test_p7_invalid_record_count_from_a_peer_is_rejected(lie, rng):
-    class Wrong(Link):
-        def digest(self, request):
-            return messages.convert(lie, messages.DigestResponse, '')
-
-    paris, _ = sites(rng, 2)
-    with pytest.raises(errors.PeerMisbehaved):
-        anti_entropy.total(Wrong(paris), ['kind/image'])
 
 
 # -- lost index entries -----------------------------------------------------

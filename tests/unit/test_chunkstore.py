@@ -80,19 +80,6 @@ def test_a_source_that_fails_leaves_nothing(store):
     assert store.index.totals()[0] == 0 and store.pack_files() == []
 
 
-def test_p2_a_flipped_bit_is_found_and_never_served(store, rng):
-    data = data_of(2_000_000, holes=False)
-    stored = put(store, data)
-    (pack,) = store.pack_files()
-    content = bytearray(pack.read_bytes())
-    content[rng.randrange(200, len(content) - 200)] ^= 0x10
-    pack.write_bytes(content)
-    try:
-        assert get(store, stored) == data  # hit a header or slack
-    except errors.ImageDataUnavailable:
-        pass
-
-
 def test_p2_a_corrupt_chunk_is_fetched_again(store, tmp_path):
     data = data_of(2_000_000, holes=False)
     stored = put(store, data)

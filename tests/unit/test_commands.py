@@ -4,7 +4,7 @@
 import json
 
 import pytest
-from cliff import columns, command
+from cliff import command
 from cliff.display import DisplayCommandBase
 from hypothesis import given
 from hypothesis import strategies as st
@@ -76,10 +76,9 @@ _VALUES = st.recursive(
 
 
 @given(_VALUES.filter(lambda value: isinstance(value, list | dict)))
-def test_any_nested_value_is_readable(value):
+def test_any_nested_value_is_printable(value):
     cell = cells.Cell(value)
-    assert isinstance(cell, columns.FormattableColumn)
-    assert isinstance(cell.human_readable(), str)
+    assert cell.human_readable().replace('\n', '').isprintable()
     assert cell.machine_readable() == value
 
 

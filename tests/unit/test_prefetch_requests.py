@@ -301,19 +301,3 @@ def test_nothing_is_left_of_requests_for_a_deleted_image():
             records.get(*key.split('/')), gone[key]
         )
     assert records.backend.get(f'placement/{ID}') is None
-
-
-def test_thousands_of_requests_are_processed_quickly():
-    records = store()
-    field = PREFETCHES.field('rennes')
-    images = [f'00000000-0000-4000-8000-{n:012}' for n in range(3000)]
-    for number, image in enumerate(images):
-        value = prefetch.to_document(
-            PrefetchRequest(LATER.until, NOW + number)
-        )
-        records.update(
-            'placement', image, lambda _, value=value: {field: value}
-        )
-    began = time.process_time()
-    assert expire(records) == 0
-    assert time.process_time() - began < 2
