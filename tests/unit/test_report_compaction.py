@@ -3,16 +3,16 @@
 
 import contextlib
 import dataclasses
+import itertools
+import math
 import uuid
 
-import msgpack
 import pytest
 
 from glance_geo.core import errors, topology
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.core.records import codec, replica_index, vectors
-from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.replicas import lookup, report_compaction
@@ -25,6 +25,7 @@ from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import gc
+from tests.support.tiers import variants
 
 NODE = 'paris/paris'
 MANIFEST = 'ab' * 32
@@ -185,34 +186,64 @@ def test_waiters_are_notified_of_compacted_replicas(node):
     }
 
 
-def test_interrupted_page_split_loses_no_report(node, monkeypatch):
-    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
-    for number in range(100):
-        node.telling.publish(make_report(number))
-    update, left = node.log.update, [0]
+class FillingBackend(MemoryBackend):
+    """A backend that accepts ``writes_left`` more writes."""
 
-    def failing(*arguments):
-        left[0] -= 1
-        if not left[0]:
-            raise errors.BackendUnavailable('away')
-        return update(*arguments)
+    writes_left = math.inf
 
-    for cut in range(1, 30, 3):
-        left[0] = cut
-        monkeypatch.setattr(node.log, 'update', failing)
-        try:
-            node.gather(everything=True)
-        except errors.BackendUnavailable:
-            pass
-        monkeypatch.undo()
-        monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
-        node = Node(node.log)
-        for number in range(100):
+    def put(self, *arguments, **options):
+        if not self.writes_left:
+            raise errors.BackendUnavailable('the disk is full')
+        self.writes_left -= 1
+        return super().put(*arguments, **options)
+
+
+def reported(node, numbers):
+    """Return the image numbers for which the node reports a replica."""
+    found = set()
+    for number in numbers:
+        single, page = lookup.read_report_and_page(
+            node.log, image(number), NODE
+        )
+        if single or (
+            single is None and page and page.find_any(image(number))
+        ):
+            found.add(number)
+    return found
+
+
+# A low threshold causes many splits. The disk fills up at every step-th write.
+@pytest.mark.parametrize('restarts', variants((False, True), (True,)))
+@pytest.mark.parametrize(
+    'threshold, step', variants([(8, 3), (8, 1), (1, 7)], [(8, 3)])
+)
+def test_p9_full_disk_at_any_write_loses_no_replica_report(
+    monkeypatch, restarts, threshold, step
+):
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', threshold)
+    numbers = {*range(40)}
+    for writes_left in itertools.count(0, step):
+        backend = FillingBackend()
+        node = Node(RecordStore(backend, 'paris'))
+        for number in range(40):
             node.telling.publish(make_report(number))
-    node.gather(everything=True)
-    node.gather(everything=True)
-    assert sum(map(len, node.pages)) == 100 and not node.singles
-    assert len(node.pages) == 16
+            if number == 5:
+                node.gather(everything=True)
+        backend.writes_left = writes_left
+        for _ in range(2):
+            with contextlib.suppress(errors.BackendUnavailable):
+                node.gather(everything=True)
+            assert reported(node, numbers) == numbers, writes_left
+        was_full, backend.writes_left = not backend.writes_left, math.inf
+        if restarts:
+            node = Node(node.log)
+        for _ in range(3):
+            node.gather(everything=True)
+            assert reported(node, numbers) == numbers, writes_left
+        assert not node.singles, writes_left
+        if not was_full:
+            break
+    assert writes_left > 20
 
 
 def replicate_to(node, site):
@@ -342,29 +373,6 @@ def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
     forget(rennes, monkeypatch)
     assert not [*rennes.list('holding')]
     assert all(map(rennes.gc.may_have_been_purged, node.log.list('holding')))
-
-
-def test_a_hundred_thousand_images_are_few_records():
-    """About 15 bytes per image. A long test repeats this with an agent."""
-    parts = {}
-    for number in range(100_000):
-        fingerprint = replica_index.fingerprint(image(number), MANIFEST)
-        parts.setdefault(fingerprint.hex()[:2], {})[fingerprint] = (
-            CompleteReplica(1, 5000, 'rennes')
-        )
-    assert len(parts) == 256
-    assert max(map(len, parts.values())) <= report_compaction.SPLIT_THRESHOLD
-    sizes = [
-        len(
-            msgpack.packb(
-                report_compaction.encode_page(
-                    entries, {'paris.0123456789ab': 9}
-                )
-            )
-        )
-        for entries in parts.values()
-    ]
-    assert sum(sizes) < 1_600_000
 
 
 def test_p8_withdrawal_affects_only_the_reporting_node(node):
