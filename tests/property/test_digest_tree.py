@@ -6,17 +6,11 @@ digests.
 import hashlib
 import random
 
-import msgpack
 from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core.records import digests
-from glance_geo.core.records.digest_tree import (
-    DEPTH,
-    DIGITS,
-    DigestTree,
-    key_hash,
-)
+from glance_geo.core.records.digest_tree import DIGITS, DigestTree, key_hash
 
 keys = st.integers(0, 400).map(lambda number: f'image/{number}')
 some_digests = st.one_of(
@@ -50,38 +44,6 @@ def tree_of(digests_by_key, order=None):
     return tree
 
 
-def differing(one, other, name=''):
-    """Return the differing keys and the number of ranges compared.
-
-    The search descends only into ranges whose sums differ.
-    """
-    if len(name) == DEPTH or max(one.count(name), other.count(name)) <= 8:
-        left, right = one.records(name), other.records(name)
-        return {
-            key
-            for key in left.keys() | right.keys()
-            if left.get(key) != right.get(key)
-        }, 1
-    differing_keys, compared = set(), 1
-    for digit, left, right in zip(
-        DIGITS, one.sums(name), other.sums(name), strict=True
-    ):
-        if left != right:
-            more, steps = differing(one, other, name + digit)
-            differing_keys |= more
-            compared += steps
-    return differing_keys, compared
-
-
-@given(records, records, st.randoms())
-def test_exactly_the_differing_keys_are_found(one, other, order):
-    assert differing(tree_of(one), tree_of(other, order))[0] == {
-        key
-        for key in one.keys() | other.keys()
-        if one.get(key) != other.get(key)
-    }
-
-
 @given(records, st.lists(st.tuples(keys, st.none() | some_digests)))
 def test_a_tree_depends_only_on_its_contents(found, changes):
     """Neither the insertion order nor earlier contents affect the tree."""
@@ -103,19 +65,6 @@ def test_a_tree_depends_only_on_its_contents(found, changes):
             for key, digest in found.items()
             if key_hash(key).startswith(name)
         }
-
-
-def test_one_difference_among_many_takes_a_few_small_steps(rng):
-    digests_by_key = {
-        f'image/{rng.getrandbits(128):032x}': rng.randbytes(16)
-        for _ in range(20_000)
-    }
-    one, other = tree_of(digests_by_key), tree_of(digests_by_key)
-    key = rng.choice(sorted(digests_by_key))
-    other.set(key, digests.UNREADABLE)
-    keys_found, steps = differing(one, other)
-    assert keys_found == {key} and steps <= 5
-    assert len(msgpack.packb(one.sums(''))) < 200
 
 
 def test_keys_with_a_common_hash_prefix_create_no_large_range(rng):

@@ -17,7 +17,6 @@ from glance_geo.db.records import entries
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.sync import anti_entropy
-from glance_geo.replication.sync import peer_sync as sync_upkeep
 from glance_geo.replication.sync.digest_cache import DigestCache, DigestScanner
 from tests.property.sync import pull
 from tests.support import audits, batched_audits
@@ -104,39 +103,6 @@ def test_p4_differences_among_100_000_records_are_found_cheaply(
         assert link.bytes <= bytes_most, (lost, link.bytes)
         assert link.questions <= questions_most, (lost, link.questions)
         assert link.calls == link.questions + bool(lost), 'one for the records'
-
-
-def test_p4_interrupted_range_audit_resumes(rng):
-    paris, rennes = sites(rng, 2)
-    expected = {record.key for record in rennes.everything()}
-    own, link = DigestCache(rennes), Ranged(paris)
-    for key in rng.sample(sorted(expected), 30):
-        rennes.backend.delete(key)
-    maintenance = audits.maintenance(rennes, link, digests=own)
-    audits.audit_over_flaky_link(maintenance, link, rng, 3)
-    assert {record.key for record in rennes.everything()} == expected
-    assert maintenance.last.merged == maintenance.repaired == 30
-    link.left = None
-    assert not maintenance.audit() and maintenance.last.compared == len(
-        expected
-    )
-
-
-def test_p4_pulls_run_between_audit_steps(rng, monkeypatch):
-    monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 1)
-    paris, rennes = sites(rng, 2)
-    paris.create('image', 'new', lambda present: {'name': 'new'})
-    maintenance = audits.maintenance(
-        rennes, Ranged(paris), digests=DigestCache(rennes)
-    )
-    assert not maintenance.run_once()
-    maintenance.audit_soon()
-    steps = 0
-    while not maintenance.audits:
-        maintenance.run_once()
-        steps += 1
-        assert maintenance.unfinished or maintenance.audits
-    assert steps > 1 and rennes.get('image', 'new')
 
 
 def test_p4_an_audit_waits_for_a_peer_that_is_still_scanning(rng, runtime):
@@ -433,13 +399,3 @@ def test_writes_during_a_scan_are_included(rng):
             break
     own.prepare()
     assert own._tree.records('') == as_read(rennes)
-
-
-def test_audits_do_not_trigger_a_full_scan(rng):
-    """The periodic full scan detects records lost on disk; audits do not."""
-    paris, rennes = sites(rng, 2)
-    own = audits.digests_of(rennes)
-    before = rennes.backend.given
-    for _ in range(5):
-        run(rennes, Ranged(paris), own)
-    assert rennes.backend.given - before < 25

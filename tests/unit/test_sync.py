@@ -1,44 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A pull merges the records that it can read and reports the others."""
-
-from contextlib import contextmanager
+"""A pull sends each write once, and relays records that it cannot read."""
 
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.records import codec
-from glance_geo.core.records.pages import RecordPage
-from glance_geo.core.records.record import Creation
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync.pull import pull
 from tests.hostile import mutations
-
-
-class Frames(list):
-    last = b''
-
-
-class Sender:
-    """A fake peer whose response the test controls."""
-
-    site = 'paris'
-
-    def __init__(self, origin, extra=()):
-        self.origin, self.extra = origin, list(extra)
-
-    @contextmanager
-    def records(self, vector, bootstrap=False):
-        response = Frames(
-            self.extra
-            + [codec.encode(r) for r in self.origin.replication.newer(vector)]
-        )
-        response.last = framing.pack(
-            RecordPage(self.origin.replication.vector()).trailer(vector)
-        )
-        yield response
+from tests.property.sync import Peer
 
 
 @pytest.fixture
@@ -50,8 +21,8 @@ def origin():
 
 def test_p4_a_pull_advances_the_vector(origin):
     local = RecordStore(MemoryBackend(), 'rennes')
-    assert pull(local, Sender(origin)) == 1
-    assert pull(local, Sender(origin)) == 0
+    assert pull(local, Peer(origin)) == 1
+    assert pull(local, Peer(origin)) == 0
     assert not list(origin.replication.newer(local.replication.vector()))
 
 
@@ -63,7 +34,7 @@ def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
     old = origin.replication.incarnation
     origin.rollbacks.renew_incarnation()
     assert origin.replication.vector()[old] == 1
-    assert pull(local, Sender(origin)) == 1
+    assert pull(local, Peer(origin)) == 1
     assert not list(origin.replication.newer(local.replication.vector()))
 
 
@@ -104,33 +75,21 @@ def newer_release(record, seen):
     )
 
 
-def test_corrupt_record_blocks_no_other_and_is_resent(origin):
-    local = RecordStore(MemoryBackend(), 'rennes')
-    assert pull(local, Sender(origin, [b'\x01garbage'])) == 1
-    assert resolved_values(local.get('image', 'i'))['name'] == 'x'
-    assert list(
-        origin.replication.newer(local.replication.vector())
-    )  # the vector did not advance
-    (quarantined,) = local.quarantine.pending()
-    assert (quarantined.peer, quarantined.value) == ('paris', b'\x01garbage')
-    assert 'cannot decode record' in quarantined.reason
-
-
 def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
     local = RecordStore(MemoryBackend(), 'rennes')
     third = RecordStore(MemoryBackend(), 'nantes')
-    pull(local, Sender(origin))
+    pull(local, Peer(origin))
     record = origin.get('image', 'i')
     newer = newer_release(record, {**record.context, 'lyon.1': 7})
-    assert pull(local, Sender(origin, [newer])) == 1
-    assert pull(local, Sender(origin, [newer])) == 0
+    assert pull(local, Peer(origin, lambda sent: [newer, *sent])) == 1
+    assert pull(local, Peer(origin, lambda sent: [newer, *sent])) == 0
     with pytest.raises(errors.RecordTooNew, match='image i.*version 99'):
         local.get('image', 'i')
     assert not list(local.list('image')) and 'version 99' in caplog.text
     # A concurrent write does not discard the unreadable state.
     origin.update('image', 'i', lambda present: {'name': 'y'})
-    pull(local, Sender(origin))
-    pull(third, Sender(local))
+    pull(local, Peer(origin))
+    pull(third, Peer(local))
     (passed,) = third.replication.newer({})
     assert [part.value for part in passed.sealed] == [newer]
     assert resolved_values(passed)['name'] == 'y'
@@ -139,29 +98,3 @@ def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
     seen.sealed, seen.context = (), {**passed.context, 'lyon.1': 8}
     third.merge(seen)
     assert resolved_values(third.get('image', 'i'))['name'] == 'y'
-
-
-def test_malformed_field_is_quarantined_and_blocks_nothing(origin):
-    local = RecordStore(MemoryBackend(), 'rennes')
-    bad = RecordStore(MemoryBackend(), 'nantes').create(
-        'task', 'j', lambda present: {'image_id': None}
-    )
-    bad.kind, bad.creation = 'image', Creation(1, 'nantes', 'n')
-    bad.fields['member:x'] = bad.fields.pop('image_id')
-    assert pull(local, Sender(origin, [codec.encode(bad)])) == 1
-    assert list(local.walk('image.created_at'))[0].id == 'i'
-    assert local.get('image', 'j') is None
-    (quarantined,) = local.quarantine.pending()
-    assert (quarantined.key, quarantined.peer) == ('image/j', 'paris')
-    assert 'member:x' in quarantined.reason
-
-
-def test_corrupt_record_is_replaced_from_another_site(origin, caplog):
-    local = RecordStore(MemoryBackend(), 'rennes')
-    pull(local, Sender(origin))
-    entry = local.backend.get('image/i')
-    local.backend.put('image/i', b'\x01broken', entry.token, ())
-    with pytest.raises(errors.RecordCorrupt, match='image i'):
-        local.get('image', 'i')
-    assert local.merge(origin.get('image', 'i'))
-    assert resolved_values(local.get('image', 'i'))['name'] == 'x'

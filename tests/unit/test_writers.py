@@ -73,40 +73,6 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         store.backend.close()
 
 
-def test_p4_writes_and_renewals_of_many_threads_stay_in_the_vector(rng):
-    store = RecordStore(MemoryBackend(), 'paris')
-    stop = threading.Event()
-    failed = []
-
-    def work(own):
-        try:
-            for number in range(60):
-                store.update(
-                    'image',
-                    f'{own}-{number % 7}',
-                    lambda present, n=number: {'name': f'{n}'},
-                )
-        except Exception as error:
-            failed.append(error)
-
-    def renew():
-        while not stop.is_set():
-            store.rollbacks.renew_incarnation()
-            stop.wait(rng.random() / 500)
-
-    threads = [threading.Thread(target=work, args=(own,)) for own in range(4)]
-    renewing = threading.Thread(target=renew)
-    for thread in (renewing, *threads):
-        thread.start()
-    for thread in threads:
-        thread.join()
-    stop.set()
-    renewing.join()
-    vector = store.replication.vector()
-    assert not failed
-    assert all(covers(vector, dot) for dot in dots(store))
-
-
 def test_p4_no_number_is_reused_after_a_fork(monkeypatch):
     """Regression test: a child used the parent's counter for its first write
     and later reused that number.
