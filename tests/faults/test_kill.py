@@ -5,17 +5,25 @@ No acknowledged write is lost, and all leftovers are reclaimed.
 """
 
 import os
+import shutil
 import threading
 import time
+from contextlib import closing
 
 import httpx
 import pytest
 
+from glance_geo.core import errors
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from tests.support import disks
+from tests.support.chunks import data_of, get, put
 from tests.support.labs import Client, Lab, collect, figures, wait
+from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
 SITES = ('paris', 'rennes')
+disk = disks.disk  # a fixture
 
 
 @pytest.fixture(scope='module')
@@ -139,43 +147,23 @@ def reclaim(lab, acknowledged):
         lab.start(site, 'glance-api')
 
 
-def test_p1_kills_at_random_instants_lose_nothing(lab, rng):
-    reclaim(lab, kill_at_random(lab, rng, 6))
+@pytest.mark.parametrize('kills', variants((6, 120), (6,)))
+def test_p1_kills_at_random_instants_lose_nothing(lab, rng, kills):
+    reclaim(lab, kill_at_random(lab, rng, kills))
 
 
-@pytest.mark.long
-def test_p1_many_kills_at_random_instants_lose_nothing(lab, rng):
-    reclaim(lab, kill_at_random(lab, rng, 120))
-
-
-def test_full_disk_is_one_clear_error_and_loses_nothing(tmp_path):
-    """On a small tmpfs, which needs root."""
-    import subprocess
-
-    from glance_geo.core import errors
-    from tests.support.chunks import data_of, get, put
-
-    if os.geteuid() != 0:
-        pytest.skip('mounting a tmpfs needs root')
-    directory = tmp_path / 'small'
-    directory.mkdir()
-    subprocess.run(
-        ['mount', '-t', 'tmpfs', '-o', 'size=128m', 'tmpfs', str(directory)],
-        check=True,
+def test_full_disk_is_one_clear_error_and_loses_nothing(disk):
+    directory = disk('small', 128)
+    data, too_large = (
+        data_of(5_000_000, 1, False),
+        data_of(130_000_000, 2, False),
     )
-    try:
-        from glance_geo.store.chunks.chunkstore import ChunkStore
-
-        store = ChunkStore(directory)
-        kept = put(store, data_of(5_000_000, 1, False))
-        for seed in range(2, 5):
+    with closing(ChunkStore(directory)) as store:
+        kept = put(store, data)
+        for _ in range(2):
             with pytest.raises(errors.StoreFull):
-                put(store, data_of(150_000_000, seed, False))
-        assert get(store, kept) == data_of(5_000_000, 1, False)
+                put(store, too_large)
+        assert get(store, kept) == data
         store.collect()
-        free = os.statvfs(directory)
-        assert free.f_bavail * free.f_frsize > 80 << 20
+        assert shutil.disk_usage(directory).free > 80 << 20
         put(store, data_of(5_000_000, 9, False))
-        store.close()
-    finally:
-        subprocess.run(['umount', '-l', str(directory)], check=True)

@@ -12,6 +12,7 @@ from glance_geo.core.interfaces.backend import Term
 from glance_geo.db.backends import open_backend
 from glance_geo.disk import sqlite
 from tests.support.servers import until
+from tests.support.tiers import variants
 
 FORK = multiprocessing.get_context('fork')
 WRITERS = 6
@@ -61,8 +62,10 @@ def _count(url, number, acked_values):
         token = engine.get(f'image/{number}').token
 
 
-def _rounds(url, rng, rounds):
+@pytest.mark.parametrize('rounds', variants((40, 1000), (40,)))
+def test_p1_killed_writers_lose_and_repeat_no_put(url, rng, rounds):
     """Kill writers at random times and replace them."""
+    open_backend(url).close()
     acked_values = FORK.Array('q', WRITERS, lock=False)
 
     def start(number):
@@ -102,14 +105,3 @@ def _rounds(url, rng, rounds):
     # Each put incremented a counter once and used one sequence number.
     assert backend.last_number() == sum(counts) + rounds + 1
     backend.close()
-
-
-def test_p1_killed_writers_lose_and_repeat_no_put(url, rng):
-    open_backend(url).close()
-    _rounds(url, rng, 40)
-
-
-@pytest.mark.long
-def test_p1_killed_writers_lose_no_put_in_a_thousand_rounds(url, rng):
-    open_backend(url).close()
-    _rounds(url, rng, 1000)

@@ -28,6 +28,7 @@ from glance_geo.store.chunks.references import COPY
 from glance_geo.store.download import ImageReader, NoSource
 from glance_geo.store.upload import upload
 from tests.support import seeds
+from tests.support.packs import copied, flip
 
 TABLES = (
     'chunks',
@@ -166,27 +167,19 @@ class SampleStore:
         ]
         store.share(self.images[0].id, '')
         self.images[0].project = ''
-        copied = self._upload(other, '')
-        copied.nonce = COPY
-        store.add_replica(copied.id, copied.manifest, '')
-        session = store.session()
-        for name, data in (
-            other.view([copied.id], copied.manifest)
-            .load(sorted(copied.names))[0]
-            .items()
-        ):
-            session.put(name, *compression.compress(data), len(data))
-        session.commit()
-        self.images.append(copied)
+        replica = self._upload(other, '')
+        replica.nonce = COPY
+        copied(other, store, replica.manifest, replica.id, replica.id)
+        self.images.append(replica)
         self._upload(store, 'red', deleted=True)
         store.collect()
         store.compact()
         self._upload(store, 'blue', deleted=True)
-        store.lease([(copied.id, copied.manifest)], 'rennes')
+        store.lease([(replica.id, replica.manifest)], 'rennes')
         store.refs.queue_check(self.images[1].id, bytes(32), 'x')
         # A chunk that was found damaged, and fetched again.
         (name, place), *_ = store.index.locate(
-            sorted(self.images[2].names), [self._scope(store, 'blue')]
+            sorted(self.images[2].names), [store.index.dedup_domain('blue')]
         ).items()
         data = store.view([self.images[2].id], self.images[2].manifest).read(
             name
@@ -201,10 +194,6 @@ class SampleStore:
         shutil.copytree(live, self.now)
         for each in (store, other):
             each.close()
-
-    @staticmethod
-    def _scope(store, project):
-        return store.index.dedup_domain(project)
 
 
 class Damage:
@@ -232,14 +221,6 @@ class Damage:
     def _needing(self, names):
         return {image.id for image in self._made.images if image.names & names}
 
-    @staticmethod
-    def _flip(path, at, bit=0):
-        with open(path, 'r+b') as file:
-            file.seek(at)
-            value = file.read(1)[0]
-            file.seek(at)
-            file.write(bytes([value ^ (1 << bit)]))
-
     def _pack(self, target, how):
         part = target.partition(' ')[2]
         kinds = {'part': packs.PART, 'reference': packs.REFERENCE}
@@ -264,7 +245,7 @@ class Damage:
             else:
                 at = entry.offset + self._rng.randrange(entry.stored)
                 names = frozenset({entry.name})
-            self._flip(path, at, self._rng.randrange(8))
+            flip(path, at, 1 << self._rng.randrange(8))
             start = at
         elif how == 'truncate':
             start = self._rng.randrange(path.stat().st_size)
@@ -304,7 +285,7 @@ class Damage:
         at = self._rng.randrange(size) if size else 0
         self.what = f'{name}: {how} at {at} of {size}'
         if how == 'flip' and size:
-            self._flip(path, at, self._rng.randrange(8))
+            flip(path, at, 1 << self._rng.randrange(8))
         elif how == 'truncate' and size:
             with open(path, 'r+b') as file:
                 file.truncate(at)

@@ -6,7 +6,6 @@ Acknowledged images read back with the right hash, and one garbage collection
 removes all leftovers.
 """
 
-import hashlib
 import multiprocessing
 import multiprocessing.resource_sharer
 import os
@@ -21,6 +20,7 @@ from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from tests.faults import storeworkers
+from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
@@ -103,13 +103,9 @@ def _run(role, directory, pipe, seed):
 
 def read_back(store, expected):
     for image, (manifest, number) in expected.items():
-        got = hashlib.sha512()
-        for piece in ImageReader(store, image, manifest, NoSource()).read()[0]:
-            got.update(piece)
-        assert (
-            got.digest()
-            == hashlib.sha512(storeworkers.data_of(number)).digest()
-        ), image
+        pieces, _ = ImageReader(store, image, manifest, NoSource()).read()
+        is_equal = b''.join(pieces) == storeworkers.data_of(number)
+        assert is_equal, image
 
 
 def nothing_left(store):
@@ -123,7 +119,9 @@ def nothing_left(store):
         assert store.index.query(f'SELECT * FROM {table}') == []  # noqa: S608
 
 
-def kill(directory, rng, kills):
+@pytest.mark.parametrize('kills', variants((30, 550), (30,)))
+def test_p1_p8_kills_of_everything_that_uses_the_store(tmp_path, rng, kills):
+    directory = tmp_path / 'chunks'
     workers = Workers(directory, rng)
     try:
         for number in range(kills):
@@ -147,15 +145,6 @@ def kill(directory, rng, kills):
     read_back(store, expected)
     nothing_left(store)
     store.close()
-
-
-def test_p1_p8_kills_of_everything_that_uses_the_store(tmp_path, rng):
-    kill(tmp_path / 'chunks', rng, 30)
-
-
-@pytest.mark.long
-def test_p1_p8_many_kills_of_everything_that_uses_the_store(tmp_path, rng):
-    kill(tmp_path / 'chunks', rng, 550)
 
 
 class Disk:
@@ -232,7 +221,8 @@ def disk(tmp_path):
     made.close()
 
 
-def cut(disk, rng, cuts):
+@pytest.mark.parametrize('cuts', variants((4, 60), (4,)))
+def test_p1_power_cuts_lose_nothing_acknowledged(disk, rng, cuts):
     workers = Workers(disk.path / 'chunks', rng)
     seen = 0
     try:
@@ -266,12 +256,3 @@ def cut(disk, rng, cuts):
         workers.stop()
     assert not workers.bad
     assert seen >= cuts
-
-
-def test_p1_power_cuts_lose_nothing_acknowledged(disk, rng):
-    cut(disk, rng, 4)
-
-
-@pytest.mark.long
-def test_p1_many_power_cuts_lose_nothing_acknowledged(disk, rng):
-    cut(disk, rng, 60)

@@ -3,7 +3,8 @@
 
 import hashlib
 import io
-import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -80,44 +81,38 @@ def test_a_source_that_fails_leaves_nothing(store):
     assert store.index.totals()[0] == 0 and store.pack_files() == []
 
 
-def test_p2_a_corrupt_chunk_is_fetched_again(store, tmp_path):
+class Source:
+    """Copies the requested chunks from one store to another."""
+
+    def __init__(self, origin, target):
+        self.origin, self.target, self.requests = origin, target, []
+
+    def ensure(self, image_id, manifest, names, reading=None):
+        self.requests.append(len(names))
+        self.target.add_replica(image_id, manifest, '')
+        loaded, _ = self.origin.view([IMAGE], manifest).load(names)
+        session = self.target.session()
+        for name in session.unknown(names):
+            data = loaded[name]
+            session.put(name, *compression.compress(data), len(data))
+        session.commit()
+
+
+@pytest.fixture
+def source(store, tmp_path):
+    with closing(ChunkStore(tmp_path / 'origin')) as origin:
+        yield Source(origin, store)
+
+
+def test_p2_a_corrupt_chunk_is_fetched_again(store, source):
     data = data_of(2_000_000, holes=False)
     stored = put(store, data)
     (pack,) = store.pack_files()
     pack.write_bytes(packs.MAGIC + bytes(pack.stat().st_size))
-    good = ChunkStore(tmp_path / 'good')
-    put(good, data)
-    requested = []
-
-    class Healer:
-        def ensure(self, image_id, manifest, names, reading=None):
-            requested.extend(names)
-            session = store.session()
-            loaded, _ = good.view([IMAGE], manifest).load(names)
-            for name in session.unknown(names):
-                session.put(
-                    name,
-                    *compression.compress(loaded[name]),
-                    len(loaded[name]),
-                )
-            session.commit((image_id, manifest, 'copy'))
-
-    assert get(store, stored, source=Healer()) == data
-    assert requested
+    put(source.origin, data)
+    assert get(store, stored, source=source) == data
+    assert source.requests
     assert get(store, stored) == data
-    good.close()
-
-
-def test_p2_a_truncated_or_missing_pack_is_an_error(store):
-    stored = put(store, data_of(2_000_000, holes=False))
-    (pack,) = store.pack_files()
-    pack.write_bytes(pack.read_bytes()[:100_000])
-    with pytest.raises(errors.ImageDataUnavailable):
-        get(store, stored)
-    pack.unlink()
-    store.close()
-    with pytest.raises(errors.ImageDataUnavailable):
-        get(ChunkStore(store.path), stored)
 
 
 def test_p2_decompression_is_bounded():
@@ -189,36 +184,23 @@ def test_p8_image_deleted_during_a_scan_is_not_reported_lost(
     assert consistency.lost_references(store) == {}
 
 
-def test_p8_concurrent_uploads_reads_and_gc(store, rng):
+def test_p8_concurrent_uploads_reads_and_gc(store):
     shared = data_of(400_000, holes=False)
-    failures = []
-    stop = threading.Event()
 
     def work(number):
-        try:
-            for turn in range(12):
-                own = shared + data_of(100_000, number * 100 + turn, False)
-                nonce = f'{number:08x}{turn:08x}'
-                stored = put(store, own, IMAGE, nonce)
-                if get(store, stored) != own:
-                    raise AssertionError('other bytes')
-                store.refs.drop(IMAGE, stored.manifest, nonce)
-        except BaseException as error:
-            failures.append(error)
+        for turn in range(12):
+            own = shared + data_of(100_000, number * 100 + turn, False)
+            nonce = f'{number:08x}{turn:08x}'
+            stored = put(store, own, IMAGE, nonce)
+            assert get(store, stored) == own
+            store.refs.drop(IMAGE, stored.manifest, nonce)
 
-    def collect():
-        while not stop.is_set():
+    with ThreadPoolExecutor(3) as pool:
+        workers = [pool.submit(work, number) for number in range(3)]
+        while not all(worker.done() for worker in workers):
             store.collect()
-
-    threads = [threading.Thread(target=work, args=(n,)) for n in range(3)]
-    collector = threading.Thread(target=collect)
-    for thread in (*threads, collector):
-        thread.start()
-    for thread in threads:
-        thread.join()
-    stop.set()
-    collector.join()
-    assert not failures
+    for worker in workers:
+        worker.result()
     store.collect()
     assert store.index.totals()[0] == 0 and store.pack_files() == []
 
@@ -267,50 +249,26 @@ def test_a_pure_python_chunker_is_refused(tmp_path, monkeypatch):
         ChunkStore(tmp_path / 'c')
 
 
-def test_reader_with_missing_chunks_reads_ahead(store, tmp_path):
+def test_reader_with_missing_chunks_reads_ahead(store, source):
     """Fetching one window at a time would cost a round trip for each."""
     data = data_of(8_000_000, holes=False)
-    good = ChunkStore(tmp_path / 'good')
-    stored = put(good, data)
-    requested = []
-
-    class Source:
-        def ensure(self, image_id, manifest, names, reading=None):
-            requested.append(len(names))
-            store.add_replica(image_id, manifest, '')
-            loaded, _ = good.view([IMAGE], manifest).load(names)
-            session = store.session()
-            for name in session.unknown(names):
-                session.put(
-                    name,
-                    *compression.compress(loaded[name]),
-                    len(loaded[name]),
-                )
-            session.commit()
-
-    assert get(store, stored, source=Source()) == data
-    assert max(requested) > 60 and len(requested) < 10
-    good.close()
+    assert get(store, put(source.origin, data), source=source) == data
+    assert max(source.requests) > 60 and len(source.requests) < 10
 
 
 def test_p2_read_continues_if_progress_reports_fail(
-    store, tmp_path, monkeypatch
+    store, source, monkeypatch
 ):
     monkeypatch.setattr(download, '_REPORT_SECONDS', -1.0)
     data = data_of(8_000_000, holes=False)
-    good = ChunkStore(tmp_path / 'good')
-    stored = put(good, data)
     failed_reports = []
 
-    class Source:
-        """Returns the missing chunks, and then its agent stops."""
+    def ensure(image_id, manifest, names, reading=None):
+        if not names:
+            failed_reports.append(reading)
+            raise errors.ImageDataUnavailable('no agent')
+        return source.origin.view([IMAGE], manifest).load(names)[0]
 
-        def ensure(self, image_id, manifest, names, reading=None):
-            if not names:
-                failed_reports.append(reading)
-                raise errors.ImageDataUnavailable('no agent')
-            return good.view([IMAGE], manifest).load(names)[0]
-
-    assert get(store, stored, source=Source()) == data
+    source.ensure = ensure
+    assert get(store, put(source.origin, data), source=source) == data
     assert failed_reports
-    good.close()

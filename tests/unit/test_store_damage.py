@@ -2,6 +2,7 @@
 """Damage to a chunk store is detected, reported and never served (P1, P2)."""
 
 import dataclasses
+import os
 import sqlite3
 
 import pytest
@@ -44,17 +45,21 @@ def test_p2_check_finds_every_flipped_bit_of_the_data(store, rng):
         get(store, stored)
 
 
-def test_p2_check_finds_missing_and_truncated_packs(store):
-    put(store, data_of(500_000, holes=False))
+def test_p2_missing_and_truncated_packs_are_reported(store):
+    first = put(store, data_of(500_000, holes=False))
     (path,) = store.pack_files()
-    with open(path, 'r+b') as file:
-        file.truncate(200_000)
+    os.truncate(path, 200_000)
     reported = problems(store)
     assert reported[0][0] == 'pack' and 'is truncated' in reported[0][1]
-    put(store, data_of(100_000, 2, holes=False), OTHER)
+    with pytest.raises(errors.ImageDataUnavailable):
+        get(store, first)
+    second = put(store, data_of(100_000, 2, holes=False), OTHER)
     for item in store.pack_files():
         item.unlink()
     assert [kind for kind, _ in problems(store)].count('pack') == 2
+    store.close()
+    with pytest.raises(errors.ImageDataUnavailable):
+        get(ChunkStore(store.path), second, image=OTHER)
 
 
 @pytest.mark.parametrize('column', ['offset', 'stored', 'raw'])
