@@ -325,11 +325,6 @@ def test_p4_index_rebuild_survives_damaged_term_lists(store, path):
     again.backend.close()
 
 
-def test_p4_index_entry_without_record_is_reported(store, path):
-    sql(path, 'DELETE FROM entries WHERE key = ?', (KEY,))
-    assert store.audit.check_index().lost == [KEY]
-
-
 def test_p4_unindexed_record_is_kept_and_replicated(store, path):
     """Anti-entropy keeps a record that the index misses, and replicates it
     once the index is repaired.
@@ -367,10 +362,11 @@ def test_p4_index_check_restores_quarantine_listing(store, path):
     assert not store.audit.check_index().missing_entries
 
 
-def test_p4_lost_entry_is_restored_by_merge(store, path):
+def test_p4_lost_entry_is_reported_and_restored_by_merge(store, path):
     other = store.get('image', DAMAGED_ID)
     sql(path, 'DELETE FROM entries WHERE key = ?', (KEY,))
     assert store.get('image', DAMAGED_ID) is None
+    assert store.audit.check_index().lost == [KEY]
     store.merge(other)
     check(store, other, True)
 

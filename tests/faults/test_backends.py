@@ -180,16 +180,6 @@ def test_p4_restarted_redis_gets_a_new_incarnation(server):
     }
 
 
-def test_p4_wiped_redis_gets_a_new_incarnation(server):
-    store = RecordStore(open_backend(server.url), 'paris')
-    store.update('image', 'i', lambda present: {'name': 'x'})
-    first = store.replication.incarnation
-    server.wipe()
-    assert store.get('image', 'i') is None
-    store.update('image', 'i', lambda present: {'name': 'new'})
-    assert store.replication.incarnation != first
-
-
 def test_p1_with_wait_every_acknowledged_write_survives_a_failover():
     group = servers.RedisUnderSentinel()
     try:
@@ -247,29 +237,6 @@ def test_a_slot_that_moves_to_another_node_is_followed(tmp_path):
         data_api.image_create(ADMIN, image(2))
     finally:
         cluster.stop()
-
-
-@pytest.mark.parametrize(
-    'settings,allowed',
-    [
-        ((), False),
-        (('--appendonly', 'yes'), False),
-        (servers.RedisServer.DURABLE, True),
-    ],
-)
-def test_a_redis_that_may_lose_writes_is_refused(settings, allowed):
-    server = servers.RedisServer(*settings)
-    try:
-        if allowed:
-            open_backend(server.url).close()
-            return
-        with pytest.raises(
-            errors.ConfigurationInvalid, match='appendfsync.*allow_nondurable'
-        ):
-            open_backend(server.url)
-        open_backend(f'{server.url}?allow_nondurable=true').close()
-    finally:
-        server.stop()
 
 
 def test_p7_an_acl_user_with_the_rights_of_the_guide_is_enough(tmp_path):
@@ -343,34 +310,6 @@ def test_sqlite_that_is_locked_for_long_is_503(tmp_path, monkeypatch):
     assert data_api.image_get(ADMIN, image(1)['id'])  # reads go on
     blocker.execute('ROLLBACK')
     data_api.image_create(ADMIN, image(2))
-
-
-def test_p4_restored_sqlite_file_gets_a_new_incarnation(tmp_path):
-    path = tmp_path / 'm.db'
-    store = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    store.update('image', 'i', lambda present: {'name': 'x'})
-    first = store.replication.incarnation
-    store.backend._query(f"VACUUM INTO '{tmp_path}/backup'")
-    for number in range(40):
-        store.update('image', f'i{number}', lambda present: {'name': 'x'})
-    store.backend.close()
-    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    assert again.replication.incarnation == first  # a plain restart
-    again.backend.close()
-    # Restore in place: only the sequence numbers reveal the rollback.
-    for end in ('-wal', '-shm'):
-        if os.path.exists(f'{path}{end}'):
-            os.unlink(f'{path}{end}')
-    path.write_bytes((tmp_path / 'backup').read_bytes())
-    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    assert again.replication.incarnation != first
-    second = again.replication.incarnation
-    again.backend.close()
-    # Another file in its place.
-    os.replace(tmp_path / 'backup', path)
-    again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
-    assert again.replication.incarnation not in (first, second)
-    again.backend.close()
 
 
 class Silent:

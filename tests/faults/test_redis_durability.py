@@ -96,12 +96,15 @@ def test_p1_unsafe_setting_on_any_node_is_rejected_at_startup(
     backend.close()
 
 
-def test_p1_true_does_not_allow_eviction(redis):
+def test_p1_true_allows_lost_writes_but_no_eviction(redis):
+    url, node = with_options(redis, 'allow_nondurable=true'), nodes(redis)[0]
+    with setting(node, 'appendonly', 'no'), setting(node, 'appendfsync', 'no'):
+        open_backend(url).close()
     with (
-        setting(nodes(redis)[0], 'maxmemory-policy', 'allkeys-random'),
+        setting(node, 'maxmemory-policy', 'allkeys-random'),
         pytest.raises(errors.ConfigurationInvalid, match='noeviction'),
     ):
-        open_backend(with_options(redis, 'allow_nondurable=true'))
+        open_backend(url)
 
 
 @pytest.mark.parametrize('name, value', UNSAFE_SETTINGS)
