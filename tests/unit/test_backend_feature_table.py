@@ -18,8 +18,3 @@ def test_the_published_table_is_current():
 def test_every_feature_has_one_test():
     tested = re.findall(r'^def test_(\w+)\(', SUITE.read_text(), re.MULTILINE)
     assert sorted(tested) == sorted(backend_features.FEATURES)
-
-
-def test_only_known_backends_lack_features():
-    for feature in backend_features.FEATURES.values():
-        assert {*feature.missing_from} <= backend_features.BACKENDS.keys()

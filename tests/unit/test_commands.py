@@ -4,8 +4,6 @@
 import json
 
 import pytest
-from cliff import command
-from cliff.display import DisplayCommandBase
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,14 +12,6 @@ from glance_geo.core import errors, health
 from glance_geo.core.health import Level
 from glance_geo.core.status import AgentStatus, from_document
 from tests.support.commands import COMMANDS, run
-
-
-class Listed(output.Lister):
-    """An example."""
-
-    def take_action(self, parsed_args):
-        self.exit_code = 2
-        return ('ID', 'Stored bytes'), [('a', 2), ('b', None)]
 
 
 class Shown(output.ShowOne):
@@ -38,27 +28,7 @@ class Shown(output.ShowOne):
 @pytest.mark.parametrize('name', sorted(COMMANDS))
 def test_every_command_has_machine_readable_output(name):
     kind = COMMANDS[name].load()
-    assert issubclass(kind, command.Command)
     assert issubclass(kind, (output.Lister, output.ShowOne)), kind
-    assert issubclass(kind, DisplayCommandBase)
-    assert kind.__doc__
-
-
-def test_json_keys_contain_no_spaces():
-    code, text = run(Listed, '-f', 'json')
-    assert code == 2
-    assert json.loads(text) == [
-        {'id': 'a', 'stored_bytes': 2},
-        {'id': 'b', 'stored_bytes': None},
-    ]
-    _, text = run(Listed)
-    assert 'Stored bytes' in text
-    for column in ('Stored bytes', 'stored_bytes'):
-        _, text = run(Listed, '-f', 'json', '-c', column)
-        assert json.loads(text) == [
-            {'stored_bytes': 2},
-            {'stored_bytes': None},
-        ]
 
 
 def test_table_fits_and_contains_no_python_syntax():

@@ -23,9 +23,10 @@ def pieces(data, size):
     st.lists(st.binary(max_size=5000), max_size=10),
     st.binary(max_size=100),
     st.integers(1, 4000),
+    st.integers(1, 12),
 )
-def test_round_trip(items, last, size):
-    stream = b''.join(framing.frames(items, last))
+def test_round_trip(items, last, size, level):
+    stream = b''.join(framing.frames(items, last, level))
     reader = framing.FrameReader(pieces(stream, size), 5000)
     assert list(reader) == items and reader.last == last
 
@@ -92,14 +93,6 @@ def test_the_level_of_compression_follows_the_link():
         encoding.level_for(rate)
         for rate in (None, 100e6, 30e6, 20e6, 12e6, 2e6, 100e3)
     ] == [3, 1, 1, 4, 6, 9, 12]
-
-
-@pytest.mark.parametrize('level', [1, 4, 6, 9, 12])
-def test_frames_of_every_level_read_back(level):
-    items = [bytes(range(256)) * n for n in range(60)]
-    stream = b''.join(framing.frames(items, b'end', level))
-    reader = framing.FrameReader(pieces(stream, 1000), 1 << 20)
-    assert list(reader) == items and reader.last == b'end'
 
 
 @pytest.mark.parametrize('size', [1, 3, 4, 5, 1000])

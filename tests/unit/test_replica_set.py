@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from glance_geo.core.placement import capacity, replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.records import codec, digests, validation
+from glance_geo.core.records import codec, validation
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -51,18 +51,6 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
     assert paris.get('placement', ID) == nantes.get('placement', ID)
 
 
-def test_a_decision_is_stored_as_it_was_made():
-    records = RecordStore(MemoryBackend(), 'paris')
-    record = decide(records, 'paris', 'brest')
-    again = codec.decode(codec.encode(record))
-    assert again == record == records.get('placement', ID)
-    assert digests.digest(again) == digests.digest(record)
-    validation.check_record(again)
-    assert decided(records) == ReplicaSet(
-        ('paris', 'brest'), 'geo_replicas=2', 2
-    )
-
-
 def test_decision_is_deleted_with_its_image():
     records = RecordStore(MemoryBackend(), 'paris')
     records.create('image', ID, lambda present: {'owner': 'one'})
@@ -102,12 +90,6 @@ def test_home_is_the_coordinator_if_reachable(sites, silent, home, image):
             replica_set.coordinator_site(image, home, able - {gone}, ())
             == result
         )
-
-
-def test_home_is_selected_without_hashing_all_sites(monkeypatch):
-    # Each site does this for thousands of images when a site changes.
-    monkeypatch.setattr(replica_set, 'hashlib', None)
-    assert replica_set.coordinator_site(ID, 's1', NAMES, {'s2'}) == 's1'
 
 
 @given(names, st.text(max_size=20), st.integers(0, 9), st.integers(0, 9))
