@@ -3,38 +3,36 @@
 
 from glance.common import exception
 
+from tests.histories.checker import Problem
 from tests.histories.model import DELETION, Entity
 from tests.histories.operations import (
-    REFUSALS,
     born,
     checked_view,
     image_id,
     record_writes,
+    request,
 )
-from tests.histories.steps import Step, action
+from tests.histories.steps import Step
 from tests.histories.world import World, user
 
 
-@action
+@request
 def create_namespace(world: World, step: Step, name: str, owner: str) -> None:
     """Create a namespace, which replaces a deleted one of the same name."""
     site, model = world.at(step.at), world.model
     before = model.deleted_at(step.at, 'namespace', name)
     description = f'text-{step.number}'
-    try:
-        site.api.metadef_namespace_create(
-            user(owner),
-            {
-                'namespace': name,
-                'display_name': born(step),
-                'owner': owner,
-                'description': description,
-                'visibility': 'public',
-                'protected': False,
-            },
-        )
-    except REFUSALS:
-        return
+    site.api.metadef_namespace_create(
+        user(owner),
+        {
+            'namespace': name,
+            'display_name': born(step),
+            'owner': owner,
+            'description': description,
+            'visibility': 'public',
+            'protected': False,
+        },
+    )
     model.created(
         step.at,
         Entity(
@@ -50,29 +48,22 @@ def create_namespace(world: World, step: Step, name: str, owner: str) -> None:
     record_writes(world, step, step.number, [('description', description)])
 
 
-@action
+@request
 def describe(world: World, step: Step, namespace: int) -> None:
     seen = checked_view(world, step, 'namespace', namespace)
-    if seen is None:
-        return
     api, context = world.at(step.at).api, user(seen.owner or '')
     text = f'text-{step.number}'
-    try:
-        row = api.metadef_namespace_get(context, seen.id)
-        api.metadef_namespace_update(context, row['id'], {'description': text})
-    except REFUSALS:
-        return
+    row = api.metadef_namespace_get(context, seen.id)
+    api.metadef_namespace_update(context, row['id'], {'description': text})
     record_writes(world, step, namespace, [('description', text)])
 
 
-@action
+@request
 def define(
     world: World, step: Step, namespace: int, content: str, name: str
 ) -> None:
     """Create or update an object or a property, or create a tag."""
     seen = checked_view(world, step, 'namespace', namespace)
-    if seen is None:
-        return
     api, context = world.at(step.at).api, user(seen.owner or '')
     text = f'text-{step.number}'
     values = {
@@ -89,14 +80,11 @@ def define(
     call = f'metadef_{"tag" if content == "label" else content}'
     if exists and content == 'label':
         return
-    try:
-        if exists:
-            row = getattr(api, f'{call}_get')(context, seen.id, name)
-            getattr(api, f'{call}_update')(context, seen.id, row['id'], values)
-        else:
-            getattr(api, f'{call}_create')(context, seen.id, values)
-    except REFUSALS:
-        return
+    if exists:
+        row = getattr(api, f'{call}_get')(context, seen.id, name)
+        getattr(api, f'{call}_update')(context, seen.id, row['id'], values)
+    else:
+        getattr(api, f'{call}_create')(context, seen.id, values)
     record_writes(
         world,
         step,
@@ -105,39 +93,27 @@ def define(
     )
 
 
-@action
+@request
 def undefine(
     world: World, step: Step, namespace: int, content: str, name: str
 ) -> None:
     seen = checked_view(world, step, 'namespace', namespace)
-    if seen is None:
-        return
     call = f'metadef_{"tag" if content == "label" else content}_delete'
-    try:
-        getattr(world.at(step.at).api, call)(
-            user(seen.owner or ''), seen.id, name
-        )
-    except REFUSALS:
-        return
+    getattr(world.at(step.at).api, call)(user(seen.owner or ''), seen.id, name)
     record_writes(world, step, namespace, [(f'{content}:{name}', None)])
 
 
-@action
+@request
 def delete_namespace(world: World, step: Step, namespace: int) -> None:
     seen = checked_view(world, step, 'namespace', namespace)
-    if seen is None:
-        return
-    try:
-        world.at(step.at).api.metadef_namespace_delete(
-            user(seen.owner or ''), seen.id
-        )
-    except REFUSALS:
-        return
+    world.at(step.at).api.metadef_namespace_delete(
+        user(seen.owner or ''), seen.id
+    )
     record_writes(world, step, namespace, [(DELETION, seen.id)])
 
 
 # -- tasks ------------------------------------------------------------------
-@action
+@request
 def create_task(world: World, step: Step, owner: str) -> None:
     site, id = world.at(step.at), image_id(f'task-{step.number}')
     text = f'text-{step.number}'
@@ -153,10 +129,8 @@ def create_task(world: World, step: Step, owner: str) -> None:
                 'message': text,
             },
         )
-    except REFUSALS as refusal:
-        if isinstance(refusal, exception.Duplicate):
-            raise
-        return
+    except exception.Duplicate as refusal:
+        raise Problem('refused', f'{step}: {id} was never used') from refusal
     world.model.created(
         step.at,
         Entity(
@@ -166,28 +140,18 @@ def create_task(world: World, step: Step, owner: str) -> None:
     record_writes(world, step, step.number, [('message', text)])
 
 
-@action
+@request
 def update_task(world: World, step: Step, task: int) -> None:
     seen = checked_view(world, step, 'task', task)
-    if seen is None:
-        return
     text = f'text-{step.number}'
-    try:
-        world.at(step.at).api.task_update(
-            user(seen.owner or ''), seen.id, {'message': text}
-        )
-    except REFUSALS:
-        return
+    world.at(step.at).api.task_update(
+        user(seen.owner or ''), seen.id, {'message': text}
+    )
     record_writes(world, step, task, [('message', text)])
 
 
-@action
+@request
 def delete_task(world: World, step: Step, task: int) -> None:
     seen = checked_view(world, step, 'task', task)
-    if seen is None:
-        return
-    try:
-        world.at(step.at).api.task_delete(user(seen.owner or ''), seen.id)
-    except REFUSALS:
-        return
+    world.at(step.at).api.task_delete(user(seen.owner or ''), seen.id)
     record_writes(world, step, task, [(DELETION, seen.id)])

@@ -48,7 +48,7 @@ def cut(world: World, step: Step, other: str, one_way: bool = False) -> None:
 
 
 @action
-def mend(world: World, step: Step, other: str) -> None:
+def reconnect(world: World, step: Step, other: str) -> None:
     world.cuts -= {(step.at, other), (other, step.at)}
 
 
@@ -83,7 +83,7 @@ def retire(world: World, step: Step, site: str) -> None:
 
 
 @action
-def begin_anew(world: World, step: Step, source: str) -> None:
+def rejoin(world: World, step: Step, source: str) -> None:
     """Bootstrap a retired site, and check that its unreplicated writes are
     exported first.
     """
@@ -101,7 +101,7 @@ def begin_anew(world: World, step: Step, source: str) -> None:
         for number in model.alone_at(step.at)
         if number in recorded or not model.gone(number, model.known[step.at])
     }
-    exported = world.begin_anew(step.at, source)
+    exported = world.rejoin(step.at, source)
     expect(
         Problem('not exported', f'{step}: {world.model.things[number]}')
         for number in sorted(unreplicated - exported)

@@ -95,7 +95,7 @@ TOMBSTONE_GC = (
     ('audit', 2),
 )
 RESTORES = (('back_up', 3), ('restore', 3), ('audit', 2))
-RETIREMENT = (('retire', 3), ('begin_anew', 4), ('audit', 2))
+RETIREMENT = (('retire', 3), ('rejoin', 4), ('audit', 2))
 DELETION = (('delete_namespace', 3),)
 EVERYTHING = (
     *DELETION,
@@ -103,7 +103,7 @@ EVERYTHING = (
     *RETIREMENT,
     *TOMBSTONE_GC,
     ('cut', 2),
-    ('mend', 2),
+    ('reconnect', 2),
     ('torn', 5),
     ('set_clock', 2),
     ('rename_while_renewed', 1),
@@ -115,7 +115,7 @@ FAMILIES = {
     'equal outcomes': Family(
         (2, 3), (('copy_image', 4), ('upload', 3)), equals=True
     ),
-    'cuts': Family((3, 4), (('cut', 3), ('mend', 2))),
+    'cuts': Family((3, 4), (('cut', 3), ('reconnect', 2))),
     'torn': Family((3,), (('torn', 15),)),
     'clocks': Family((3,), (('set_clock', 4),)),
     'reuse': Family((2, 3), (('delete', 2),), reuse=True),
@@ -399,7 +399,7 @@ class Generator:
             'one_way': self._rng.random() < 0.4,
         }
 
-    def _mend(self, world: World, at: str) -> dict[str, Any] | None:
+    def _reconnect(self, world: World, at: str) -> dict[str, Any] | None:
         return {'other': self._other(world, at)} if world.cuts else None
 
     def _set_clock(self, world: World, at: str) -> dict[str, Any]:
@@ -419,7 +419,7 @@ class Generator:
     def _retire(self, world: World, at: str) -> dict[str, Any]:
         return {'site': self._other(world, at)}
 
-    def _begin_anew(self, world: World, at: str) -> dict[str, Any] | None:
+    def _rejoin(self, world: World, at: str) -> dict[str, Any] | None:
         for site in world.names:
             for source in world.names:
                 if source != site and world.sites[source].retires(site):

@@ -90,9 +90,7 @@ def heal(world: World) -> None:
     check_quiescent(world)
     for name, source in itertools.permutations(world.names, 2):
         if world.sites[source].retires(name):
-            faults.begin_anew(
-                world, step(0, 'begin_anew', name), source=source
-            )
+            faults.rejoin(world, step(0, 'rejoin', name), source=source)
     world.meet(_ROUNDS)
     run_stability_rounds(world)
     if not world.restored:

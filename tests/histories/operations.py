@@ -4,6 +4,8 @@
 Acknowledged writes are recorded in the model. Rejected ones are not.
 """
 
+import contextlib
+import functools
 import uuid
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -16,7 +18,7 @@ from glance.common import exception
 from glance_geo.core.records import site_properties
 from tests.histories import checker, views
 from tests.histories.model import DELETION, Entity
-from tests.histories.steps import Step, action
+from tests.histories.steps import Action, Step, action
 from tests.histories.world import ADMIN, World, user
 
 # Errors that a user may get instead of an acknowledgement. Others are bugs.
@@ -32,6 +34,17 @@ REFUSALS = (
 FieldValues = Iterable[tuple[str, Any]]
 
 
+def request(function: Action) -> Action:
+    """Register an action that ends without effect if the site refuses it."""
+
+    @functools.wraps(function)
+    def attempt(*arguments: Any, **options: Any) -> None:
+        with contextlib.suppress(*REFUSALS):
+            function(*arguments, **options)
+
+    return action(attempt)
+
+
 def image_id(name: str) -> str:
     """Return the UUID for the short name of an id."""
     return str(uuid.uuid5(uuid.NAMESPACE_URL, name))
@@ -43,31 +56,29 @@ def born(step: Step) -> str:
 
 def checked_view(
     world: World, step: Step, kind: str, number: int
-) -> views.EntityView | None:
+) -> views.EntityView:
     """Return the site's view of an entity, after checking it against the
     model.
 
     The check is needed now because the step could overwrite a missing value
     unnoticed.
 
-    :returns: None if the entity is absent or the site is unavailable
+    :raises NotFound: the site does not show the entity
     """
     site = world.at(step.at)
     entity = world.model.things.get(number)
-    try:
-        seen = None if entity is None else views.find(site, kind, number)
-    except REFUSALS:
-        return None
-    if entity is not None and seen is not None:
-        checker.expect(
-            checker.entity_problems(
-                f'{step.at} before {step}',
-                world.model,
-                world.model.known[step.at],
-                entity,
-                seen,
-            )
+    seen = entity and views.find(site, kind, number)
+    if seen is None:
+        raise exception.NotFound
+    checker.expect(
+        checker.entity_problems(
+            f'{step.at} before {step}',
+            world.model,
+            world.model.known[step.at],
+            entity,
+            seen,
         )
+    )
     return seen
 
 
@@ -90,26 +101,21 @@ def patch(
 
     :param edit: changes the image and returns the written fields; if there are
         none, the image is not saved
-    :returns: whether a write was acknowledged
+    :returns: whether the image was saved
     """
     seen = checked_view(world, step, 'image', number)
-    if seen is None:
-        return False
     repository = repositories.ImageRepo(
         ADMIN if admin else user(seen.owner or ''), world.at(step.at).api
     )
-    try:
-        image = repository.get(seen.id)
-        notes = list(edit(image, seen))
-        if notes:
-            repository.save(image, from_state)
-    except REFUSALS:
-        return False
+    image = repository.get(seen.id)
+    notes = list(edit(image, seen))
+    if notes:
+        repository.save(image, from_state)
     record_writes(world, step, number, notes)
     return bool(notes)
 
 
-@action
+@request
 def create(
     world: World, step: Step, id: str, owner: str, visibility: str = 'shared'
 ) -> None:
@@ -136,8 +142,6 @@ def create(
         raise checker.Problem(
             'refused', f'{step}: nobody ever used {id}'
         ) from refusal
-    except REFUSALS:
-        return
     model.created(
         step.at,
         Entity(
@@ -170,7 +174,7 @@ def create(
     )
 
 
-@action
+@request
 def rename(world: World, step: Step, image: int) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         domain_image.name = f'name-{step.number}'
@@ -179,7 +183,7 @@ def rename(world: World, step: Step, image: int) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def set_ram(world: World, step: Step, image: int) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         domain_image.min_ram = step.number
@@ -188,7 +192,7 @@ def set_ram(world: World, step: Step, image: int) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def set_property(world: World, step: Step, image: int, name: str) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         domain_image.extra_properties[name] = f'value-{step.number}'
@@ -197,7 +201,7 @@ def set_property(world: World, step: Step, image: int, name: str) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def remove_property(world: World, step: Step, image: int, name: str) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         if domain_image.extra_properties.pop(name, None) is None:
@@ -207,7 +211,7 @@ def remove_property(world: World, step: Step, image: int, name: str) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def tag(world: World, step: Step, image: int, tag: str) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         # An existing tag is not written again.
@@ -218,7 +222,7 @@ def tag(world: World, step: Step, image: int, tag: str) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def untag(world: World, step: Step, image: int, tag: str) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         present = tag in domain_image.tags
@@ -228,7 +232,7 @@ def untag(world: World, step: Step, image: int, tag: str) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def set_visibility(world: World, step: Step, image: int, to: str) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         if domain_image.visibility == to:
@@ -239,7 +243,7 @@ def set_visibility(world: World, step: Step, image: int, to: str) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def deactivate(world: World, step: Step, image: int) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         if domain_image.status != 'active':
@@ -250,7 +254,7 @@ def deactivate(world: World, step: Step, image: int) -> None:
     patch(world, step, image, edit, admin=True)
 
 
-@action
+@request
 def reactivate(world: World, step: Step, image: int) -> None:
     def edit(domain_image: Any, seen: views.EntityView) -> FieldValues:
         if domain_image.status != 'deactivated':
@@ -261,7 +265,7 @@ def reactivate(world: World, step: Step, image: int) -> None:
     patch(world, step, image, edit, admin=True)
 
 
-@action
+@request
 def upload(world: World, step: Step, image: int) -> None:
     """Bind data, as an upload to a geo store does."""
 
@@ -292,41 +296,35 @@ def upload(world: World, step: Step, image: int) -> None:
         patch(world, step, image, bind, from_state='saving')
 
 
-@action
+@request
 def copy_image(world: World, step: Step, image: int) -> None:
     """Take and release the import lock of an active image, as copy-image
     to another store does."""
     seen = checked_view(world, step, 'image', image)
-    if seen is None or seen.fields['status'] != 'active':
+    if seen.fields['status'] != 'active':
         return
     site, name, task = (
         world.at(step.at),
         site_properties.IMPORT_LOCK,
         (f'task-{step.number}'),
     )
-    try:
-        site.api.image_set_property_atomic(seen.id, name, task)
-        site.api.image_delete_property_atomic(seen.id, name, task)
-    except REFUSALS:
-        pass
+    site.api.image_set_property_atomic(seen.id, name, task)
+    site.api.image_delete_property_atomic(seen.id, name, task)
 
 
-@action
+@request
 def add_location(world: World, step: Step, image: int, scheme: str) -> None:
     seen = checked_view(world, step, 'image', image)
-    if seen is None or seen.fields['status'] != 'active':
+    if seen.fields['status'] != 'active':
         return
     url = f'{scheme}://{step.at}/{step.number}'
-    try:
-        world.at(step.at).api.image_location_add(
-            ADMIN, seen.id, {'url': url, 'metadata': {}, 'status': 'active'}
-        )
-    except REFUSALS:
-        return
+    world.at(step.at).api.image_location_add(
+        ADMIN, seen.id, {'url': url, 'metadata': {}, 'status': 'active'}
+    )
     record_writes(world, step, image, [(f'loc:{url}', True)])
 
 
-@action
+@request
 def remove_location(world: World, step: Step, image: int) -> None:
     """Remove the last HTTP location, if any, with the two calls that Glance
     makes. The second call may reject the state that the first left.
@@ -353,56 +351,41 @@ def remove_location(world: World, step: Step, image: int) -> None:
     patch(world, step, image, edit)
 
 
-@action
+@request
 def delete(world: World, step: Step, image: int) -> None:
     seen = checked_view(world, step, 'image', image)
-    if seen is None:
-        return
     site = world.at(step.at)
     repository = repositories.ImageRepo(user(seen.owner or ''), site.api)
-    try:
-        domain_image = repository.get(seen.id)
-        domain_image.delete()
-        for location in domain_image.locations:
-            site.api.image_location_delete(
-                ADMIN, seen.id, location['id'], 'deleted'
-            )
-        repository.remove(domain_image)
-    except REFUSALS:
-        return
+    domain_image = repository.get(seen.id)
+    domain_image.delete()
+    for location in domain_image.locations:
+        site.api.image_location_delete(
+            ADMIN, seen.id, location['id'], 'deleted'
+        )
+    repository.remove(domain_image)
     record_writes(world, step, image, [(DELETION, seen.id)])
 
 
 # -- members ----------------------------------------------------------------
-def _members(
-    world: World, step: Step, image: int, context: Any
-) -> tuple[Any, views.EntityView] | None:
+def _members(world: World, step: Step, image: int, context: Any) -> Any:
     seen = checked_view(world, step, 'image', image)
-    if seen is None or seen.fields['visibility'] != 'shared':
-        return None
+    if seen.fields['visibility'] != 'shared':
+        raise exception.Forbidden
     api = world.at(step.at).api
-    try:
-        domain_image = repositories.ImageRepo(
-            context or user(seen.owner or ''), api
-        ).get(seen.id)
-    except REFUSALS:
-        return None
+    domain_image = repositories.ImageRepo(
+        context or user(seen.owner or ''), api
+    ).get(seen.id)
     return repositories.ImageMemberRepo(
         context or user(seen.owner or ''), api, domain_image
-    ), seen
+    )
 
 
-@action
+@request
 def share(world: World, step: Step, image: int, member: str) -> None:
-    work = _members(world, step, image, None)
-    if work is None:
-        return
-    try:
-        work[0].add(
-            domain.ImageMemberFactory().new_image_member(work[0].image, member)
-        )
-    except REFUSALS:
-        return
+    members = _members(world, step, image, None)
+    members.add(
+        domain.ImageMemberFactory().new_image_member(members.image, member)
+    )
     record_writes(
         world,
         step,
@@ -414,36 +397,26 @@ def share(world: World, step: Step, image: int, member: str) -> None:
     )
 
 
-@action
+@request
 def unshare(world: World, step: Step, image: int, member: str) -> None:
-    work = _members(world, step, image, None)
-    if work is None:
-        return
-    try:
-        work[0].remove(work[0].get(member))
-    except REFUSALS:
-        return
+    members = _members(world, step, image, None)
+    members.remove(members.get(member))
     record_writes(world, step, image, [(f'member:{member}', None)])
 
 
-@action
+@request
 def answer(
     world: World, step: Step, image: int, member: str, status: str
 ) -> None:
     """Let a project accept or reject an image that is shared with it."""
-    work = _members(world, step, image, user(member))
-    if work is None:
-        return
+    members = _members(world, step, image, user(member))
     model = world.model
     shares = model.things[image].live(
         f'member:{member}', model.known[step.at].get(image, 0)
     )
-    try:
-        membership = work[0].get(member)
-        membership.status = status
-        work[0].save(membership)
-    except REFUSALS:
-        return
+    membership = members.get(member)
+    membership.status = status
+    members.save(membership)
     # With two concurrent memberships, users cannot see which one is answered.
     record_writes(
         world,

@@ -108,7 +108,7 @@ REGRESSIONS = {
             image(6, at='nantes'),
         ],
     ),
-    'an id is used again at a site that began anew': (
+    'an id is used again at a site that rejoined': (
         'retirement and forgetting',
         THREE,
         [
@@ -120,7 +120,7 @@ REGRESSIONS = {
             step(6, 'forget', 'rennes'),
             step(7, 'forget', 'nantes'),
             step(8, 'retire', 'paris', site='nantes'),
-            step(9, 'begin_anew', 'nantes', source='paris'),
+            step(9, 'rejoin', 'nantes', source='paris'),
             image(10, at='nantes', owner='p2'),
         ],
     ),
@@ -162,7 +162,7 @@ REGRESSIONS = {
             image(5, at='rennes', id='B'),
         ],
     ),
-    'an id is used again where only who moved aside from it is known': (
+    'an id is reused at a site that knows only the displaced image': (
         'everything',
         THREE,
         [
@@ -238,7 +238,7 @@ REGRESSIONS = {
             step(3, 'delete', 'paris', image=1),
         ],
     ),
-    'only an audit got what a site wrote before it began anew': (
+    'only an audit got what a site wrote before it rejoined': (
         'retirement',
         THREE,
         [
@@ -344,7 +344,7 @@ REGRESSIONS = {
             step(28, 'describe', 'rennes', namespace=8),
         ],
     ),
-    'a site that began anew is told what it had before': (
+    'a site that rejoined is told what it had before': (
         'everything',
         ('paris', 'rennes', 'nantes', 'lyon'),
         [

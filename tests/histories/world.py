@@ -81,7 +81,7 @@ class Site:
         self.site = name
         self.skew = 0
         self._world = world
-        self.folder = world.folder and world.folder / name
+        self.directory = world.directory and world.directory / name
         self._peers = {
             other: peers.InProcessPeer(
                 name,
@@ -97,13 +97,13 @@ class Site:
             for other in world.names
             if other != name
         }
-        if self.folder:
-            self.folder.mkdir()
+        if self.directory:
+            self.directory.mkdir()
         self.open(self.new_engine())
 
     def new_engine(self) -> Any:
-        if self.folder:
-            return open_backend(f'sqlite:///{self.folder}/metadata.db')
+        if self.directory:
+            return open_backend(f'sqlite:///{self.directory}/metadata.db')
         return memory.open_backend('memory://')
 
     def open(self, backend: Any) -> None:
@@ -157,7 +157,7 @@ class Site:
 class World:
     """The sites, their links and the checker's model.
 
-    :param folder: directory for the SQLite files, or None to run in memory
+    :param directory: directory for the SQLite files, or None to run in memory
     :ivar cuts: (client, server) pairs of the links that are cut
     :ivar retired: the sites that were ever retired
     """
@@ -166,10 +166,10 @@ class World:
         self,
         names: tuple[str, ...],
         seed: int,
-        folder: Path | None = None,
+        directory: Path | None = None,
         judges_equals: bool = False,
     ):
-        self.names, self.folder = names, folder
+        self.names, self.directory = names, directory
         self.model = Model(names, judges_equals)
         self.ticks = 0
         self.acting: Site | None = None
@@ -177,7 +177,7 @@ class World:
         self.backups: dict[str, tuple[Any, dict[int, int]]] = {}
         self.retired: set[str] = set()
         self._issued = dict.fromkeys(names, 1)
-        self.restored = self.began_anew = self.forgot = False
+        self.restored = self.forgot = False
         self._rng = random.Random(seed)
 
     @contextlib.contextmanager
@@ -335,7 +335,7 @@ class World:
             for record in self.sites[name].records.replication.newer({})
         }
 
-    def begin_anew(self, name: str, source: str) -> set[int]:
+    def rejoin(self, name: str, source: str) -> set[int]:
         """Admit a site with new keys and bootstrap it, as an operator does.
 
         :returns: the entities whose records were exported first
@@ -356,7 +356,6 @@ class World:
             quarantine.reset_metadata(site.records)
             # The bootstrap delivers everything that the source has.
             self.model.restored(name, self.model.copy_of(source))
-            self.began_anew = True
 
         with contextlib.suppress(errors.SiteRetired):
             bootstrap.run(SystemClock(), site.records, peer, begin)
@@ -366,11 +365,11 @@ class World:
     # -- backups ------------------------------------------------------------
     def back_up(self, name: str) -> None:
         backend = self.at(name).records.backend
-        if self.folder:
-            folder = self.folder / f'{name}-{self._uuid()}'
+        if self.directory:
+            directory = self.directory / f'{name}-{self._uuid()}'
             backend._query('PRAGMA wal_checkpoint(TRUNCATE)')
-            shutil.copytree(self.folder / name, folder)
-            backup: Any = folder
+            shutil.copytree(self.directory / name, directory)
+            backup: Any = directory
         else:
             backup = copy.deepcopy(
                 {
@@ -390,9 +389,9 @@ class World:
         """
         site, (backup, known) = self.at(name), self.backups[name]
         backend = site.records.backend
-        if self.folder:
+        if self.directory:
             backend.close()
-            _restore_files(backup, self.folder / name, how)
+            _restore_files(backup, self.directory / name, how)
             backend = site.new_engine()
         else:
             vars(backend).update(copy.deepcopy(backup))
@@ -408,19 +407,19 @@ def _encoded(record: Any) -> bytes:
     return codec.encode(record)
 
 
-def _restore_files(backup: Path, folder: Path, how: str) -> None:
+def _restore_files(backup: Path, directory: Path, how: str) -> None:
     for end in ('-wal', '-shm'):
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(folder / f'metadata.db{end}')
+            os.unlink(directory / f'metadata.db{end}')
     if how == 'file':
-        shutil.copy(backup / 'metadata.db', folder / 'metadata.db.new')
-        os.replace(folder / 'metadata.db.new', folder / 'metadata.db')
+        shutil.copy(backup / 'metadata.db', directory / 'metadata.db.new')
+        os.replace(directory / 'metadata.db.new', directory / 'metadata.db')
         return
-    for path in folder.iterdir():
+    for path in directory.iterdir():
         if how == 'disk' and not (backup / path.name).exists():
             path.unlink()
     for path in backup.iterdir():
         if how == 'disk' or path.name == 'metadata.db':
             # Overwrite the file, so that its inode stays the same.
-            with open(folder / path.name, 'wb') as file:
+            with open(directory / path.name, 'wb') as file:
                 file.write(path.read_bytes())

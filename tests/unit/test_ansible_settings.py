@@ -112,8 +112,8 @@ def test_the_argument_specs_describe_every_variable():
     specs = yaml.safe_load((ROLE / 'meta/argument_specs.yml').read_text())
     text = ''.join(
         file.read_text()
-        for folder in ('defaults', 'vars', 'tasks')
-        for file in (ROLE / folder).iterdir()
+        for directory in ('defaults', 'vars', 'tasks')
+        for file in (ROLE / directory).iterdir()
     )
     modules = {file.stem for file in ROLE.glob('library/*.py')}
     used = set(re.findall(r'glance_geo_\w+', text)) - modules

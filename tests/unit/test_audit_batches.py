@@ -12,7 +12,7 @@ import pytest
 from glance_geo.core import errors
 from glance_geo.core.records.record import Unreadable
 from glance_geo.replication.sync import anti_entropy
-from glance_geo.replication.sync import peer_sync as sync_upkeep
+from glance_geo.replication.sync import peer_sync as sync_maintenance
 from tests.support import audits, batched_audits
 from tests.support.batched_audits import BATCH, Link, sites, sync_all
 from tests.support.stored_records import digest_of
@@ -90,7 +90,7 @@ def test_p4_pulls_run_between_audit_batches(rng, monkeypatch):
     """No audit is due until this one ends, and a failed one blocks no later
     one.
     """
-    monkeypatch.setattr(sync_upkeep, '_AUDIT_STEPS', 1)
+    monkeypatch.setattr(sync_maintenance, '_AUDIT_STEPS', 1)
     paris, rennes = sites(rng, 2)
     disturb(rng, [rennes], 30)
     maintenance = audits.maintenance(rennes, Link(paris))

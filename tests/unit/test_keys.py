@@ -63,7 +63,7 @@ def test_ca_lists_the_issued_certificates(ca_dir):
 
 
 @pytest.mark.parametrize(
-    'arguments, folders',
+    'arguments, directories',
     [
         (['paris'], ['paris']),
         (['rennes'], ['rennes.a', 'rennes.b']),
@@ -73,7 +73,7 @@ def test_ca_lists_the_issued_certificates(ca_dir):
     ],
 )
 def test_renewal_reuses_the_certificate_details(
-    ca_dir, tmp_path, arguments, folders
+    ca_dir, tmp_path, arguments, directories
 ):
     before = {entry.label: entry for entry in ca.list_issued(ca_dir)}
     old_key = (tmp_path / 'paris-paris' / 'site.key').read_bytes()
@@ -82,9 +82,9 @@ def test_renewal_reuses_the_certificate_details(
         keys.KeysRenew, '--ca-dir', ca_dir, '--dir', out, *arguments
     )
     assert [row['directory'] for row in rows] == [
-        str(out / name) for name in folders
+        str(out / name) for name in directories
     ]
-    for row, name in zip(rows, folders, strict=True):
+    for row, name in zip(rows, directories, strict=True):
         assert row['days_left'] == 729
         assert sorted(path.name for path in (out / name).iterdir()) == [
             'site.crt',
@@ -104,7 +104,7 @@ def test_renewal_reuses_the_certificate_details(
             *(str(out / name / file) for file in ('site.crt', 'site.key')),
         )
         assert credentials.certificate == now.certificate
-    unchanged = set(before) - set(folders)
+    unchanged = set(before) - set(directories)
     assert all(
         entry == before[entry.label]
         for entry in ca.list_issued(ca_dir)
