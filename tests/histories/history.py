@@ -146,6 +146,14 @@ def check_quiescent(world: World) -> None:
         )
 
 
+def check_indexes(world: World) -> None:
+    """Check that the index check finds nothing to repair."""
+    for name, site in world.sites.items():
+        result = site.records.audit.check_index()
+        if result.missing_entries or result.orphans or result.lost:
+            raise Problem('wrong index', f'{name}: {result}')
+
+
 def check_final_state(world: World, collects_tombstones: bool) -> None:
     """Check in three stages that the sites converged and lost no write.
 
@@ -161,6 +169,7 @@ def check_final_state(world: World, collects_tombstones: bool) -> None:
         world.meet()
     run_stability_rounds(world)
     checker.check('after audits', world)
+    check_indexes(world)
     check_quiescent(world)
     if not collects_tombstones:
         return
@@ -174,6 +183,7 @@ def check_final_state(world: World, collects_tombstones: bool) -> None:
         world.audit(name)
     world.meet(2)
     checker.check('after forgetting', world)
+    check_indexes(world)
 
 
 def replay(

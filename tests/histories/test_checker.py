@@ -261,11 +261,12 @@ def test_the_checker_detects_an_injected_bug(
     assert problem is not None and problem.kind == kind, problem
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ('fault', 'family', 'kind'),
     [
-        pytest.param(drop_a_sibling, 'plain', 'lost', marks=pytest.mark.long),
-        pytest.param(drop_a_tag, 'plain', 'lost', marks=pytest.mark.long),
+        (drop_a_sibling, 'plain', 'lost'),
+        (drop_a_tag, 'plain', 'lost'),
         (drop_a_displaced_record, 'reuse', 'lost'),
     ],
 )
