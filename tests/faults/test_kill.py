@@ -4,11 +4,11 @@
 No acknowledged write is lost, and all leftovers are reclaimed.
 """
 
+import contextlib
 import os
 import shutil
 import threading
 import time
-from contextlib import closing
 
 import httpx
 import pytest
@@ -32,17 +32,6 @@ def lab(tmp_path_factory):
     instance.up(SITES)
     yield instance
     instance.down()
-
-
-def retry(call, seconds=60):
-    """Repeat a call until the site answers again."""
-    deadline = time.monotonic() + seconds
-    while True:
-        try:
-            return call()
-        except (httpx.HTTPError, AssertionError):
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
 
 
 class Job(threading.Thread):
@@ -80,6 +69,12 @@ class Job(threading.Thread):
             rennes.read(image)
 
 
+def read(client, image):
+    """Return an image's data, or None while the site does not serve it."""
+    with contextlib.suppress(httpx.HTTPError):
+        return client.read(image).raise_for_status().content
+
+
 def check(lab, acknowledged):
     """Everything acknowledged is there, at both sites, byte for byte."""
     for site in SITES:
@@ -89,14 +84,7 @@ def check(lab, acknowledged):
             assert details['status'] == 'active'
             # A kill may have come after a write and before its answer.
             assert details['name'] in (name, 'renamed' + name[1:])
-            answer = retry(lambda c=client, i=image: _read(c, i))
-            assert answer == data
-
-
-def _read(client, image):
-    answer = client.read(image)
-    assert answer.status_code == 200, answer.text
-    return answer.content
+            assert wait(lambda c=client, i=image: read(c, i), 60) == data
 
 
 def kill_at_random(lab, rng, rounds):
@@ -158,7 +146,7 @@ def test_full_disk_is_one_clear_error_and_loses_nothing(disk):
         data_of(5_000_000, 1, False),
         data_of(130_000_000, 2, False),
     )
-    with closing(ChunkStore(directory)) as store:
+    with contextlib.closing(ChunkStore(directory)) as store:
         kept = put(store, data)
         for _ in range(2):
             with pytest.raises(errors.StoreFull):

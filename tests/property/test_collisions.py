@@ -17,6 +17,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from tests.property import sync
+from tests.support.tiers import variants
 
 
 def absorb(store, record):
@@ -220,14 +221,8 @@ def check_history(seed):
     )
 
 
-def test_p4_recreated_namespaces_converge_by_sync_alone(rng):
+@pytest.mark.parametrize('count', variants((100, 5000), (100,)))
+def test_p4_recreated_namespaces_converge_by_sync_alone(rng, count):
     seed = rng.getrandbits(32)
-    for number in range(100):
-        check_history(seed + number)
-
-
-@pytest.mark.long
-def test_p4_recreated_namespaces_converge_in_thousands_of_histories(rng):
-    seed = rng.getrandbits(32)
-    for number in range(5000):
+    for number in range(count):
         check_history(seed + number)

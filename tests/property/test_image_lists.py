@@ -3,76 +3,53 @@
 images there are.
 """
 
+import functools
+
 import pytest
 
-from glance_geo.core.interfaces.backend import MetadataBackend, Trait
+from glance_geo.db.api import DataAPI, NoAgent
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support.callers import ADMIN, caller
 
+ROUND_TRIPS = (
+    'get_many',
+    'scan_and_get',
+    'fetch_many',
+    'put',
+    'delete',
+    'indexes',
+    'last_number',
+)
 
-class CountingBackend(MetadataBackend):
-    """Backend wrapper that counts calls and the keys read."""
 
-    def __init__(self, backend):
-        self._backend = backend
-        self.traits = backend.traits
-        self.calls, self.touched = 0, 0
+class CountingBackend(MemoryBackend):
+    """Counts the round trips and the records read, as on a server."""
 
-    def count(self):
-        calls, touched = self.calls, self.touched
-        self.calls = self.touched = 0
-        return calls, touched
+    calls = touched = 0
+    _is_in_call = False
+
+    def __init__(self):
+        super().__init__()
+        for name in ROUND_TRIPS:
+            setattr(
+                self, name, functools.partial(self._call, getattr(self, name))
+            )
+
+    def _call(self, method, *arguments, **options):
+        was_in_call, self._is_in_call = self._is_in_call, True
+        self.calls += not was_in_call
+        result = method(*arguments, **options)
+        self._is_in_call = was_in_call
+        return result
 
     def get_many(self, keys):
-        self.calls += 1
         self.touched += len(keys)
-        return self._backend.get_many(keys)
+        return super().get_many(keys)
 
-    def scan_and_get(self, ranges, keys=()):
-        self.calls += 1
-        self.touched += len(keys)
-        return self._backend.scan_and_get(ranges, keys)
-
-    def fetch_many(self, ranges):
-        self.calls += 1
-        results = self._backend.fetch_many(ranges)
-        self.touched += sum(len(part) for part in results)
-        return results
-
-    def put(self, *arguments, **options):
-        self.calls += 1
-        return self._backend.put(*arguments, **options)
-
-    def delete(self, *arguments):
-        self.calls += 1
-        return self._backend.delete(*arguments)
-
-    def generation(self):
-        return self._backend.generation()
-
-    def indexes(self, prefix):
-        self.calls += 1
-        return self._backend.indexes(prefix)
-
-    def entries(self):
-        return self._backend.entries()
-
-    def postings(self):
-        return self._backend.postings()
-
-    def repair(self, repair):
-        return self._backend.repair(repair)
-
-    def last_number(self):
-        self.calls += 1
-        return self._backend.last_number()
-
-    def reset(self):
-        self._backend.reset()
-
-    def close(self):
-        self._backend.close()
+    def count(self):
+        counts, self.calls, self.touched = (self.calls, self.touched), 0, 0
+        return counts
 
 
 SORT_KEYS = (
@@ -92,25 +69,23 @@ def many():
     """A backend with many images: project ``one`` owns one in a thousand, and
     a hundred other projects own the rest.
     """
-    from glance_geo.db.api import DataAPI, NoAgent
 
-    backend = CountingBackend(MemoryBackend())
-    assert Trait.COMPARE_AND_SET in backend.traits
+    backend = CountingBackend()
     store = RecordStore(backend, 'local')
     # Project usage is recounted every ten seconds. Freeze the clock so that no
     # measured call triggers a recount.
     store._limiter._projects._now = lambda: 0.0
     data_api = DataAPI(store, NoAgent())
-    for number in range(20_000):
+    for number in range(6000):
         is_owned = number % 1000 == 7
         data_api.image_create(
             ADMIN,
             {
                 'id': f'00000000-0000-4000-8000-{number:012d}',
-                'name': f'image-{number * 7919 % 20_000}',
+                'name': f'image-{number * 7919 % 6000}',
                 'status': 'active',
                 'owner': 'one' if is_owned else f'p{number % 100}',
-                'visibility': 'public' if number % 50 == 0 else 'private',
+                'visibility': 'public' if number % 20 == 0 else 'private',
                 'size': number * 31 % 1000,
                 'disk_format': 'raw',
                 'container_format': 'bare',

@@ -20,10 +20,19 @@ from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.core.transfer.seeding_log import SeedingLog
 
 
+def schedule_of(*names, speed=None):
+    """Return a schedule whose sources have the whole image."""
+    schedule = Schedule(random.Random(1))
+    for name in names:
+        schedule.providers.register(name, SourceRank.COMPLETE)
+        if speed:
+            schedule.providers[name].record_request(speed, -1.0, 0.0)
+    return schedule
+
+
 # -- the schedule -------------------------------------------------------------
 def test_p6_a_request_has_the_priority_of_the_most_urgent_demand():
-    schedule = Schedule(random.Random(1))
-    schedule.providers.register('paris', SourceRank.COMPLETE)
+    schedule = schedule_of('paris')
 
     def priority():
         return schedule.next_request('paris', 1, 0.0).priority
@@ -42,9 +51,7 @@ def test_p6_a_request_has_the_priority_of_the_most_urgent_demand():
 
 
 def test_p6_other_sources_take_over_from_a_saturated_link():
-    schedule = Schedule(random.Random(1))
-    for name in ('paris', 'nantes'):
-        schedule.providers.register(name, SourceRank.COMPLETE)
+    schedule = schedule_of('paris', 'nantes')
     schedule.demand.set_reader_window('a reader', {1: 1})
     request = schedule.next_request('paris', 1, 0.0)
     assert schedule.next_request('nantes', 1, 1.0) is None
@@ -62,8 +69,7 @@ def test_p5_no_request_exceeds_the_chunk_limit():
     """If other sources have some chunks, a request names more chunks than it
     expects.
     """
-    schedule = Schedule(random.Random(1))
-    schedule.providers.register('paris', SourceRank.COMPLETE)
+    schedule = schedule_of('paris')
     schedule.providers.register('nantes', SourceRank.PARTIAL)
     schedule.providers.record_announced('nantes', 0, 1)
     schedule.demand.plan(dict.fromkeys(range(1, 300), bitmaps.ALL))
@@ -72,8 +78,7 @@ def test_p5_no_request_exceeds_the_chunk_limit():
 
 
 def test_p6_read_ahead_does_not_delay_another_reader():
-    schedule = Schedule(random.Random(1))
-    schedule.providers.register('paris', SourceRank.COMPLETE)
+    schedule = schedule_of('paris')
     schedule.demand.set_reader_window(
         'a reader', dict.fromkeys(range(99), bitmaps.ALL)
     )
@@ -86,10 +91,7 @@ def test_p6_read_ahead_does_not_delay_another_reader():
 @given(st.lists(st.floats(0, 0.5), min_size=20, max_size=40))
 def test_p5_no_chunk_has_more_than_two_requests_in_flight(pauses):
     """On an overloaded node every request is late, including the hedges."""
-    schedule, now = Schedule(random.Random(1)), 0.0
-    for name in ('paris', 'nantes'):
-        schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].record_request(2, -1.0, now)
+    schedule, now = schedule_of('paris', 'nantes', speed=2), 0.0
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     request_counts = collections.Counter()
     for name, pause in zip(itertools.cycle(('paris', 'nantes')), pauses):
@@ -192,10 +194,7 @@ def test_p6_a_straggler_does_not_hedge_itself_before_a_faster_one():
     """The straggler's speed estimate is outdated, because none of its requests
     has finished.
     """
-    schedule = Schedule(random.Random(1))
-    for name in ('slow', 'fast'):
-        schedule.providers.register(name, SourceRank.COMPLETE)
-        schedule.providers[name].record_request(100, -1.0, 0.0)
+    schedule = schedule_of('slow', 'fast', speed=100)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     first = schedule.next_request('slow', 20, 0.0)
     schedule.record_received(first, 1, 1, 4.0)
@@ -211,8 +210,7 @@ def test_p5_a_swarm_peer_does_not_hedge_a_shared_origin():
     """The origin's request would be cancelled, although other nodes were
     redirected here for its chunks.
     """
-    schedule = Schedule(random.Random(1))
-    schedule.providers.register('paris', SourceRank.COMPLETE)
+    schedule = schedule_of('paris')
     schedule.providers.register('nantes', SourceRank.PARTIAL)
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     first = schedule.next_request('paris', 20, 0.0)
@@ -266,9 +264,7 @@ def test_p5_an_empty_hedge_keeps_the_first_request_in_flight(how):
 @pytest.mark.parametrize('is_held_back', [True, False])
 def test_p5_a_locally_throttled_request_is_not_hedged(is_held_back):
     """A second request would be subject to the same rate limit."""
-    schedule = Schedule(random.Random(1))
-    schedule.providers.register('paris', SourceRank.COMPLETE)
-    schedule.providers['paris'].record_request(10, -1.0, 0.0)
+    schedule = schedule_of('paris', speed=10)
     schedule.demand.plan({1: 0xFF}, Priority.PLACEMENT)
     first = schedule.next_request('paris', 20, 0.0)
     if is_held_back:
@@ -280,9 +276,7 @@ def test_p5_one_hung_connection_does_not_make_a_provider_unresponsive():
     """Otherwise, the chunks on its other connections would be requested from
     other sources.
     """
-    schedule = Schedule(random.Random(1))
-    for name in ('paris', 'nantes'):
-        schedule.providers.register(name, SourceRank.COMPLETE)
+    schedule = schedule_of('paris', 'nantes')
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     schedule.next_request('paris', 20, 0.0)
     schedule.demand.set_reader_window('another', {2: 0xFF})
@@ -294,9 +288,7 @@ def test_p5_one_hung_connection_does_not_make_a_provider_unresponsive():
 
 
 def test_p5_a_stalled_request_is_cancelled_once_others_delivered_its_chunks():
-    schedule = Schedule(random.Random(1))
-    for name in ('paris', 'nantes'):
-        schedule.providers.register(name, SourceRank.COMPLETE)
+    schedule = schedule_of('paris', 'nantes')
     schedule.demand.set_reader_window('a reader', {1: 0xFF})
     first = schedule.next_request('paris', 20, 0.0)
     second = schedule.next_request('nantes', 20, 60.0)

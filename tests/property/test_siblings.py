@@ -10,7 +10,6 @@ import random
 
 import pytest
 
-from glance_geo.core.interfaces.backend import MetadataBackend
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import metadata_backends
@@ -18,55 +17,27 @@ from tests.support import metadata_backends
 SITES = ('paris', 'rennes', 'nantes')
 
 
-class StaleBackend(MetadataBackend):
-    """Backend wrapper that may return stale values, like a lagging replica."""
+def open_stale(url, rng):
+    """Open a backend whose reads may be stale, like a lagging replica's."""
+    backend, history = open_backend(url), {}
+    get = backend.get
 
-    def __init__(self, backend, rng):
-        self._backend, self._rng = backend, rng
-        self.traits = backend.traits
-        self._before = {}
-
-    def get_many(self, keys):
-        values = self._backend.get_many(keys)
+    def get_many(keys):
         for key in keys:
-            history = self._before.setdefault(key, [None])
-            history.append(values.get(key))
-            chosen = self._rng.choice(history[-3:])
-            if chosen is None:
-                values.pop(key, None)
-            else:
-                values[key] = chosen
-        return values
+            history.setdefault(key, [None]).append(get(key))
+        return {
+            key: entry
+            for key in keys
+            if (entry := rng.choice(history[key][-3:]))
+        }
 
-    def put(self, *arguments, **options):
-        return self._backend.put(*arguments, **options)
-
-    def delete(self, key, token=None):
-        self._backend.delete(key, token)
-
-    def scan_and_get(self, ranges, keys=()):
-        return self._backend.scan_and_get(ranges)[0], self.get_many(keys)
-
-    def indexes(self, prefix):
-        return []
-
-    def entries(self):
-        return self._backend.entries()
-
-    def postings(self):
-        return self._backend.postings()
-
-    def repair(self, repair):
-        return self._backend.repair(repair)
-
-    def last_number(self):
-        return 0
-
-    def reset(self):
-        self._backend.reset()
-
-    def close(self):
-        self._backend.close()
+    backend.get = lambda key: get_many([key]).get(key)
+    backend.get_many = get_many
+    backend.get_available = lambda keys, allow_stale=False: (
+        get_many(keys),
+        {},
+    )
+    return backend
 
 
 @pytest.mark.parametrize('seed', range(20))
@@ -75,10 +46,7 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
     rng = random.Random(seed)
     url = metadata_backends.url('riak', None)
     plain = RecordStore(open_backend(url), 'judge')
-    writers = [
-        RecordStore(StaleBackend(open_backend(url), rng), site)
-        for site in SITES
-    ]
+    writers = [RecordStore(open_stale(url, rng), site) for site in SITES]
     for store in writers:
         store.replication.writer.remember = rng.choice((1, 2, 50))
     writers[0].update('image', 'i', lambda present: {'name': 'first'})
@@ -108,4 +76,5 @@ def test_p4_siblings_keep_every_value_whatever_replicas_answer(seed):
         if dot not in values and dot not in superseded
     }
     assert not lost, (seed, lost)
-    plain.backend.close()
+    for store in (plain, *writers):
+        store.backend.close()

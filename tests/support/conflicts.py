@@ -1,12 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
 """Images that several sites change at the same time."""
 
+import pytest
 from glance.context import get_admin_context
 
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.db import api
 from tests.support.callers import ADMIN
 
 ID = '00000000-0000-4000-8000-000000000000'
+
+
+@pytest.fixture
+def sites():
+    """The data APIs of paris and rennes, on in-memory backends."""
+    return [api.load('memory://', site=name) for name in ('paris', 'rennes')]
 
 
 def merge_all(*data_apis):

@@ -4,6 +4,8 @@
 This finds races without depending on the timing of threads.
 """
 
+import functools
+
 import greenlet
 
 
@@ -43,3 +45,14 @@ def every_order(begin):
             order = (*order, runnable[0])
             running[runnable[0]].switch()
     return ends
+
+
+class CachedRecords:
+    """A read-only view of a record store that decodes each record once."""
+
+    def __init__(self, records):
+        sites = list(records.sites())
+        self.sites = lambda: sites
+        self.states = lambda keys: [one for one in sites if one.key in keys]
+        self.get = functools.cache(records.get)
+        self.images_of = functools.cache(records.images_of)

@@ -9,6 +9,7 @@ from glance.common import exception
 from glance_geo.core.records.resolution import COMPUTED
 from glance_geo.db import api
 from tests.support.callers import ADMIN, caller
+from tests.support.conflicts import merge_all
 
 ID = '00000000-0000-4000-8000-000000000000'
 OWNER = caller('one')
@@ -87,8 +88,7 @@ def exclusive(data_api, name):
 def by_a_peer(data_api, name):
     """Store the field directly, like a peer that does not compute it."""
     other = api.load('memory://', site='rennes')
-    for record in data_api.records.everything():
-        other.records.merge(record)
+    merge_all(data_api, other)
     other.records.update(
         'image',
         ID,
@@ -126,8 +126,7 @@ def test_computed_properties_cannot_be_set(data_api, name, write):
 def test_stored_computed_property_does_not_affect_conflicts(data_api, name):
     by_a_peer(data_api, name)
     other = api.load('memory://', site='rennes')
-    for record in data_api.records.everything():
-        other.records.merge(record)
+    merge_all(data_api, other)
     for side, value in ((data_api, 'a'), (other, 'b')):
         side.records.update(
             'image',
@@ -145,8 +144,7 @@ def test_stored_computed_property_does_not_affect_conflicts(data_api, name):
 
 def test_client_may_send_back_computed_properties(data_api):
     other = api.load('memory://', site='rennes')
-    for record in data_api.records.everything():
-        other.records.merge(record)
+    merge_all(data_api, other)
     data_api.image_update(OWNER, ID, {'name': 'a'})
     other.image_update(OWNER, ID, {'name': 'b'})
     data_api.records.merge(other.records.get('image', ID))

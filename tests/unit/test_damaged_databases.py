@@ -14,6 +14,9 @@ from glance_geo.disk import sqlite
 from glance_geo.store.chunks import check
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support.chunks import data_of, get, put
+from tests.support.packs import flip
+
+NON_ASCII = 0x80  # turns an ASCII byte into invalid UTF-8
 
 
 def checkpoint(path):
@@ -38,15 +41,6 @@ def schema(path):
         yield from range(offset, offset + len(text))
 
 
-def corrupt_utf8(path, offset):
-    """Turn an ASCII byte into invalid UTF-8."""
-    with open(path, 'r+b') as file:
-        file.seek(offset)
-        value = file.read(1)[0]
-        file.seek(offset)
-        file.write(bytes([value | 0x80]))
-
-
 def test_any_schema_damage_raises_an_sqlite_error(tmp_path):
     """SQLite's message quotes the schema, which may be invalid UTF-8."""
     path = tmp_path / 'a.db'
@@ -56,7 +50,7 @@ def test_any_schema_damage_raises_an_sqlite_error(tmp_path):
     original, seen = path.read_bytes(), set()
     for offset in schema(path):
         path.write_bytes(original)
-        corrupt_utf8(path, offset)
+        flip(path, offset, NON_ASCII)
         for opened in (sqlite.connect(path), sqlite.read_only(str(path))):
             with closing(opened) as database:
                 for call in (
@@ -80,7 +74,7 @@ def test_p1_index_with_invalid_schema_text_suggests_a_rebuild(tmp_path):
         put(store, data_of(100_000, 1))
     path = tmp_path / 'chunks' / 'index.db'
     checkpoint(path)
-    corrupt_utf8(path, path.read_bytes().find(b'TABLE chunks') + 6)
+    flip(path, path.read_bytes().find(b'TABLE chunks') + 6, NON_ASCII)
     with pytest.raises(errors.StoreUnusable, match='store rebuild-index'):
         ChunkStore(tmp_path / 'chunks')
 
@@ -89,7 +83,7 @@ def test_invalid_metadata_schema_error_names_the_file(tmp_path):
     path = tmp_path / 'metadata.db'
     backends.open_backend(f'sqlite:///{path}').close()
     checkpoint(path)
-    corrupt_utf8(path, path.read_bytes().find(b'entries'))
+    flip(path, path.read_bytes().find(b'entries'), NON_ASCII)
     with pytest.raises(errors.ConfigurationInvalid, match='metadata.db'):
         backends.open_backend(f'sqlite:///{path}')
 

@@ -7,7 +7,6 @@ deliver a message when the scheduler selects them.
 """
 
 import contextlib
-import functools
 
 import pytest
 from geolab import uploads
@@ -22,7 +21,7 @@ from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.store.chunks.references import COPY, Reference
-from tests.support.interleaving import every_order, step
+from tests.support.interleaving import CachedRecords, every_order, step
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 MANIFEST = bytes(32)
@@ -135,17 +134,6 @@ class Link:
         return response
 
 
-class Records:
-    """A cached view of a record store, shared by all interleavings."""
-
-    def __init__(self, log):
-        sites = list(log.sites())
-        self.sites = lambda: sites
-        self.states = lambda keys: [one for one in sites if one.key in keys]
-        self.get = functools.cache(log.get)
-        self.images_of = functools.cache(log.images_of)
-
-
 class World:
     """The sites that hold the image."""
 
@@ -189,7 +177,7 @@ def log():
 def evicting(log, having, least, sites, change=lambda node: None):
     """Evict concurrently and return the replica count of each order."""
 
-    records = Records(log)
+    records = CachedRecords(log)
 
     def begin():
         world = World(records, having, least)

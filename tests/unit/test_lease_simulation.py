@@ -37,6 +37,7 @@ from glance_geo.replication.replicas.leases import (
 )
 from glance_geo.replication.rpc import messages
 from glance_geo.store.chunks.references import COPY, Reference
+from tests.support.interleaving import CachedRecords
 
 SITES = ('paris', 'lyon', 'rennes', 'nantes')
 LAYOUTS = [
@@ -88,17 +89,6 @@ def metadata(layout, draining):
             'placement', image, lambda _: {replica_set.FIELD: decision}
         )
     return CachedRecords(records)
-
-
-class CachedRecords:
-    """Reads each record once, because the records never change."""
-
-    def __init__(self, records):
-        sites = list(records.sites())
-        self.sites = lambda: sites
-        self.states = lambda keys: [one for one in sites if one.key in keys]
-        self.get = functools.cache(records.get)
-        self.images_of = functools.cache(records.images_of)
 
 
 @dataclasses.dataclass

@@ -5,7 +5,7 @@ import pytest
 import webob.exc
 
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db import api
+from tests.support import conflicts
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, merge_all
 from tests.support.locations import (
@@ -20,15 +20,7 @@ from tests.support.locations import (
     urls,
 )
 
-
-@pytest.fixture
-def sites():
-    data_apis = [
-        api.load('memory://', site=name) for name in ('paris', 'rennes')
-    ]
-    yield data_apis
-    for data_api in data_apis:
-        data_api.close()
+sites = conflicts.sites  # a fixture
 
 
 WAYS = {

@@ -5,12 +5,10 @@ image.
 
 import logging
 
-import pytest
-
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records.record import Record
-from glance_geo.db import api
 from glance_geo.replication.replicas.maintenance import NodeFileCleaner
+from tests.support import conflicts
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, delayed_deletion, merge_all, scrub
 from tests.support.locations import GEO, create
@@ -19,14 +17,7 @@ URL = 'http://rennes:9292'
 UNKNOWN = '99999999-2222-3333-4444-555555555555'
 
 
-@pytest.fixture
-def sites():
-    data_apis = [
-        api.load('memory://', site=name) for name in ('paris', 'rennes')
-    ]
-    yield data_apis
-    for data_api in data_apis:
-        data_api.close()
+sites = conflicts.sites  # a fixture
 
 
 def delete(*sites):

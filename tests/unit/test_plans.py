@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9: a placement plan explains which sites it selects and which it omits."""
 
+import re
+
 import pytest
 
 from glance_geo.core.placement.planner import (
@@ -40,13 +42,35 @@ def plan(image=None, full=(), leaving=(), in_zones=None, **properties):
     )
 
 
-def test_p9_replicas_are_close_to_all_sites():
-    result = plan(policy='replicas', replicas='2')
-    assert result.sites == ('nice', 'paris')
-    assert (
-        'geo_replicas=2' in result.reason
-        and ' ms from a replica' in result.reason
-    )
+@pytest.mark.parametrize(
+    'options, sites, shortfall, reason',
+    [
+        (
+            {'policy': 'replicas', 'replicas': '2'},
+            ('nice', 'paris'),
+            0,
+            'geo_replicas=2.* ms from a replica',
+        ),
+        (
+            {'policy': 'replicas', 'replicas': '4', 'full': ['lyon', 'brest']},
+            ('nice', 'paris'),
+            2,
+            '(?=.*2 more).*1.0 GiB',
+        ),
+        (
+            {'policy': 'everywhere', 'full': ['lyon']},
+            ('brest', 'nice', 'paris'),
+            1,
+            'no space for 1.0 GiB at lyon',
+        ),
+    ],
+)
+def test_p9_a_plan_explains_its_sites_and_its_shortfall(
+    options, sites, shortfall, reason
+):
+    result = plan(**options)
+    assert (result.sites, result.shortfall) == (sites, shortfall)
+    assert re.search(reason, result.reason)
 
 
 def test_p9_image_that_fits_nowhere_gets_a_reason():
@@ -54,18 +78,6 @@ def test_p9_image_that_fits_nowhere_gets_a_reason():
     result = plan(PlannerImage('i', 3 * GIB, 'paris', rule))
     assert (result.sites, result.shortfall) == ((), 2)
     assert 'not placed' in result.reason and '3.0 GiB' in result.reason
-
-
-def test_p9_replica_shortfall_is_explained():
-    result = plan(policy='replicas', replicas='4', full=['lyon', 'brest'])
-    assert (result.sites, result.shortfall) == (('nice', 'paris'), 2)
-    assert '2 more' in result.reason and '1.0 GiB' in result.reason
-
-
-def test_p9_everywhere_policy_names_the_full_sites():
-    result = plan(policy='everywhere', full=['lyon'])
-    assert (result.sites, result.shortfall) == (('brest', 'nice', 'paris'), 1)
-    assert 'no space for 1.0 GiB at lyon' in result.reason
 
 
 def test_p9_named_sites_are_selected_if_their_zone_is_allowed():

@@ -6,7 +6,6 @@ The method is that of ``test_eviction_interleavings``.
 """
 
 import contextlib
-import functools
 
 import pytest
 from geolab import uploads
@@ -23,7 +22,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.store.chunks.references import COPY, Reference
-from tests.support.interleaving import every_order, step
+from tests.support.interleaving import CachedRecords, every_order, step
 from tests.unit.test_eviction_interleavings import (
     IMAGE,
     MANIFEST,
@@ -82,15 +81,6 @@ class Store(LocalChunks):
 
     def drop_replica(self, image, manifest):
         self.chunks.clear()
-
-
-class Known:
-    """A cached view of a record store, shared by all interleavings."""
-
-    def __init__(self, records):
-        self.states = records.states
-        self.get = functools.cache(records.get)
-        self.images_of = functools.cache(records.images_of)
 
 
 class Records:
@@ -222,7 +212,7 @@ def decided(each, *shard_sets):
         records.update(
             'placement', IMAGE, lambda _, value=document: {'decision': value}
         )
-        views.append(Known(records))
+        views.append(CachedRecords(records))
     return views
 
 

@@ -10,9 +10,9 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db import api
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.replication.placement import home
+from tests.support import conflicts
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, merge_all
 from tests.support.locations import FILE, GEO, create, location, urls
@@ -20,14 +20,7 @@ from tests.support.locations import FILE, GEO, create, location, urls
 LOCK, HOST = 'os_glance_import_task', 'os_glance_stage_host'
 
 
-@pytest.fixture
-def sites():
-    data_apis = [
-        api.load('memory://', site=name) for name in ('paris', 'rennes')
-    ]
-    yield data_apis
-    for data_api in data_apis:
-        data_api.close()
+sites = conflicts.sites  # a fixture
 
 
 def properties(data_api):

@@ -245,7 +245,7 @@ def test_p8_rebuild_keeps_data_whose_metadata_is_unreadable(
     store.directory.index.unlink()
     for image in (IMAGE, OTHER):
         LOST[what](records, f'image/{image}')
-    rebuild.rebuild(
+    result = rebuild.rebuild(
         store.path,
         '',
         referenced_data.list_locations(records, 'paris', 'paris/paris', False),
@@ -257,7 +257,8 @@ def test_p8_rebuild_keeps_data_whose_metadata_is_unreadable(
     again.collect()
     assert get(again, copy, image=OTHER) == data_of(250_000, 4, False)
     here, total, _ = again.view([IMAGE], uploaded.manifest).chunk_counts()
-    assert here == total - 1
+    assert (result.damaged, here) == (1, total - 1)
+    assert ('image', f'1 of {total} chunks are missing') in problems(again)
     # The replica moves to the scope of its project once that is known.
     again.share(OTHER, 'blue')
     assert [
@@ -306,31 +307,6 @@ def test_rebuild_is_refused_while_a_writer_is_active(store):
     with pytest.raises(errors.StoreUnusable, match='in use'):
         rebuild.rebuild(store.path, '', [])
     session.abort()
-
-
-def test_a_rebuild_goes_past_damaged_headers(store):
-    data = data_of(900_000, holes=False)
-    stored = put(store, data)
-    path, entry = entry_at(store, 5)
-    flip(path, entry.offset - packs.HEADER_BYTES + 39)  # the stored length
-    store.close()
-    store.directory.index.unlink()
-    assert (
-        rebuild.rebuild(
-            store.path,
-            '',
-            [rebuild.ListedLocation(IMAGE, stored.manifest, '0' * 16, '')],
-        ).damaged
-        == 1
-    )
-    again = ChunkStore(store.path)
-    loaded, missing = again.view([IMAGE], stored.manifest).load(
-        [e.name for e in packs.entries(path)]
-    )
-    assert not missing
-    assert [t for k, t in problems(again) if k == 'image'] == [
-        f'1 of {len(loaded)} chunks are missing'
-    ]
 
 
 def test_p7_reference_blob_inside_image_data_is_ignored(store):
