@@ -52,16 +52,6 @@ def assert_unavailable(call, *arguments):
     return caught.value
 
 
-def test_p1_a_killed_redis_answers_503_and_loses_nothing(server, data_api):
-    data_api.image_create(ADMIN, image(1))
-    server.kill()
-    assert_unavailable(data_api.image_get, ADMIN, image(1)['id'])
-    assert_unavailable(data_api.image_create, ADMIN, image(2))
-    server.start()
-    assert data_api.image_get(ADMIN, image(1)['id'])['name'] == 'image 1'
-    data_api.image_create(ADMIN, image(3))
-
-
 def test_a_paused_redis_answers_503_within_its_timeout(server, data_api):
     data_api.image_create(ADMIN, image(1))
     server.pause()
@@ -151,6 +141,7 @@ def test_p1_acknowledged_writes_survive_repeated_kills(server, data_api, rng):
             )
         )
         server.kill()
+        assert_unavailable(data_api.image_get, ADMIN, image(0)['id'])
         server.start()
     stop.set()
     for thread in threads:

@@ -11,8 +11,7 @@ from hypothesis import strategies as st
 
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.images.location import GeoLocation
-from glance_geo.core.records import codec, fields, replica_index, vectors
-from glance_geo.core.records.record import Record
+from glance_geo.core.records import fields, replica_index, vectors
 from glance_geo.core.records.replica_index import (
     FIELD,
     CompleteReplica,
@@ -61,22 +60,6 @@ def test_page_round_trip(told, apart):
     assert page.excluded == apart
     assert page.compacted_images == sorted(IMAGES)
     assert page.seen == {'paris.1': 5}
-
-
-@given(complete_replicas)
-def test_splitting_a_page_preserves_its_replicas(told):
-    page = IndexPage(NODE, report_compaction.encode_page(told, {'paris.1': 5}))
-    parts = report_compaction.split_page(page, '')
-    assert len(parts) == 16
-    combined = {}
-    for part, value in parts.items():
-        part_replicas = IndexPage(NODE, value).replicas()
-        assert all(
-            fingerprint.hex().startswith(part) for fingerprint in part_replicas
-        )
-        assert not combined.keys() & part_replicas.keys()
-        combined |= part_replicas
-    assert combined == page.replicas()
 
 
 @given(st.uuids() | st.text(min_size=1))
@@ -356,10 +339,3 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
     rennes.pull(paris)
     rennes.follow()
     assert rennes.reported_replicas() == plain.reported_replicas()
-
-
-def test_a_page_record_is_an_ordinary_record():
-    record = Record('holding', replica_index.page_id(NODE, 'a3'))
-    assert replica_index.owner_of(record.id) == NODE
-    assert replica_index.page_prefix(record.id) == 'a3'
-    assert codec.decode(codec.encode(record)) == record

@@ -101,14 +101,6 @@ class RedisServer:
     def resume(self):
         os.kill(self._process.pid, signal.SIGCONT)
 
-    def wipe(self):
-        """Simulate a lost disk: kill, delete all data, and restart."""
-        self.kill()
-        for path in self.directory.iterdir():
-            if path.name != 'log':
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
-        self.start()
-
     def stop(self):
         if self._process.poll() is None:
             self.resume()

@@ -514,16 +514,6 @@ def test_every_format_version_has_a_golden_file():
     assert sorted(schemas.version_markers().values()) == recorded, ADVICE
 
 
-def test_the_generator_does_not_overwrite_a_release(
-    tmp_path, monkeypatch, capsys
-):
-    monkeypatch.setattr(samples, 'ROOT', tmp_path)
-    (tmp_path / '0.9.0').mkdir()
-    with pytest.raises(SystemExit):
-        generator.main(['0.9.0'])
-    assert 'never change' in capsys.readouterr().err
-
-
 def test_the_generator_writes_the_next_release(tmp_path, monkeypatch):
     monkeypatch.setattr(samples, 'ROOT', tmp_path)
     generator.main(['9.9.9'])

@@ -318,14 +318,6 @@ def test_batches_share_the_free_space(monkeypatch):
     assert sum('rennes' in world.chosen(each).sites for each in images) == 3
 
 
-def test_p8_draining_site_is_replaced(world, other_zone):
-    placer, image = other_zone
-    world.change_site('lyon', leaving=True)
-    assert placer.follow() == 1
-    assert 'lyon' not in world.chosen(image).sites
-    assert len(world.chosen(image).sites) == 2
-
-
 def test_p9_explanation_shows_the_executed_plan(world, monkeypatch):
     executed, plan_placement = {}, plan.plan_placement
 
@@ -345,6 +337,9 @@ def test_p9_explanation_shows_the_executed_plan(world, monkeypatch):
     for leaving in (False, True):
         world.change_site('lyon', leaving=leaving)
         assert placer.follow()
+        assert leaving != any(
+            'lyon' in world.chosen(each).sites for each in images
+        )
         for image in images:
             explained = placement.explain(
                 world.log, world.log.get('image', image), ()

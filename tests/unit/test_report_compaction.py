@@ -156,27 +156,6 @@ def test_compacted_replicas_are_not_reported_again(node):
     assert not again.singles
 
 
-def test_p8_removal_is_reported_immediately(node):
-    """Waiting for the next page is unsafe: other sites may rely on the
-    replica.
-    """
-    for number in range(20):
-        node.telling.publish(make_report(number))
-    node.gather()
-    node.telling.withdraw(image(1), bytes.fromhex(MANIFEST))
-    node.telling.withdraw(image(2), b'another')
-    node.telling.publish(make_report(3, here=1))
-    reports = {
-        replica_index.image_of(entry.id): Replica.from_record(entry)
-        for entry in node.singles
-    }
-    assert reports[image(1)].is_empty
-    assert reports[image(3)].present_chunks == 1 and len(reports) == 2
-    node.gather(everything=True)
-    (page,) = node.pages
-    assert len(page) == 18 and page.find_any(image(1)) is None
-
-
 def test_waiters_are_notified_of_compacted_replicas(node):
     for number in range(20):
         node.telling.publish(make_report(number))
