@@ -18,7 +18,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import gc
 from tests.property.sync import Peer, pull
-from tests.support import audits
+from tests.support import audits, seeds
 from tests.support.redis_states import running
 from tests.support.stored_records import digest_of
 
@@ -262,7 +262,7 @@ POSTINGS = {
 
 @pytest.mark.parametrize('what', POSTINGS)
 def test_p4_index_check_repairs_sqlite_listings(store, path, rng, what):
-    for _ in range(5):
+    for _ in range(seeds.examples(2, 5)):
         row = random_posting(store, rng)
         column, (value,) = POSTINGS[what](row, rng)
         sql(
@@ -643,7 +643,7 @@ def test_p4_index_check_repairs_redis_listings(redis, rng, what):
     prefix = f'lists-{what.replace(" ", "-")}'
     store = fill(open_backend(f'{redis.url}?prefix={prefix}'))
     client = redis.client()
-    for _ in range(5):
+    for _ in range(seeds.examples(2, 5)):
         at = f'{{{prefix}}}:i:{random_posting(store, rng)[0]}'.encode()
         member = rng.choice(client.zrange(at, 0, -1))
         INDEXES[what](client, at, member, rng)

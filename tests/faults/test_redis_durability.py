@@ -20,6 +20,7 @@ from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.redis_states import FORMS, running
 from tests.support.servers import until
+from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
@@ -107,7 +108,9 @@ def test_p1_true_allows_lost_writes_but_no_eviction(redis):
         open_backend(url)
 
 
-@pytest.mark.parametrize('name, value', UNSAFE_SETTINGS)
+@pytest.mark.parametrize(
+    'name, value', variants(UNSAFE_SETTINGS, [('appendfsync', 'everysec')])
+)
 def test_p1_a_setting_that_is_changed_later_stops_writes_and_no_reads(
     redis, name, value, monkeypatch
 ):

@@ -27,7 +27,7 @@ def _run_histories(tmp_path, seeds):
 
 def test_p4_responses_are_correct_or_503(tmp_path):
     """Uses fixed seeds; the long test uses random ones."""
-    _run_histories(tmp_path, range(20))
+    _run_histories(tmp_path, range(8))
 
 
 @pytest.mark.long

@@ -21,6 +21,7 @@ from tests.support.signed_sites import (
     location,
     prop,
 )
+from tests.support.tiers import variants
 
 __all__ = ['cloud']
 
@@ -44,7 +45,7 @@ DATA = {
     'loc:1': [location('geo://evil'), REMOVED],
     'loc:2': [location('geo://evil')],
 }
-runs = pytest.mark.parametrize('run', range(8))
+runs = pytest.mark.parametrize('run', variants(range(8), range(3)))
 
 
 def choose(rng, choices):

@@ -6,6 +6,7 @@ order.
 import pytest
 
 from glance_geo.replication.cluster import retirement
+from tests.support import seeds
 from tests.support.sealing import (
     SITES,
     check_sealed,
@@ -26,7 +27,7 @@ def test_p4_a_sealed_incarnation_is_fully_replicated(rng, ends):
     """Random histories: the writes of paris reach the other sites partially,
     paris is restored or retired, and pulls and gossip continue in any order.
     """
-    for _ in range(30):
+    for _ in range(seeds.examples(12, 30)):
         stores = sites(
             *SITES[: rng.randint(2 if ends == 'restored' else 3, 4)]
         )

@@ -16,7 +16,7 @@ from hypothesis.stateful import (
 
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import AT_SITE
-from tests.support import site_nodes
+from tests.support import seeds, site_nodes
 from tests.support.site_nodes import NAMES
 
 
@@ -108,7 +108,9 @@ class NodesWithSiblings(Nodes):
         return node
 
 
-CASES = settings(max_examples=150, stateful_step_count=40, deadline=None)
+CASES = settings(
+    max_examples=seeds.examples(50, 150), stateful_step_count=40, deadline=None
+)
 TestNodes = Nodes.TestCase
 TestNodes.settings = CASES
 TestNodesWithSiblings = NodesWithSiblings.TestCase

@@ -103,8 +103,8 @@ def test_p5_no_chunk_has_more_than_two_requests_in_flight(pauses):
             request_counts.update(bitmaps.iter_positions(request.positions))
 
 
-@given(st.data())
-def test_p5_hedges_stay_within_their_quota(data):
+@given(st.randoms(use_true_random=True))
+def test_p5_hedges_stay_within_their_quota(chance):
     """CPU contention at either end delays requests, and then all their chunks
     arrive at once.
     """
@@ -113,20 +113,20 @@ def test_p5_hedges_stay_within_their_quota(data):
     for name in names:
         schedule.providers.register(name, SourceRank.COMPLETE)
         schedule.providers[name].record_request(
-            data.draw(st.integers(1, 99)), -1.0, now
+            chance.randint(1, 99), -1.0, now
         )
     schedule.demand.set_reader_window(
         'a reader', dict.fromkeys(range(3), bitmaps.ALL)
     )
     in_flight, requested = [], 0
     while schedule.demand:
-        for name in data.draw(st.permutations(names)) * 8:
+        for name in chance.sample(names, len(names)) * 8:
             if request := schedule.next_request(name, 8, now):
                 in_flight.append(request)
                 requested += bitmaps.count(request.positions)
         # No source is silent long enough to count as unresponsive.
-        now = min(now + data.draw(st.floats(0, 1)), 2.9)
-        request = in_flight.pop(data.draw(st.integers(0, len(in_flight) - 1)))
+        now = min(now + chance.choice((0, chance.random())), 2.9)
+        request = in_flight.pop(chance.randrange(len(in_flight)))
         for position in bitmaps.iter_positions(request.positions):
             schedule.record_received(request, *position, now)
         schedule.finish_request(request, now, failed=False)

@@ -6,7 +6,7 @@ change.
 import itertools
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from glance_geo.core.transfer.priority import Priority
@@ -17,6 +17,7 @@ from glance_geo.core.transfer.token_bucket import (
     Ticket,
     TokenBuckets,
 )
+from tests.support import seeds
 
 NODE, PARIS, RENNES = 'node', 'paris', 'rennes'
 LINKS = (PARIS, RENNES)
@@ -113,6 +114,7 @@ def shares(buckets, wants, seconds):
     size,
     st.sampled_from([NODE, PARIS]),
 )
+@settings(max_examples=seeds.examples(15, 100))
 def test_p6_the_highest_priority_goes_first_without_starving_others(
     purposes, rate, wanted, limited
 ):

@@ -3,17 +3,22 @@
 number of readers and despite faulty nodes.
 """
 
+import functools
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support import seeds
 from tests.support.swarm_simulation import Readers
+from tests.support.tiers import variants
 
 # Approximate chunks per second over a 10 Mbit/s link.
 RATE = 50.0
 DELAY = 0.025
 
 
+@functools.cache
 def single_reader_seconds(chunks):
     swarm = Readers(chunks, DELAY)
     return swarm.run([swarm.origin('paris', RATE)], [swarm.add('a', RATE)])
@@ -24,7 +29,7 @@ def sites(swarm, count, rate=RATE):
 
 
 # -- many readers -------------------------------------------------------------
-@pytest.mark.parametrize('seed', range(3))
+@pytest.mark.parametrize('seed', variants(range(3), [0]))
 def test_p5_an_origin_sends_each_chunk_to_a_swarm_about_once(seed):
     swarm = Readers(1500, DELAY, seed)
     paris = swarm.origin('paris', RATE)
@@ -104,6 +109,7 @@ def degrading_sources(draw):
     return swarm, origins, chunks / healthy.up
 
 
+@settings(max_examples=seeds.examples(15, 100))
 @given(degrading_sources())
 def test_p6_degraded_links_do_not_delay_a_read(world):
     swarm, origins, healthy_source_seconds = world

@@ -105,7 +105,7 @@ FAULTS = (
 )
 
 
-def check_found(history, fault, rule):
+def check_found(history, fault, rule, limit=None):
     """Assert that a rule detects every variant; return their number."""
     judge = checker if rule in checker.RULES else register
     images, count = collections.defaultdict(list), 0
@@ -119,4 +119,6 @@ def check_found(history, fault, rule):
             }
             assert rule in broken_rules, faulty
             count += 1
+            if count == limit:
+                return count
     return count

@@ -32,3 +32,12 @@ def seed_of(name):
         seed = int(setting)
     print(f'{VARIABLE}={seed}')
     return seed
+
+
+def examples(fixed, other):
+    """Return how many examples an expensive test generates.
+
+    :param fixed: the number with fixed seeds, which repeat the same examples
+    :param other: the number with any other seed, as in the long suite
+    """
+    return fixed if given() is None else other

@@ -36,14 +36,15 @@ def broken(*history, ends):
 
 
 @pytest.mark.parametrize('fault, rule', history_faults.FAULTS)
-def test_a_planted_fault_is_found_wherever_it_is(fault, rule):
-    judge = checker
+def test_a_planted_fault_is_found(fault, rule):
+    judge, limit = checker, None
     if rule not in checker.RULES:
         needs_go()
-        judge = register
+        judge, limit = register, 3  # each check starts a program
     assert not any(judge.violations(history) for history in SOUND)
     assert sum(
-        history_faults.check_found(entry, fault, rule) for entry in SOUND
+        history_faults.check_found(entry, fault, rule, limit)
+        for entry in SOUND
     )
 
 

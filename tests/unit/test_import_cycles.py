@@ -4,6 +4,7 @@ for type annotations or inside functions.
 """
 
 import ast
+import functools
 import graphlib
 from pathlib import Path
 
@@ -22,6 +23,7 @@ def name_of(path: Path) -> str:
 MODULES = {name_of(path): path for path in ROOT.rglob('*.py')}
 
 
+@functools.cache
 def imports(module: str) -> set[str]:
     """Return the modules that a module imports anywhere in its source."""
     imported = set()

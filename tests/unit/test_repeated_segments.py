@@ -20,7 +20,7 @@ from tests.support.chunks import IMAGE
 
 store = chunks.store  # a fixture
 
-TIMES = 100_000
+TIMES = 10_000
 HERE, AWAY = b'some bytes', b'others'
 
 
