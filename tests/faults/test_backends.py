@@ -52,7 +52,7 @@ def assert_unavailable(call, *arguments):
     return caught.value
 
 
-def test_a_paused_redis_answers_503_within_its_timeout(server, data_api):
+def test_a_paused_redis_is_503_until_it_resumes(server, data_api):
     data_api.image_create(ADMIN, image(1))
     server.pause()
     assert_unavailable(data_api.image_get, ADMIN, image(1)['id'])

@@ -7,6 +7,7 @@ import pytest
 
 from tests.riak import histories
 from tests.support import metadata_backends
+from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
@@ -16,23 +17,15 @@ STEPS = 60
 HISTORIES_PER_CLUSTER = 100
 
 
-def _run_histories(tmp_path, seeds):
+@pytest.mark.parametrize('count', variants((8, 2000), (8,)))
+def test_p4_responses_are_correct_or_503(tmp_path, rng, count):
+    seeds = [rng.getrandbits(32) for _ in range(count)]
     real = os.environ.get('GLANCE_GEO_TEST_RIAK')
     url = real and metadata_backends.url('riak', tmp_path)
     for start in range(0, len(seeds), HISTORIES_PER_CLUSTER):
         with histories.Histories(url) as runner:
             for seed in seeds[start : start + HISTORIES_PER_CLUSTER]:
                 runner.run(seed, STEPS)
-
-
-def test_p4_responses_are_correct_or_503(tmp_path):
-    """Uses fixed seeds; the long test uses random ones."""
-    _run_histories(tmp_path, range(8))
-
-
-@pytest.mark.long
-def test_p4_responses_are_correct_or_503_in_many_histories(tmp_path, rng):
-    _run_histories(tmp_path, [rng.getrandbits(32) for _ in range(2000)])
 
 
 def test_checker_detects_anomalies_with_default_quorums():

@@ -329,7 +329,7 @@ REGRESSIONS = {
             step(7, 'create_namespace', 'rennes', name='y', owner='p2'),
         ],
     ),
-    'a namespace that moved aside is shown under two names': (
+    'a displaced namespace is shown under two names': (
         'namespaces at 4 and 5',
         FIVE,
         [

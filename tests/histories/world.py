@@ -45,7 +45,7 @@ from glance_geo.replication.sync.digest_cache import DigestCache
 from glance_geo.replication.sync.pull import pull
 from tests.histories import peers
 from tests.histories.model import Model
-from tests.support import audits
+from tests.support import audits, convergence
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon', 'lille')
 _START_MS = 1_790_000_000_000
@@ -371,13 +371,7 @@ class World:
             shutil.copytree(self.directory / name, directory)
             backup: Any = directory
         else:
-            backup = copy.deepcopy(
-                {
-                    key: value
-                    for key, value in vars(backend).items()
-                    if key != '_lock'
-                }
-            )
+            backup = convergence.snapshot(backend)
         self.backups[name] = backup, self.model.copy_of(name)
 
     def restore(self, name: str, how: str) -> None:

@@ -81,6 +81,7 @@ def test_p6_no_window_exceeds_the_rate_plus_a_burst(wants, node, link):
     buckets = TokenBuckets()
     buckets.set({NODE: node, PARIS: link}, 0.0)
     grants = list(simulate_grants(buckets, wants, 3))
+    assert grants
     check_windows(grants, [(0.0, node)], burst(node))
     check_windows(
         [grant for grant in grants if PARIS in grant[1].rates],

@@ -159,3 +159,4 @@ def worlds(draw):
 def test_p2_a_transfer_completes_if_each_chunk_has_a_source(world):
     swarm, origins, readers = world
     swarm.run(origins, readers, 300.0)
+    assert swarm.failures == []

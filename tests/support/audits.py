@@ -45,14 +45,6 @@ def digests_of(store):
     return digest_cache
 
 
-def cached_digests(store):
-    """Return a site's incrementally updated digest cache, as in an agent."""
-    if not hasattr(store, 'kept_digests'):
-        store.kept_digests = DigestCache(store)
-    store.kept_digests.prepare()
-    return store.kept_digests
-
-
 def ranges_response(digest_cache, sums):
     """Return the ranges response of a site with this digest cache."""
     return anti_entropy.answer_ranges(digest_cache, RangesRequest(sums)).ranges

@@ -83,7 +83,7 @@ def test_p9_distance_of_an_unreached_site_is_estimated(log, peers, due):
     assert log.replication.vector() == vector
 
 
-def test_p9_nearest_source_is_tried_first(log, peers):
+def test_p9_sources_are_tried_by_distance_after_the_home(log, peers):
     for name, peer in peers.items():
         peer.client.rtt = None
         peer.estimated_rtt = math.dist([PLACES[name]], [0]) / 1000

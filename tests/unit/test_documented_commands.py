@@ -181,12 +181,14 @@ def test_every_command_in_a_sentence_exists():
 
 
 def test_bash_reads_every_block_of_the_guide():
-    for page in documents.CHAPTERS.glob('*.rst'):
-        for step in documents.steps(page.stem):
-            read = subprocess.run(
-                ['bash', '-n'], input=step.text, text=True, capture_output=True
-            )
-            assert not read.stderr, step.place
+    pages = documents.CHAPTERS.glob('*.rst')
+    steps = [step for page in pages for step in documents.steps(page.stem)]
+    assert steps
+    for step in steps:
+        read = subprocess.run(
+            ['bash', '-n'], input=step.text, text=True, capture_output=True
+        )
+        assert not read.stderr, step.place
 
 
 @pytest.mark.parametrize(

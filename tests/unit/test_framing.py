@@ -47,12 +47,25 @@ def test_oversized_frame_is_rejected_before_it_is_read():
 
 
 def test_a_window_that_is_too_large_is_refused():
-    parameters = zstandard.ZstdCompressionParameters(window_log=27)
-    compressor = zstandard.ZstdCompressor(compression_params=parameters)
-    stream = compressor.compressobj()
-    data = stream.compress(bytes(1 << 20)) + stream.flush()
-    with pytest.raises((errors.PeerMisbehaved, errors.Unreachable)):
-        list(framing.FrameReader([data], 1 << 24))
+    plain = (
+        zstandard.ZstdDecompressor()
+        .decompressobj()
+        .decompress(b''.join(framing.frames([b'x'], b'end')))
+    )
+
+    def read(window_log):
+        parameters = zstandard.ZstdCompressionParameters(window_log=window_log)
+        stream = zstandard.ZstdCompressor(
+            compression_params=parameters
+        ).compressobj()
+        data = stream.compress(plain) + stream.flush(
+            zstandard.COMPRESSOBJ_FLUSH_BLOCK
+        )
+        return list(framing.FrameReader([data], 100))
+
+    assert read(22) == [b'x']
+    with pytest.raises(errors.PeerMisbehaved):
+        read(27)
 
 
 @pytest.mark.parametrize(
