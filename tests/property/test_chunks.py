@@ -44,15 +44,9 @@ def images(draw):
 
 @settings(max_examples=40)
 @given(images(), st.lists(st.integers(1, 300_000), max_size=8))
-def test_chunks_do_not_depend_on_how_they_were_fed(data, sizes):
-    assert split(data, sizes) == split(data, [])
-
-
-@settings(max_examples=40)
-@given(images())
-def test_chunks_join_to_the_image(data):
-    pieces = split(data, [])
-    assert join(pieces) == data
+def test_chunks_join_to_the_image_however_they_were_fed(data, sizes):
+    pieces = split(data, sizes)
+    assert pieces == split(data, []) and join(pieces) == data
     for piece in pieces:
         assert isinstance(piece, Hole) or 0 < len(piece) <= MAXIMUM
 

@@ -23,6 +23,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import index_pages, reporter
 from glance_geo.replication.runtime.clock import SystemClock
+from tests.property.sync import pull
 
 NODE = 'paris/paris'
 IMAGES = [str(uuid.UUID(int=n, version=4)) for n in range(5)]
@@ -156,14 +157,6 @@ class Site:
     def compact(self):
         self.compactor._next_check = self.compactor._round = 0
         self.compactor.compact(self.cursor)
-
-    def pull(self, other):
-        vector = other.records.replication.vector()
-        for record in list(
-            other.records.replication.newer(self.records.replication.vector())
-        ):
-            self.records.merge(record)
-        self.records.replication.advance(vector)
 
     def audit(self, other):
         """Merge all records of another site, as an audit does."""
@@ -322,12 +315,12 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
         elif step == 'follow':
             paris.follow()
         elif step == 'copy':
-            old.pull(paris)
+            pull(old.records, paris.records)
         elif step == 'audit':
             paris.audit(old)
             rennes.audit(old)
         else:
-            rennes.pull(paris)
+            pull(rennes.records, paris.records)
             assert rennes.reported_replicas() == paris.reported_replicas()
             rennes.follow()
             assert rennes.reported_replicas() == paris.reported_replicas()
@@ -336,6 +329,6 @@ def test_p9_compaction_preserves_the_reported_replicas(history):
             arguments,
         )
         assert paris.complete_images() == plain.complete_images()
-    rennes.pull(paris)
+    pull(rennes.records, paris.records)
     rennes.follow()
     assert rennes.reported_replicas() == plain.reported_replicas()

@@ -15,7 +15,7 @@ class Wire(Peer):
         super().__init__(origin)
         self.here = here
 
-    def records(self, *arguments, **options):
+    def records(self, *arguments, attested=False, **options):
         if membership.retired(self.origin.get('site', self.here.site)):
             raise errors.SiteRetired(self.here.site)
         return super().records(*arguments, **options)

@@ -44,12 +44,6 @@ def test_ranges(store, rng):
     assert get(store, stored, len(data), 10) == b''
 
 
-def test_zeros_cost_nothing(store):
-    before = store.index.totals()[2]
-    put(store, bytes(50_000_000))
-    assert store.index.totals()[2] - before < 1000
-
-
 def test_p5_the_same_bytes_are_stored_once(store):
     data = data_of(3_000_000, holes=False)
     first = put(store, data)

@@ -58,9 +58,7 @@ def test_a_window_that_is_too_large_is_refused():
         stream = zstandard.ZstdCompressor(
             compression_params=parameters
         ).compressobj()
-        data = stream.compress(plain) + stream.flush(
-            zstandard.COMPRESSOBJ_FLUSH_BLOCK
-        )
+        data = stream.compress(plain) + stream.flush()
         return list(framing.FrameReader([data], 100))
 
     assert read(22) == [b'x']

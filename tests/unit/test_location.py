@@ -62,26 +62,6 @@ def test_p7_malformed_locations_are_rejected(uri):
         location.parse(uri)
 
 
-@pytest.mark.parametrize(
-    'old, new',
-    [
-        (IMAGE, IMAGE[:-1] + '6'),
-        ('/geo/', '/geo2/'),
-        ('0' * 64, '1' + '0' * 63),
-        ('0' * 16 + '/k1', '1' * 16 + '/k1'),
-    ],
-)
-def test_p7_a_changed_location_is_refused(old, new):
-    uri = (
-        issued()
-        .uri.replace('geo://geo/', 'geo:///geo/')
-        .replace(old, new, 1)
-        .replace('geo:///', 'geo://')
-    )
-    with pytest.raises(errors.LocationInvalid, match='signature'):
-        location.verify(location.parse(uri), {'k1': KEY})
-
-
 def test_p7_an_unknown_key_is_refused():
     with pytest.raises(errors.LocationInvalid, match='unknown key'):
         location.verify(issued(), {'k2': KEY})
@@ -131,16 +111,23 @@ def test_p7_malformed_ipfs_locations_are_rejected(uri):
 
 
 @pytest.mark.parametrize(
-    'old, new',
+    'make, change',
     [
-        (IMAGE, IMAGE[:-1] + '6'),
-        ('=swarm', '=swarn'),
-        (CID, 'bafkreiaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa'),
-        ('nonce=0', 'nonce=1'),
+        *(
+            (make, change)
+            for make in (issued, ipfs)
+            for change in (
+                {'image': IMAGE[:-1] + '6'},
+                {'store': 'other'},
+                {'nonce': '1' * 16},
+            )
+        ),
+        (issued, {'manifest': b'm' * 32}),
+        (ipfs, {'cid': 'bafkrei' + 'a' * 52}),
     ],
 )
-def test_p7_a_changed_ipfs_location_is_refused(old, new):
-    uri = ipfs().uri
-    assert old in uri
-    with pytest.raises(errors.LocationInvalid):
-        location.verify(location.parse(uri.replace(old, new)), {'k1': KEY})
+def test_p7_a_changed_location_is_refused(make, change):
+    changed = make(**change)
+    forged = changed.uri.replace(changed.signature, make().signature)
+    with pytest.raises(errors.LocationInvalid, match='signature'):
+        location.verify(location.parse(forged), {'k1': KEY})

@@ -50,20 +50,13 @@ class Ranged(Link):
         return framing.unpack(answer)['ranges']
 
 
-def run(records, peer, own):
-    audit = anti_entropy.RangeAudit(records, peer, own)
-    while audit.step():
-        pass
-    return audit.done
-
-
 def test_p4_an_audit_of_equal_sites_reads_no_record(rng, monkeypatch):
     paris, rennes = sites(rng, 2)
     own, link = audits.digests_of(rennes), Ranged(paris)
     before = rennes.backend.given
     with monkeypatch.context() as patch:
         patch.setattr(entries.incarnations, 'decode', pytest.fail)
-        done = run(rennes, link, own)
+        done = audits.audit(rennes, link, own)
     # Only the local state is read, to check for new writes.
     assert link.calls == 1 and link.bytes < 200
     assert link.most < 5 and rennes.backend.given - before < 5
@@ -98,7 +91,7 @@ def test_p4_differences_among_100_000_records_are_found_cheaply(
             rennes.backend.delete(f'image/{number}')
             own.read_again(f'image/{number}')
         link = Ranged(paris, peer_cache)
-        done = run(rennes, link, own)
+        done = audits.audit(rennes, link, own)
         assert done.merged == lost and as_read(rennes) == expected
         assert link.bytes <= bytes_most, (lost, link.bytes)
         assert link.questions <= questions_most, (lost, link.questions)
@@ -175,7 +168,7 @@ def test_nearly_empty_site_is_repaired_in_batches(rng):
     for key in expected:
         rennes.backend.delete(key)
     link = Ranged(paris)
-    run(rennes, link, DigestCache(rennes))
+    audits.audit(rennes, link, DigestCache(rennes))
     assert {record.key for record in rennes.everything()} == expected
     assert link.most <= 2 * batched_audits.BATCH + 16 * 64
     for key in expected:
@@ -368,7 +361,7 @@ def test_digests_that_are_wrong_harm_nothing_and_heal(whose, rng):
             (rennes, Ranged(paris, peer_cache), own),
             (paris, Ranged(rennes, own), peer_cache),
         ):
-            done = run(store, peer, cache)
+            done = audits.audit(store, peer, cache)
             assert (done.merged, done.dropped) == (0, 0)
     assert as_read(paris) == as_read(rennes) == expected
     for entry in caches:

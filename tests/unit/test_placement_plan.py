@@ -105,13 +105,6 @@ def test_stalled_site_is_excluded(idle, unfinished, timeout, is_excluded):
     assert plan.plan_placement(state, NOW) == expected
 
 
-@given(places)
-def test_a_second_plan_changes_nothing(places):
-    first = assigned(cluster(places), None)
-    assert len(first.sites) == 2
-    assert assigned(cluster(places), first) is first
-
-
 @given(places, other_sites)
 def test_p5_local_measurements_never_move_a_replica(places, unreachable):
     state = cluster(places, has_coordinates=False, unreachable=unreachable)

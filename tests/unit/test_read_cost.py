@@ -49,8 +49,9 @@ def test_download_works_in_batches(store, rng, spy):
     assert len(unpacked) == chunk_count
 
 
-def test_zeros_need_no_queries_or_copies(store, spy):
+def test_zeros_need_no_space_queries_or_copies(store, spy):
     stored = put(store, bytes(32 * MIB))
+    assert store.index.totals()[2] < 1000
     stream = open_stream(store, stored)
     queries = spy(store.index, 'query')
     pieces = list(stream)

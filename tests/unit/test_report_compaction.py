@@ -340,11 +340,7 @@ def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
         node.telling.publish(make_report(number))
     node.gather()
     node.telling.publish(make_report(20))
-    paris = node.log
-    rennes = RecordStore(MemoryBackend(), 'rennes')
-    for record in list(paris.everything()):
-        rennes.merge(record)
-    rennes.replication.advance(paris.replication.vector())
+    rennes = replicate_to(node, 'rennes')
     retirement.retire(rennes, 'paris', 'rennes', True)
     assert not any(map(replica_index.read_page, rennes.list('holding')))
     # Once every site knows of the retirement, the pages are gone, and a backup

@@ -6,9 +6,9 @@ import os
 import sqlite3
 
 import pytest
+from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.core.images import location
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.records import replica_index
@@ -166,26 +166,8 @@ def records():
 
 def record_image(records, image, manifest, owner, home='paris'):
     """Write the record of an image and the replica report of paris."""
-    uri = location.issue('geo', image, manifest, '0' * 16, 'k1', b'k' * 32).uri
-    records.create(
-        'image',
-        image,
-        lambda present: {
-            'name': 'x',
-            'home': home,
-            'owner': owner,
-            'data': {'status': 'active', 'bound': True, 'size': 1},
-            'loc:1': {
-                'url': uri,
-                'status': 'active',
-                'removed': False,
-                'site': None,
-                'order': [1, 0],
-                'metadata': '{}',
-                'deleted_at': None,
-            },
-        },
-    )
+    fields = uploads.fields(home, image, manifest, 1) | {'owner': owner}
+    records.create('image', image, lambda present: fields)
     name = report_id(image, 'paris/paris')
     records.create(
         'holding',

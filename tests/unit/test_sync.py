@@ -19,13 +19,6 @@ def origin():
     return store
 
 
-def test_p4_a_pull_advances_the_vector(origin):
-    local = RecordStore(MemoryBackend(), 'rennes')
-    assert pull(local, Peer(origin)) == 1
-    assert pull(local, Peer(origin)) == 0
-    assert not list(origin.replication.newer(local.replication.vector()))
-
-
 def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
     """Regression test from Redis: after a restart the vector lacked the old
     incarnation, so every pull resent its last writes.
@@ -34,7 +27,7 @@ def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
     old = origin.replication.incarnation
     origin.rollbacks.renew_incarnation()
     assert origin.replication.vector()[old] == 1
-    assert pull(local, Peer(origin)) == 1
+    assert [pull(local, Peer(origin)) for _ in range(2)] == [1, 0]
     assert not list(origin.replication.newer(local.replication.vector()))
 
 
