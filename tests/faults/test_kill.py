@@ -18,7 +18,6 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import disks
 from tests.support.chunks import data_of, get, put
 from tests.support.labs import Client, Lab, collect, figures, wait
-from tests.support.tiers import variants
 
 pytestmark = pytest.mark.system
 
@@ -135,9 +134,9 @@ def reclaim(lab, acknowledged):
         lab.start(site, 'glance-api')
 
 
-@pytest.mark.parametrize('kills', variants((6, 120), (6,)))
-def test_p1_kills_at_random_instants_lose_nothing(lab, rng, kills):
-    reclaim(lab, kill_at_random(lab, rng, kills))
+@pytest.mark.long
+def test_p1_kills_at_random_instants_lose_nothing(lab, rng):
+    reclaim(lab, kill_at_random(lab, rng, 120))
 
 
 def test_full_disk_is_one_clear_error_and_loses_nothing(disk):
