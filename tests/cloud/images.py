@@ -10,6 +10,7 @@ import contextlib
 import functools
 import io
 import uuid
+from unittest import mock
 
 import glance.common.config  # noqa: F401  (it registers Glance's options)
 import glance.db
@@ -96,6 +97,8 @@ class Images:
             is_admin=is_admin,
             roles=['member', 'reader', *(['admin'] if is_admin else [])],
             overwrite=False,
+            # Glance's enforcer would need its process-wide configuration.
+            policy_enforcer=mock.Mock(check_is_admin=lambda _: False),
         )
         self._repo = glance.db.ImageRepo(self.context, api.db)
 

@@ -3,15 +3,17 @@
 
 import configparser
 import contextlib
+import dataclasses
 import os
 import shutil
 import signal
 
 from glance_geo.assembly import agent, local, metadata, stores
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.topology import node_name
+from glance_geo.core.topology import node_name, parse_address
 from glance_geo.operations import agents
 from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc import messages
 from tests.cloud import programs
 from tests.cloud.images import GlanceAPI, Images
 from tests.cloud.programs import CommandFailed, Program
@@ -259,6 +261,27 @@ class Node:
         """Return the ``AgentStatus`` that ``glance-geo status`` shows."""
         program = self.api.program
         return program.run(agents.get_status, local.local_agent(program.conf))
+
+    # -- the node's keys, in the hands of a test ----------------------------
+    def client(self, other: 'Node'):
+        """Return a ``PeerClient`` that calls another node's agent."""
+        address = parse_address(other.address)
+        client = agent.peer(self.api.program.conf, other.site, address)
+        self._environment.callback(client.close)
+        return client
+
+    def post(self, other: 'Node', path, body: bytes) -> tuple[int, bytes]:
+        """Send any request to another node; return the status and the body."""
+        conf = Program(self, self._environment).conf
+        route = messages.PEER_ROUTES.get(path) or dataclasses.replace(
+            messages.NOTIFY, path=path
+        )
+        transport = agent.https_transport(conf, agent.credentials(conf))
+        with (
+            contextlib.closing(transport),
+            transport.post(other.address, route, body) as response,
+        ):
+            return response.status, b''.join(response.pieces)
 
     # -- the disks --------------------------------------------------------
     @property

@@ -17,10 +17,14 @@ from oslo_utils import timeutils
 from studylib.clock import Clock, Process
 
 from glance_geo.assembly import agent as assembly
+from glance_geo.core.topology import Address
 from glance_geo.db.records import node_registry
-from glance_geo.operations import backups
+from glance_geo.operations import backups, join
 from glance_geo.replication import agent
-from glance_geo.replication.rpc import local_client
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.rpc import local_client, peer_client
+from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.store import body, download
 from tests.cloud import environment, network, programs
@@ -55,6 +59,24 @@ def _complete(future, work):
     except Exception as error:
         future.set_exception(error)
     return future
+
+
+def _ordered(sign):
+    """Let time pass between the two certificates of an invitation."""
+
+    def sign_slowly(*arguments, **options):
+        signed = sign(*arguments, **options)
+        if options.get('is_invitation'):
+            time.sleep(0.001)
+        return signed
+
+    return sign_slowly
+
+
+def _token_credentials(*arguments):
+    """Remember the certificate with which ``site join`` connects."""
+    programs.current().credentials = Credentials(*arguments)
+    return programs.current().credentials
 
 
 def _utcnow(with_timezone=False):
@@ -95,6 +117,9 @@ class Simulation(environment.Environment):
         self.patch(agent, 'serve_local', self._serve_local)
         self.patch(agent, 'serve_peers', self._serve_peers)
         self.patch(assembly, 'https_transport', self._new_transport)
+        self.patch(ca._Authority, 'sign', _ordered(ca._Authority.sign))
+        self.patch(join, 'Credentials', _token_credentials)
+        self.patch(join, 'direct_client', self._new_token_client)
         self.patch(
             local_client, 'LocalAgent', network.local_agent_class(self.network)
         )
@@ -125,6 +150,17 @@ class Simulation(environment.Environment):
     def _new_transport(self, conf, credentials):
         return network.SimulatedTransport(
             self.network, credentials, conf.glance_geo.peer_timeout
+        )
+
+    def _new_token_client(self, site, host, port, tls, timeout):
+        return peer_client.PeerClient(
+            site,
+            Address(host, port),
+            network.SimulatedTransport(
+                self.network, programs.current().credentials, timeout
+            ),
+            SystemClock(),
+            peer_client.EmptyDirectory(),
         )
 
     def new_process(self, node):
