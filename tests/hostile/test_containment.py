@@ -459,9 +459,9 @@ def test_records_stay_verifiable_after_two_ca_rotations(cloud):
     image = cloud.create('rennes')
     cloud.sync()
     for name in ('second', 'third'):
-        ca.create_authority(cloud.folder / name, replaces=cloud.ca)
+        ca.create_authority(cloud.directory / name, replaces=cloud.ca)
         shutil.rmtree(cloud.ca)
-        cloud.ca = cloud.folder / name
+        cloud.ca = cloud.directory / name
         ca.remove_replaced_ca(cloud.ca, force=True)
     cloud.add('brest', Role.EDGE)
     cloud.send('nantes', 'brest')
@@ -470,7 +470,7 @@ def test_records_stay_verifiable_after_two_ca_rotations(cloud):
 
 def test_p7_a_key_from_another_ca_signs_nothing(cloud):
     image = cloud.create('paris')
-    cloud.ca = cloud.folder / 'other'
+    cloud.ca = cloud.directory / 'other'
     ca.create_authority(cloud.ca)
     thief = Thief(cloud, cloud.issue('paris', Role.CORE, 'false'))
     thief.send(thief.signed(cloud['paris'].get('image', image)), 'rennes')

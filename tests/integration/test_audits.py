@@ -1,73 +1,90 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4: audits between agents over TLS."""
+"""P4: audits find and repair what a damaged database hides from gossip."""
 
-import pytest
-
-from tests.support import agents
-from tests.support.agents import Site
-
-authority = agents.authority  # a fixture
+from glance_geo.core.interfaces.backend import Entry
+from glance_geo.core.records.record import includes
+from tests.support.damage import damage
 
 
-@pytest.fixture
-def pair(tmp_path, authority):
-    """Two sites with equal records and no background tasks."""
-    paris, rennes = both = [
-        Site(name, tmp_path, authority) for name in ('paris', 'rennes')
-    ]
-    for site in both:
-        site.serve()
-    paris.connect([rennes])
-    rennes.connect([paris])
-    for site in both:
-        site.agent.contacts.publisher.announce()
-    for number in range(40):
-        paris.records.create('image', f'{number}', lambda _: {'name': 'x'})
-    for _ in range(2):
-        assert rennes.agent.syncs['paris'].attempt()
-        assert paris.agent.syncs['rennes'].attempt()
-    yield both
-    for site in both:
-        site.stop()
+def audit(node):
+    """Run ``glance-geo audit``; return (merged, removed) for all peers."""
+    rows = [row for row in node.run('audit') if row['site'] != node.site]
+    return sum(r['merged'] for r in rows), sum(r['removed'] for r in rows)
 
 
-def record_requests(site, monkeypatch):
-    """Return a list that collects the request paths that a site receives."""
-    paths = []
-    calls = site.agent.peer_server._calls
-    for path, call in list(calls.items()):
-
-        def noting(peer, message, path=path, call=call):
-            paths.append(path)
-            return call(peer, message)
-
-        monkeypatch.setitem(calls, path, noting)
-    return paths
-
-
-def lose_and_repair(site, maintenance):
-    for number in (3, 7):
-        site.records.backend.delete(f'image/{number}')
-    assert maintenance.audit() and maintenance.last.merged == 2
-    assert all(site.records.get('image', f'{n}') for n in range(40))
+def test_p4_an_audit_fetches_only_lost_and_damaged_records(cloud):
+    paris, rennes, _ = cloud
+    images = [paris.images.create() for _ in range(20)]
+    cloud.sync()
+    assert audit(rennes) == (0, 0)
+    assert not any('/v1/states' in node.requests for node in cloud)
+    rennes.records.backend.delete(f'image/{images[3]}')
+    damage(rennes.records, f'image/{images[7]}', 'cut short')
+    cloud.sleep(15)
+    assert images[3] not in rennes.images.list()
+    assert audit(paris) == (0, 0)
+    assert audit(rennes) == (2, 0)
+    assert rennes.images.list().keys() == {*images}
+    assert not paris.status().rejected_requests
 
 
-def test_p4_agents_compare_ranges(pair, monkeypatch):
-    paris, rennes = pair
-    paris.agent.sync_service.digests.prepare()
-    paths = record_requests(paris, monkeypatch)
-    maintenance = rennes.agent.syncs['paris'].maintenance
-    assert not maintenance.audit() and paths == ['/v1/ranges']
-    lose_and_repair(rennes, maintenance)
-    assert set(paths) == {'/v1/ranges', '/v1/states'}
+def test_p4_an_audit_does_not_take_an_unsynced_record_for_a_deletion(cloud):
+    paris, rennes, nantes = cloud
+    for node in (paris, nantes):
+        cloud.cut(node, rennes, both_ways=False)
+    image = rennes.images.create()
+    assert audit(rennes) == (0, 0)
+    assert image in rennes.images.list() and not paris.images.list()
 
 
-def test_p4_a_site_that_has_just_started_is_audited(pair, monkeypatch):
-    """A site with few records scans them on the first request."""
-    paris, rennes = pair
-    paths = record_requests(paris, monkeypatch)
-    lose_and_repair(rennes, rennes.agent.syncs['paris'].maintenance)
-    assert set(paths) == {'/v1/ranges', '/v1/states'}
-    assert rennes.agent.syncs['paris'].attempt()
-    assert not paris.agent.peer_server.rejections.state()
-    assert not paris.serving.state().rejected
+def test_p4_a_damaged_record_is_reported_and_repaired_from_a_peer(cloud):
+    paris, rennes, nantes = cloud
+    nantes.stop()
+    image = paris.images.create()
+    cloud.sync()
+    rennes.stop()
+    key, intact = f'image/{image}', paris.records.get('image', image)
+    damage(paris.records, key, 'cut short')
+    nantes.start()
+    cloud.sleep(5)
+    assert list(paris.status().unreadable) == [key]
+    assert not includes(nantes.status().vector, intact.seen)
+    cloud.start()
+    assert audit(rennes)[1] == audit(paris)[1] == 0
+    assert all(node.records.get('image', image) == intact for node in cloud)
+    status = paris.status()
+    assert not status.unreadable
+    assert [(e.kind, e.key) for e in status.quarantined] == [('damaged', key)]
+
+
+def test_p4_a_damaged_site_record_is_repaired_from_that_site(make_cloud):
+    """With two sites, no other site could restore the record."""
+    paris, _ = make_cloud('paris', 'rennes')
+    damage(paris.records, 'site/rennes', 'cut short')
+    assert audit(paris) == (1, 0)
+    assert paris.status().roles['rennes'] == 'core'
+
+
+def test_p9_an_audit_repairs_the_index_and_reports_lost_records(make_cloud):
+    (paris,) = make_cloud('paris/a')
+    intact, hidden, lost, damaged = (paris.images.create(id=i) for i in 'abcd')
+    backend = paris.records.backend
+    for positions in backend._indexes.values():
+        positions[:] = [p for p in positions if p[1] != f'image/{hidden}']
+    del backend._entries[f'image/{lost}']
+    backend._entries[f'image/{damaged}'] = Entry((b'x',), 1, 1)
+    assert paris.images.list().keys() == {intact}
+    (row,) = paris.run('audit')
+    assert (row['merged'], row['unreadable']) == (1, 1)
+    assert paris.images.list().keys() == {intact, hidden}
+    status = paris.status()
+    assert status.index.missing_entries == [f'image/{hidden}']
+    assert status.index.repaired == 1
+    assert list(status.unreadable) == [f'image/{damaged}']
+    # The lost record stays in the status until it exists again.
+    paris.run('audit')
+    assert paris.status().index.lost_records == [f'image/{lost}']
+    paris.images.create(id=lost)
+    paris.run('audit')
+    index = paris.status().index
+    assert index.lost_records == index.missing_entries == []

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Test infrastructure: seeds, ports for parallel runs, and agent settings."""
+"""Test infrastructure: seeds, and ports for parallel runs."""
 
 import hypothesis
 import pytest
 from geolab import planning
 
-from tests.support import agents, seeds, servers
+from tests.support import seeds, servers
 
 
 def test_a_test_has_one_seed_unless_another_is_asked_for(monkeypatch):
@@ -55,16 +55,3 @@ def test_ports_come_from_the_assigned_range_without_repeats(monkeypatch):
     assert not first & rest and first | rest <= set(range(20000, 20020))
     with pytest.raises(RuntimeError, match=planning.PORTS_VARIABLE):
         servers.free_port()
-
-
-def test_hedging_is_disabled_without_a_mark(request):
-    assert agents.marked_settings(request) == {'hedge_budget': 0}
-
-
-@agents.with_hedging
-@pytest.mark.agent_settings(read_stall_timeout=2.0)
-@pytest.mark.agent_settings(read_stall_timeout=1.0)
-def test_agent_settings_are_merged_and_the_closest_mark_wins(request):
-    settings = agents.marked_settings(request)
-    assert settings['hedge_budget'] > 0
-    assert settings['read_stall_timeout'] == 1.0

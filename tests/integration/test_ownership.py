@@ -5,7 +5,6 @@ import ast
 import io
 import os
 import re
-import shutil
 import sqlite3
 from pathlib import Path
 
@@ -15,14 +14,12 @@ import glance_geo
 from glance_geo.disk import ownership, sqlite
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
-from tests.support import manual_sync
 from tests.support.agents import IMAGE
+from tests.support.membership import bootstrap
 from tests.support.migrations import command
-from tests.support.rebootstrap import Nantes
 
 pytestmark = pytest.mark.system
 
-sites = manual_sync.sites  # a fixture
 
 USER, GROUP = 12345, 23456
 as_root = pytest.mark.skipif(
@@ -155,16 +152,15 @@ def test_created_files_belong_to_the_directory_owner(node, tmp_path, rng):
 
 
 @as_root
-def test_a_bootstrap_by_root_preserves_ownership(sites, tmp_path):
-    here = tmp_path / 'here'
-    here.mkdir()
-    nantes = Nantes(sites, here)
-    node = Node(tmp_path)
-    shutil.rmtree(node.data)
-    node.data = here
+def test_a_bootstrap_by_root_preserves_ownership(make_cloud, node):
+    paris, nantes = make_cloud('paris', 'nantes')
+    nantes.stop()
+    nantes.images.create()
+    nantes.stop()
+    node.data = nantes.data
     node.give()
-    nantes.bootstrap()
-    assert nantes.file.exists() and node.not_theirs() == []
+    assert bootstrap(nantes, paris).output['exported'] == 1
+    assert node.not_theirs() == []
 
 
 @as_root

@@ -11,328 +11,185 @@ import webob.exc
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import codec
-from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.lookup import live_reports
-from glance_geo.db import api
 from glance_geo.replication.cluster import membership, retirement
-from glance_geo.replication.rpc.local_client import LocalAgent, retired_path
-from glance_geo.replication.rpc.messages import DigestRequest
-from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import bootstrap
-from tests.support import manual_sync
-from tests.support.agents import wait
+from tests.cloud.images import RequestFailed
+from tests.cloud.programs import CommandFailed
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID
-from tests.support.locations import FILE, GEO, SWARM, location
-from tests.support.manual_sync import client, create, sync, sync_sites
-from tests.support.retirement import readmit
-
-sites = manual_sync.sites  # a fixture
+from tests.support.damage import damage
+from tests.support.deletions import SyncedStores
+from tests.support.locations import FILE, GEO, location
+from tests.support.membership import bootstrap, reachable, readmit
 
 HTTP = 'https://images.example/x.img'
-MANIFEST = 'a' * 64
-
-
-def row(url, site=None):
-    return {
-        'url': url,
-        'metadata': '{"store": "file"}',
-        'status': 'active',
-        'removed': False,
-        'deleted_at': None,
-        'order': [1, 0],
-        'site': site,
-    }
-
-
-def image(site, *locations, status='active', home='nantes'):
-    create(
-        site,
-        ID,
-        name='x',
-        home=home,
-        data={'status': status, 'bound': status == 'active', 'size': 5},
-        **{
-            f'loc:{number}': row(*entry)
-            for number, entry in enumerate(locations)
-        },
-    )
-
-
-def report_replica(at, site, here=3, total=3, manifest=MANIFEST, **more):
-    at.records.update(
-        'holding',
-        report_id(ID, f'{site}/{site}'),
-        lambda present: {
-            'holding': {
-                'image': ID,
-                'site': site,
-                'node': f'{site}/{site}',
-                'manifest': manifest,
-                'here': here,
-                'total': total,
-                'stored': 5,
-                **more,
-            }
-        },
-    )
-
-
-SHARED, OWN = (GEO,), (FILE, 'nantes')
+# Locations as (URL, site of a site-local store), the chunks out of 3 that each
+# site reports, and whether the image is lost with its home nantes.
+SHARED, LOCAL = (GEO, None), (FILE, 'nantes')
 CASES = {
-    # Locations, replicas as (site, chunks out of 3), whether the image is
-    # lost.
-    'never said': ([SHARED], [], True),
-    'whole there alone': ([SHARED], [('nantes', 3)], True),
-    'a part elsewhere': ([SHARED], [('nantes', 3), ('paris', 2)], True),
-    'whole elsewhere': ([SHARED], [('nantes', 3), ('paris', 3)], False),
-    'in its own store': ([OWN], [], True),
-    'in two own stores': ([OWN, (FILE, 'paris')], [], False),
-    'own and whole elsewhere': ([OWN, SHARED], [('paris', 3)], False),
-    'served outside': ([SHARED, (HTTP,)], [('nantes', 3)], False),
-    'nothing': ([], [], False),
+    'never reported': ([SHARED], {}, True),
+    'complete only there': ([SHARED], {'nantes': 3}, True),
+    'partial elsewhere': ([SHARED], {'nantes': 3, 'paris': 2}, True),
+    'complete elsewhere': ([SHARED], {'nantes': 3, 'paris': 3}, False),
+    'in its local store': ([LOCAL], {}, True),
+    'in two local stores': ([LOCAL, (FILE, 'paris')], {}, False),
+    'local, and complete elsewhere': ([LOCAL, SHARED], {'paris': 3}, False),
+    'on a web server': ([SHARED, (HTTP, None)], {'nantes': 3}, False),
+    'without data': ([], {}, False),
 }
-
-
-@pytest.mark.parametrize('case', CASES.values(), ids=CASES)
-def test_p8_a_site_is_not_retired_with_the_only_copy(sites, case):
-    locations, replicas, is_lost = case
-    # Each site records the locations in its site-local stores itself.
-    others = [entry for entry in locations if entry[1:] == ('paris',)]
-    image(
-        sites['nantes'], *(entry for entry in locations if entry not in others)
-    )
-    if others:
-        sync_sites(sites)
-        sites['paris'].records.update(
-            'image', ID, lambda present: {'loc:9': row(*others[0])}
-        )
-    for site, here in replicas:
-        report_replica(sites[site], site, here)
-    sync_sites(sites)
-    paris = sites['paris'].records
-    if is_lost:
-        with pytest.raises(errors.PeerRefused, match=ID):
-            retirement.retire(paris, 'nantes', 'paris', False)
-        assert not membership.retired(paris.get('site', 'nantes'))
-        (lost,) = retirement.retire(paris, 'nantes', 'paris', True)
-        assert (lost.image, lost.name, lost.size) == (ID, 'x', 5)
-    else:
-        assert retirement.retire(paris, 'nantes', 'paris', False) == []
-
-
-def test_sole_replicas_are_listed_even_if_writes_are_missing(sites):
-    image(sites['nantes'], SHARED)
-    sync_sites(sites)
-    create(sites['nantes'], 'more', name='y')
-    vector = client(sites, 'paris', 'nantes').digest(DigestRequest()).vector
-    with pytest.raises(errors.PeerRefused, match=f'writes.*{ID}'):
-        retirement.retire(
-            sites['paris'].records, 'nantes', 'paris', False, vector
-        )
-
-
-def test_sole_replicas_elsewhere_do_not_block_retirement(sites):
-    image(sites['paris'], SHARED, home='paris')
-    sync_sites(sites)
-    assert (
-        retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-        == []
-    )
-
-
-def test_p8_a_replica_at_a_retired_site_does_not_count(sites):
-    image(sites['nantes'], SHARED)
-    for site in ('nantes', 'rennes'):
-        report_replica(sites[site], site)
-    sync_sites(sites)
-    paris = sites['paris'].records
-    assert retirement.retire(paris, 'rennes', 'paris', False) == []
-    with pytest.raises(errors.PeerRefused, match=ID):
-        retirement.retire(paris, 'nantes', 'paris', False)
-
-
-def test_p9_replica_reports_of_a_retired_site_are_removed(sites):
-    image(sites['nantes'], SHARED, (SWARM,))
-    report_replica(sites['nantes'], 'nantes')
-    report_replica(sites['rennes'], 'rennes')
-    sync_sites(sites)
-    retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-    sync_sites(sites, 'paris', 'rennes')
-    for name in ('paris', 'rennes'):
-        assert [
-            report.site
-            for report in live_reports(sites[name].records.list('holding'))
-        ] == ['rennes']
-
-
-def test_p8_a_retired_site_is_not_asked_for_a_lease(sites):
-    """Eviction needs a lease from another site, which must not be retired."""
-    image(sites['paris'], SHARED, home='paris')
-    sync_sites(sites)
-    agent = sites['paris'].agent
-    manifest = bytes.fromhex(MANIFEST)
-    assert {p.site for p in agent.transfers.lease_grantors(ID, manifest)} == {
-        'rennes',
-        'nantes',
-    }
-    retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
-    assert {p.site for p in agent.transfers.lease_grantors(ID, manifest)} == {
-        'rennes'
-    }
-
-
-def at_site(site, tmp_path):
-    """Return a data API that is connected to the site's agent."""
-    path = str(tmp_path / f'{site.name}.sock')
-    site.reconfigure(retired_marker=tmp_path / retired_path(path))
-    node_agent = LocalAgent(path)
-    site_api = api.load('memory://', site=site.name, node_agent=node_agent)
-    site_api.records.backend = site.records.backend
-    site_api.records.replication.writer = site.records.replication.writer
-    return site_api
-
-
-WRITES = {
-    'image_create': lambda data_api: data_api.image_create(
-        ADMIN, {'status': 'queued'}
-    ),
-    'image_update': lambda data_api: data_api.image_update(
-        ADMIN, ID, {'name': 'y'}
-    ),
-    'image_location_add': lambda data_api: data_api.image_location_add(
-        ADMIN, ID, location(FILE)
-    ),
-    'image_destroy': lambda data_api: data_api.image_destroy(ADMIN, ID),
-    'image_tag_create': lambda data_api: data_api.image_tag_create(
-        ADMIN, ID, 'red'
-    ),
-    'image_set_property_atomic': lambda data_api: (
-        data_api.image_set_property_atomic(ID, 'a', 'b')
-    ),
-    'metadef_namespace_create': lambda data_api: (
-        data_api.metadef_namespace_create(
-            ADMIN,
-            {
-                'namespace': 'N',
-                'owner': 'one',
-                'visibility': 'public',
-                'protected': False,
-            },
-        )
-    ),
-}
-
-
-def test_threads_can_write_the_retirement_marker_at_once(sites, tmp_path):
-    """The request to leave and a background task both write the marker."""
-    sync_sites(sites)
-    records, marker = sites['paris'].records, tmp_path / 'retired'
-    retirement.retire(records, 'nantes', 'paris', True)
-    with ThreadPoolExecutor(4) as pool:
-        writes = [
-            pool.submit(membership.mark, records, 'nantes', marker)
-            for _ in range(200)
-        ]
-    assert not any(write.exception() for write in writes)
-    assert 'site nantes was retired' in marker.read_text()
-
-
-def test_p4_a_retired_site_learns_it_and_takes_no_more_writes(sites, tmp_path):
-    image(sites['nantes'], (HTTP,))
-    sync_sites(sites)
-    data_api = at_site(sites['nantes'], tmp_path)
-    data_api.image_update(ADMIN, ID, {'name': 'still'})
-    sync_sites(sites)
-    retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-    sync_sites(sites, 'paris', 'rennes')
-    agent = sites['nantes'].agent
-    agent.sync_service.marker_task.start()
-    with pytest.raises(errors.SiteRetired):
-        agent.syncs['rennes'].run_once()
-    wait(agent.contacts.publisher.local.retired_marker.exists)
-    for name, write in WRITES.items():
-        with pytest.raises(webob.exc.HTTPConflict) as refused:
-            write(data_api)
-        assert 'bootstrap --from paris' in str(refused.value.__cause__), name
-    assert data_api.image_get(ADMIN, ID)['name'] == 'still'
-    # The agent can still announce itself.
-    sites['nantes'].agent.contacts.publisher.announce()
-    # Readmit the site.
-    readmit(sites)
-    nantes = sites['nantes'].records
-    nantes.backend.reset()
-    nantes.rollbacks.renew_incarnation()
-    bootstrap.run(SystemClock(), nantes, client(sites, 'nantes', 'paris'))
-    sites['nantes'].agent.contacts.publisher.mark()
-    for write in WRITES.values():
-        write(data_api)
-
-
-def test_p4_a_peer_that_is_behind_does_not_retire_a_site_again(
-    sites, tmp_path
-):
-    """The peer rejects the site until it learns of the readmission."""
-    sync_sites(sites)
-    data_api = at_site(sites['nantes'], tmp_path)
-    retirement.retire(sites['paris'].records, 'nantes', 'paris', False)
-    sync_sites(sites, 'paris', 'rennes')
-    readmit(sites)
-    nantes = sites['nantes'].records
-    nantes.backend.reset()
-    nantes.rollbacks.renew_incarnation()
-    bootstrap.run(SystemClock(), nantes, client(sites, 'nantes', 'paris'))
-    with pytest.raises(errors.SiteRetired):  # rennes has not heard of it
-        sites['nantes'].agent.syncs['rennes'].run_once()
-    assert not membership.retired(nantes.get('site', 'nantes'))
-    data_api.image_create(ADMIN, {'status': 'queued'})
-    sync_sites(sites, 'paris', 'rennes')
-    sync(sites, 'nantes', 'rennes')
-    for site in sites.values():
-        assert not membership.retired(site.records.get('site', 'nantes'))
 
 
 @pytest.mark.parametrize(
-    'sent', [b'', b'\x01junk', 'site/rennes', 'image/nantes']
+    'locations, chunks, is_lost', CASES.values(), ids=CASES
 )
-def test_p7_only_the_sites_own_record_is_learnt(sites, sent):
-    """A peer that rejects a site cannot make it store any other record."""
-    nantes = sites['nantes'].records
-    before = dict(nantes.replication.vector())
-    if isinstance(sent, str):
-        kind, _, id = sent.partition('/')
-        paris = sites['paris'].records
-        paris.update(kind, id, lambda present: {'name': 'x'})
-        sent = codec.encode(paris.get(kind, id))
-    with pytest.raises(errors.PeerMisbehaved):
-        membership.learn(nantes, sent, 'paris')
-    assert nantes.replication.vector() == before
-    assert resolved_values(nantes.get('site', 'nantes')).keys() == {'site'}
-
-
-def test_the_retirement_marker_follows_the_site_record(sites, tmp_path):
-    data_api = at_site(sites['nantes'], tmp_path)
-    agent = sites['nantes'].agent
-    for by in ('paris', None):
-        sites['nantes'].records.update(
-            'site',
-            'nantes',
-            lambda present, by=by: {'retired': by and {'by': by, 'at': 1}},
-        )
-        agent.contacts.publisher.mark()
-        if by:
-            with pytest.raises(webob.exc.HTTPConflict, match='retired'):
-                data_api.image_create(ADMIN, {'status': 'queued'})
-        else:
-            wait(lambda: data_api.image_create(ADMIN, {'status': 'queued'}))
-
-
-def test_a_replicating_backend_needs_no_bootstrap_after_admission(
-    sites, monkeypatch
+def test_p8_sole_replicas_are_found_in_every_kind_of_store(
+    locations, chunks, is_lost
 ):
-    """The site already has all records and only needs new keys."""
-    sync_sites(sites)
-    paris = sites['paris'].records
+    sites = SyncedStores()
+    values = {'id': ID, 'name': 'x', 'status': 'active', 'size': 5}
+    sites.api('nantes').image_create(ADMIN, values)
+    for url, site in locations:
+        sites.meet()
+        sites.api(site or 'nantes').image_location_add(
+            ADMIN, ID, location(url)
+        )
+    for site, here in chunks.items():
+        report = {'image': ID, 'site': site, 'node': f'{site}/{site}'}
+        report |= {'manifest': 'a' * 64, 'here': here, 'total': 3, 'stored': 5}
+        sites[site].update(
+            'holding',
+            report_id(ID, report['node']),
+            lambda _, report=report: {'holding': report},
+        )
+    sites.meet()
+    lost = retirement.find_sole_replicas(sites['paris'], 'nantes')
+    assert [(r.image, r.name, r.size) for r in lost] == [
+        (ID, 'x', 5)
+    ] * is_lost
+
+
+def test_p8_the_site_with_the_last_replica_is_retired_only_by_force(cloud):
+    paris, rennes, nantes = cloud
+    paris.images.create(b'only at paris')
+    image = nantes.images.create(
+        b'data', geo_policy='sites', geo_sites='rennes'
+    )
+    cloud.wait_for(lambda: rennes.has(image))
+    cloud.sleep(10)
+    assert paris.run('site', 'retire', 'rennes')['lost_images'] == []
+    cloud.sync(paris, nantes)
+    for node in (paris, nantes):
+        reports = live_reports(node.records.list('holding'))
+        assert {report.site for report in reports} == {'paris', 'nantes'}
+    with pytest.raises(CommandFailed, match=f'would lose image data.*{image}'):
+        paris.run('site', 'retire', 'nantes')
+    assert paris.status().retired == ['rennes']
+    result = paris.run('site', 'retire', 'nantes', '--force')
+    assert result['lost_images'] == [image]
+
+
+def test_p4_a_site_with_unreplicated_writes_is_not_retired(cloud):
+    paris, rennes, nantes = cloud
+    image = nantes.images.create(b'data')
+    cloud.sync()
+    for node in (paris, rennes):
+        node.suspend()
+    nantes.images.create()
+    with pytest.raises(CommandFailed, match=f'writes.*--force.*{image}'):
+        paris.run('site', 'retire', 'nantes')
+    nantes.kill()
+    with pytest.raises(CommandFailed, match=f'restore its link.*{image}'):
+        paris.run('site', 'retire', 'nantes')
+    with pytest.raises(CommandFailed, match='itself'):
+        paris.run('site', 'retire', 'paris', '--force')
+
+
+def test_p8_an_unreadable_record_blocks_a_retirement(cloud):
+    """The record may describe an image that only that site stores."""
+    paris, _, nantes = cloud
+    image = nantes.images.create(b'data')
+    cloud.sync()
+    damage(paris.records, f'image/{image}', 'cut short')
+    with pytest.raises(CommandFailed, match=f'{image}.*--force'):
+        paris.run('site', 'retire', 'nantes')
+    assert (
+        paris.run('site', 'retire', 'nantes', '--force')['state'] == 'retired'
+    )
+
+
+def test_p8_a_retired_site_is_not_asked_for_a_lease(cloud):
+    paris, rennes, nantes = cloud
+    image = nantes.images.create(b'data')
+    cloud.sync()
+    paris.images.download(image)
+    cloud.sleep(10)
+    rennes.run('site', 'retire', 'nantes')
+    cloud.sync(paris, rennes)
+    assert paris.attempt('image', 'evict', image).status == 1
+    assert paris.has(image) and '/v1/leases' not in nantes.requests
+
+
+WRITES = (
+    ('image_create', ADMIN, {'status': 'queued'}),
+    ('image_update', ADMIN, ID, {'name': 'y'}),
+    ('image_location_add', ADMIN, ID, location(HTTP)),
+    ('image_tag_create', ADMIN, ID, 'red'),
+    ('image_set_property_atomic', ID, 'a', 'b'),
+    ('image_destroy', ADMIN, ID),
+    (
+        'metadef_namespace_create',
+        ADMIN,
+        {'namespace': 'N', 'owner': 'one', 'visibility': 'public'},
+    ),
+)
+
+
+def test_p4_a_retired_site_takes_no_writes_until_it_has_rejoined(cloud):
+    paris, rennes, nantes = cloud
+    nantes.images.create(id=ID)
+    cloud.sync()
+    paris.run('site', 'retire', 'nantes')
+    cloud.sleep(30)
+    assert reachable(paris) == {'rennes'}
+    for name, *arguments in WRITES:
+        with pytest.raises(webob.exc.HTTPConflict) as refused:
+            getattr(nantes.api.db, name)(*arguments)
+        assert 'bootstrap --from paris' in str(refused.value.__cause__), name
+    nantes.restart()
+    assert nantes.images.show(ID).name == 'image'
+    with pytest.raises(RequestFailed, match='HTTP 409'):
+        nantes.images.create()
+    # Rennes misses the readmission, and keeps rejecting nantes.
+    cloud.cut(paris, rennes)
+    readmit(cloud, nantes, paris)
+    assert bootstrap(nantes, paris).status == 0
+    cloud.cut(rennes, nantes, both_ways=False)
+    nantes.start()
+    cloud.sleep(15)
+    assert rennes.status().retired == ['nantes']
+    for name, *arguments in WRITES:
+        getattr(nantes.api.db, name)(*arguments)
+    cloud.heal()
+    cloud.sync()
+    assert not any(node.status().retired for node in cloud)
+
+
+def test_p7_readmission_needs_new_keys_even_without_a_revocation(cloud):
+    paris, _, nantes = cloud
+    retired = {'retired': {'by': 'paris', 'at': 1}}
+    paris.records.update('site', 'nantes', lambda _: retired)
+    paris.run('site', 'admit', 'nantes')
+    nantes.stop()
+    assert 'revoked' in bootstrap(nantes, paris).messages
+    cloud.sleep(1)
+    nantes.renew_keys()
+    paris.run('site', 'admit', 'nantes')  # This revokes nothing more.
+    assert bootstrap(nantes, paris).status == 0
+
+
+def test_a_replicating_backend_needs_no_bootstrap_after_admission(monkeypatch):
+    """The site already has all records, and only needs new keys."""
+    paris = SyncedStores()['paris']
     retirement.retire(paris, 'nantes', 'paris', True)
     monkeypatch.setattr(type(paris), 'replicates', True)
     since = membership.retired(paris.get('site', 'nantes'))
@@ -340,31 +197,32 @@ def test_a_replicating_backend_needs_no_bootstrap_after_admission(
         paris, 'nantes', since
     )
     assert not membership.admit(paris, 'nantes', 'paris')
-    assert not membership.retired(paris.get('site', 'nantes'))
-    with pytest.raises(errors.PeerRefused, match='revoked'):
-        client(sites, 'nantes', 'paris').notify()
-    sites['nantes'].renew_keys()
-    client(sites, 'nantes', 'paris').notify()
+    record = paris.get('site', 'nantes')
+    assert membership.revoked(record) and not membership.retired(record)
 
 
-def test_p7_a_site_retired_without_revocation_needs_new_keys_too(sites):
-    sync_sites(sites)
-    paris = sites['paris'].records
-    paris.update(
-        'site', 'nantes', lambda present: {'retired': {'by': 'paris', 'at': 1}}
+def test_threads_can_write_the_retirement_marker_at_once(tmp_path):
+    """The request to leave and a background task both write the marker."""
+    records, marker = SyncedStores()['paris'], tmp_path / 'retired'
+    retirement.retire(records, 'nantes', 'paris', True)
+    with ThreadPoolExecutor(4) as pool:
+        [
+            *pool.map(
+                lambda _: membership.mark(records, 'nantes', marker),
+                range(200),
+            )
+        ]
+    assert 'site nantes was retired' in marker.read_text()
+
+
+def test_p7_a_peer_that_rejects_a_site_can_send_only_that_sites_record():
+    sites = SyncedStores()
+    others = (
+        sites['paris'].update(kind, id, lambda _: {'name': 'x'})
+        for kind, id in (('site', 'rennes'), ('image', 'nantes'))
     )
-    membership.admit(paris, 'nantes', 'paris')
-    with pytest.raises(errors.PeerRefused, match='revoked'):
-        bootstrap.run(
-            SystemClock(),
-            sites['nantes'].records,
-            client(sites, 'nantes', 'paris'),
-        )
-    sites['nantes'].renew_keys()
-    # Admitting twice revokes keys only once.
-    membership.admit(paris, 'nantes', 'paris')
-    bootstrap.run(
-        SystemClock(),
-        sites['nantes'].records,
-        client(sites, 'nantes', 'paris'),
-    )
+    before = list(sites['nantes'].everything())
+    for sent in (b'', b'\x01junk', *map(codec.encode, others)):
+        with pytest.raises(errors.PeerMisbehaved):
+            membership.learn(sites['nantes'], sent, 'paris')
+    assert list(sites['nantes'].everything()) == before

@@ -10,162 +10,99 @@ import pytest
 from glance_geo.cmd import confirmation
 from glance_geo.cmd.ca import SiteInit
 from glance_geo.cmd.keys import KeysRenew
-from glance_geo.core import decisions, errors, overlay
+from glance_geo.core import errors, overlay
 from glance_geo.core.roles import Role
-from glance_geo.operations import certificates, join
-from glance_geo.operations import sites as operations
-from glance_geo.replication.cluster import membership, trust
 from glance_geo.replication.pki import ca
-from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.local_messages import InviteRequest
-from glance_geo.replication.sync.pull import Paging, pull
-from tests.support import agents, commands
-from tests.support.manual_sync import client, sync, sync_sites
+from glance_geo.replication.rpc import messages
+from tests.support import commands
+from tests.support.membership import bootstrap, reachable, readmit
 
-authority = agents.authority  # a fixture
-ROLES = {'paris': Role.CORE, 'rennes': Role.EDGE, 'nantes': Role.EDGE}
-REFUSAL = 'at the edge site rennes.*Use a core site: paris'
+ROLES = {'paris': 'core', 'rennes': 'edge', 'nantes': 'edge'}
+REFUSAL = 'at the edge site rennes'
 
 
 @pytest.fixture
-def sites(tmp_path, authority):
-    cloud = {
-        name: agents.Site(name, tmp_path, authority, role=role, zone='eu')
-        for name, role in ROLES.items()
-    }
-    for site in cloud.values():
-        site.serve()
-    for site in cloud.values():
-        site.connect([peer for peer in cloud.values() if peer is not site])
-        site.agent.contacts.publisher.announce()
-    sync_sites(cloud)
-    yield cloud
-    for site in cloud.values():
-        site.stop()
+def cloud(make_cloud):
+    return make_cloud(edge=['rennes', 'nantes'], zone='eu')
 
 
-def test_p10_an_edge_site_refuses_to_administer(sites, authority):
-    records = sites['rennes'].records
-    before = records.replication.vector()
-    for attempt in (
-        lambda: operations.retire(records, 'nantes', 'rennes', None),
-        lambda: operations.admit(records, 'lyon', 'rennes', is_new=True),
-        lambda: operations.set_zone(records, 'rennes', 'eu'),
-        lambda: certificates.revoke(
-            records, sites['nantes'].credentials.certificate
-        ),
-        lambda: join.invite(
-            None, records, 'rennes', authority, 'lyon', ['::1'], 1, 1
-        ),
-        lambda: client(sites, 'nantes', 'rennes').call(
-            messages.LEAVE, messages.LeaveRequest({})
-        ),
+def test_p10_an_edge_site_refuses_to_administer(cloud):
+    _, rennes, nantes = cloud
+    before = rennes.status().vector
+    for command in (
+        'site retire nantes',
+        'site admit lyon --new',
+        'site set rennes --zone eu',
+        'keys revoke nantes',
+        f'site invite lyon --address ::1 --ca-dir {cloud.authority}',
     ):
-        with pytest.raises(errors.PeerRefused, match=REFUSAL):
-            attempt()
-    assert records.replication.vector() == before
+        error = rennes.attempt(*command.split()).messages
+        assert REFUSAL in error and 'Use a core site: paris' in error
+    with pytest.raises(errors.PeerRefused, match=REFUSAL):
+        nantes.client(rennes).call(messages.LEAVE, messages.LeaveRequest({}))
+    assert rennes.status().vector == before
 
 
-def test_p10_only_core_sites_choose_zones(sites):
-    def zones():
-        sync_sites(sites)
-        return decisions.member_zones(sites['nantes'].records.list('site'))
-
-    paris = sites['paris']
-    assert zones() == {'paris': 'eu', 'rennes': '', 'nantes': ''}
-    operations.set_zone(paris.records, 'rennes', 'us')
-    operations.set_zone(paris.records, 'paris', '')
-    assert zones() == {'paris': '', 'rennes': 'us', 'nantes': ''}
-    for site in sites.values():
-        before = site.records.replication.vector()
-        site.agent.contacts.publisher.announce()
-        assert site.records.replication.vector() == before
+def test_p10_only_core_sites_choose_zones(cloud):
+    paris, _, nantes = cloud
+    zones = nantes.status().member_zones
+    assert zones == {'paris': 'eu', 'rennes': '', 'nantes': ''}
+    paris.run('site', 'set', 'rennes', '--zone', 'us')
+    paris.run('site', 'set', 'paris', '--zone', '')
+    cloud.sync()
+    for node in cloud:
+        node.restart()
+    cloud.sync()
+    zones = nantes.status().member_zones
+    assert zones == {'paris': '', 'rennes': 'us', 'nantes': ''}
 
 
-def test_an_invited_site_gets_its_zone(sites):
-    paris = sites['paris']
-    token = paris.credentials.certificate._replace(site='lyon')
-    invitations = paris.agent.sync_service.invitations
-    invitations.offer(
-        InviteRequest('lyon', token.issued, token.expires_at, b'', 'us')
-    )
-    invitations.take(token)
-    assert decisions.zone_of(paris.records.get('site', 'lyon')) == 'us'
+def test_p10_an_edge_site_confers_no_trust_but_leads_to_the_core(cloud):
+    paris, rennes, nantes = cloud
+    rennes.restart(peers=f'{cloud.peers_option()},lyon@127.0.0.1:1')
+    nantes.restart(peers=f'rennes@{rennes.address}')
+    cloud.sleep(40)
+    for node in (paris, nantes):
+        assert node.status().trusted_sites.keys() == ROLES.keys()
+    assert reachable(nantes) == {'paris', 'rennes'}
 
 
-def test_p10_the_list_of_an_edge_site_confers_no_trust(sites):
-    sites['rennes'].records.update(
-        'site', 'rennes', lambda present: {'site': {'peers': ['lyon']}}
-    )
-    sync_sites(sites)
-    for site in sites.values():
-        assert site.agent.contacts.admission.refresh().keys() == ROLES.keys()
-
-
-def test_an_edge_site_finds_the_cluster_through_an_edge_site(sites, runtime):
-    admission = trust.Admission(
-        runtime.clock, sites['nantes'].records, 'nantes', ['rennes']
-    )
-    assert admission.is_trusted('paris')
-
-
-def test_p10_a_demoted_site_cannot_remain_a_core_site(sites, authority):
-    paris, rennes = sites['paris'], sites['rennes']
-
-    def change_role(role):
-        ca.create_node(
-            authority,
-            rennes.keys,
-            'rennes',
-            'rennes',
-            ['127.0.0.1'],
-            True,
-            role=role,
-        )
-        return ca.read_issued(rennes.keys / 'site.crt').certificate
-
-    change_role(Role.CORE)
-    rennes.agent.contacts.publisher.announce()
-    sync_sites(sites)
-    assert paris.agent.status().roles['rennes'] == 'core'
-    certificates.revoke(paris.records, change_role(Role.EDGE))
-    sync(sites, 'nantes', 'paris')
-    status = sites['nantes'].agent.status()
+def test_p10_a_demoted_site_cannot_remain_a_core_site(make_cloud):
+    cloud = make_cloud(edge=['nantes'], zone='eu')
+    paris, rennes, nantes = cloud
+    assert nantes.status().roles['rennes'] == 'core'
+    # Rennes shows its new certificate, but it cannot publish its new role.
+    rennes.tamper['/v1/records'] = lambda body: b''
+    rennes.renew_keys(role=Role.EDGE)
+    rennes.restart()
+    paris.run('keys', 'revoke', 'rennes')
+    cloud.sync(paris, nantes)
+    status = nantes.status()
     assert (status.roles, status.zones['rennes']) == (ROLES, '')
 
 
-def test_leaving_succeeds_if_the_response_was_lost(sites):
-    nantes = sites['nantes']
-    request = messages.LeaveRequest(nantes.records.replication.vector())
-    client(sites, 'nantes', 'paris').call(messages.LEAVE, request)
-    with pytest.raises(errors.SiteRetired):
-        nantes.agent.syncs['paris'].run_once()
-    assert not nantes.agent.peer_table['paris'].reachable
-    assert nantes.agent.storage.drain.leave() == 'paris'
+def test_a_site_leaves_and_returns_through_a_core_site(cloud):
+    paris, rennes, nantes = cloud
+    assert 'last core site' in paris.attempt('site', 'leave').messages
+    paris.tamper['/v1/leave'] = lambda body: b'\xc1'  # The response is lost.
+    nantes.attempt('site', 'leave')
+    assert paris.status().retired == ['nantes']
+    cloud.sleep(15)
+    # The request that the command repeats is still answered.
+    assert (
+        nantes.agent_program.run(nantes.agent.storage.drain.leave) == 'paris'
+    )
+    readmit(cloud, nantes, paris)
+    cloud.sync()
+    assert REFUSAL in bootstrap(nantes, rennes).messages
+    assert bootstrap(nantes, paris).status == 0
+    assert not paris.status().retired
 
 
-def test_a_site_leaves_and_returns_through_a_core_site(sites):
-    paris, nantes = sites['paris'], sites['nantes']
-    with pytest.raises(errors.PeerRefused, match='last core site'):
-        operations.check_can_leave(paris.records)
-    with pytest.raises(errors.PeerRefused, match='no core site accepted'):
-        paris.agent.storage.drain.leave()
-    for peer in nantes.agent.peer_table.values():
-        peer.record_success()
-    assert nantes.agent.storage.drain.leave() == 'paris'
-    operations.admit(paris.records, 'nantes', 'paris')
-    sync(sites, 'rennes', 'paris')
-    nantes.renew_keys()
-    nantes.connect([paris, sites['rennes']])
-    with pytest.raises(errors.PeerRefused, match=REFUSAL):
-        list(
-            Paging(client(sites, 'nantes', 'rennes'), {}, framing.FETCH).page()
-        )
-    pull(nantes.records, client(sites, 'nantes', 'paris'), bootstrap=True)
-    assert not membership.retired(nantes.records.get('site', 'nantes'))
+def test_the_ca_decides_the_default_role(tmp_path):
+    authority = tmp_path / 'ca'
+    ca.create_authority(authority)
 
-
-def test_the_ca_decides_the_default_role(tmp_path, authority):
     def run(kind, directory, *arguments, ca_dir=authority):
         paths = f'--ca-dir={ca_dir}', f'--dir={tmp_path / directory}'
         return json.loads(commands.run(kind, *arguments, *paths, '-fjson')[1])

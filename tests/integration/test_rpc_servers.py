@@ -2,8 +2,8 @@
 """The agent's servers: connection limits, local worker pools and logging."""
 
 import logging
+import resource
 import socket
-import ssl
 import threading
 import time
 
@@ -14,7 +14,6 @@ from glance_geo.core import errors
 from glance_geo.core.status import AgentStatus, Rejections, ServerStatus
 from glance_geo.replication.api.listeners import serve_local, serve_metrics
 from glance_geo.replication.monitoring import metrics
-from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc import transport as rpc_transport
 from glance_geo.replication.rpc.limits import (
@@ -27,18 +26,18 @@ from glance_geo.replication.rpc.limits import (
     host_key,
 )
 from glance_geo.replication.rpc.local_client import LocalAgent
-from tests.support.agents import Site, wait
+from tests.support.polling import poll
 
 
 class FakeConnection:
-    def __init__(self, limiter, address='', who=''):
-        self._rules = limiter
-        self.address, self.client = address, who or address
-        self.busy, self.why = False, None
+    def __init__(self, limiter, address='', client=''):
+        self._limiter = limiter
+        self.address, self.client = address, client or address
+        self.busy, self.close_reason = False, None
 
     def abort(self, reason):
-        self.why = reason
-        self._rules.remove(self)
+        self.close_reason = reason
+        self._limiter.remove(self)
 
 
 def test_the_oldest_unauthenticated_connection_per_address_is_closed():
@@ -46,7 +45,7 @@ def test_the_oldest_unauthenticated_connection_per_address_is_closed():
     connections = [FakeConnection(limiter, address) for address in 'aabaa']
     for connection in connections:
         limiter.add_unauthenticated(connection)
-    assert [connection.why for connection in connections] == [
+    assert [connection.close_reason for connection in connections] == [
         TOO_MANY_UNAUTHENTICATED,
         TOO_MANY_UNAUTHENTICATED,
         None,
@@ -63,7 +62,7 @@ def test_the_oldest_unauthenticated_connection_overall_is_closed():
     connections = [FakeConnection(limiter, str(number)) for number in range(6)]
     for connection in connections:
         limiter.add_unauthenticated(connection)
-    assert [connection.why for connection in connections] == [
+    assert [connection.close_reason for connection in connections] == [
         TOO_MANY_UNAUTHENTICATED
     ] * 2 + [None] * 4
 
@@ -75,7 +74,7 @@ def test_the_site_limit_closes_only_idle_connections():
         assert limiter.admit_authenticated(connection)
     connections[0].busy = True
     assert limiter.admit_authenticated(FakeConnection(limiter, 'a', 'nantes'))
-    assert [connection.why for connection in connections] == [
+    assert [connection.close_reason for connection in connections] == [
         None,
         TOO_MANY_FROM_SITE,
         None,
@@ -92,22 +91,22 @@ def test_a_connection_is_rejected_if_all_of_its_site_are_busy():
     last = FakeConnection(limiter, 'a', 'nantes')
     assert (
         not limiter.admit_authenticated(last)
-        and last.why == TOO_MANY_FROM_SITE
+        and last.close_reason == TOO_MANY_FROM_SITE
     )
-    assert not any(connection.why for connection in connections)
+    assert not any(connection.close_reason for connection in connections)
 
 
 def test_total_connections_are_limited():
     limiter = ConnectionLimiter(Limits(connections=2))
     busy, idle, more, refused = (
-        FakeConnection(limiter, 'a', who) for who in 'wxyz'
+        FakeConnection(limiter, 'a', client) for client in 'wxyz'
     )
     busy.busy = more.busy = True
     assert limiter.admit_authenticated(busy) and limiter.admit_authenticated(
         idle
     )
     assert limiter.admit_authenticated(more)
-    assert idle.why == TOO_MANY_CONNECTIONS
+    assert idle.close_reason == TOO_MANY_CONNECTIONS
     assert not limiter.admit_authenticated(refused)
     assert limiter.state().connections == 2
 
@@ -203,7 +202,7 @@ def test_p7_rejections_with_many_reasons_stay_bounded():
 
 @pytest.fixture
 def local(tmp_path):
-    """Start a local server whose fetches block until the gate is opened."""
+    """Start a local server clientse fetches block until the gate is opened."""
     gate, begun = threading.Event(), threading.Semaphore(0)
 
     def application(environ, start_response):
@@ -268,49 +267,21 @@ def test_p9_metrics_are_served_beside_silent_connections():
     serving.stop()
 
 
-def test_p7_a_renewed_certificate_is_used_without_a_restart(tmp_path):
-    ca.create_authority(tmp_path / 'ca')
-    site = Site('paris', tmp_path, tmp_path / 'ca')
-    site.serve()
-
-    def shown():
-        with socket.create_connection(('127.0.0.1', site.port)) as raw:
-            with site.context(ssl.Purpose.SERVER_AUTH).wrap_socket(
-                raw, server_hostname='127.0.0.1'
-            ) as connected:
-                return connected.getpeercert()['serialNumber']
-
-    before = shown()
-    site.renew_keys()
-    assert shown() != before
-    site.serving.stop()
-    site.store.close()
-
-
-def test_without_file_descriptors_the_server_waits_and_goes_on(
-    tmp_path, monkeypatch
-):
+def test_without_file_descriptors_the_server_waits_and_continues():
     """The server reports the problem once, and does not spin."""
-    import resource
-
-    ca.create_authority(tmp_path / 'ca')
-    site = Site('paris', tmp_path, tmp_path / 'ca')
-    site.serve()
+    serving = serve_metrics(
+        metrics.application(lambda: STATUS), ('127.0.0.1', 0)
+    )
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    client = socket.socket()
     # The server would get the lowest free file descriptor next.
-    with open('/dev/null') as free:
+    with socket.socket() as client, open('/dev/null') as free:
         resource.setrlimit(resource.RLIMIT_NOFILE, (free.fileno(), hard))
         try:
-            client.connect(('127.0.0.1', site.port))
-            wait(lambda: site.serving.state().rejected)
+            client.connect(serving.address)
+            (reported,) = poll(lambda: serving.state().rejected, 60, 0.01)
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    (reported,) = site.serving.state().rejected
+        client.sendall(b'GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n')
+        assert client.recv(4096).startswith(b'HTTP/1.1 200')
     assert 'file descriptors' in reported.reason and reported.count < 1000
-    with site.context(ssl.Purpose.SERVER_AUTH).wrap_socket(
-        client, server_hostname='127.0.0.1'
-    ) as connected:
-        assert connected.version()
-    site.serving.stop()
-    site.store.close()
+    serving.stop()

@@ -5,90 +5,70 @@ running.
 
 import pytest
 
-from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.migration.read_only import BackendReader
-from glance_geo.db.records.record_store import RecordStore
-from glance_geo.operations import backups, restore
-from tests.support.callers import ADMIN
-from tests.support.deletions import DELETED, Sites
-from tests.support.markers import ID
+from tests.cloud.images import RequestFailed
+from tests.support.deletions import DELETED
+from tests.support.stored_records import digest_of
+
+CASES = [
+    DELETED[name]
+    for name in ('an image', 'a namespace', 'a task', 'a resource type')
+]
 
 
-@pytest.fixture
-def sites():
-    return Sites()
-
-
-def save(sites, name, directory):
-    reader = BackendReader(sites[name].backend, name)
-    backups.create(directory, name, f'{name}/{name}', reader, None)
-
-
-def lose_and_restore(sites, name, directory):
-    """Restore a backup into an empty backend."""
-
-    def records():
-        sites.stores[name] = RecordStore(MemoryBackend(), name)
-        return sites[name]
-
-    return restore.restore(
-        directory,
-        restore.select_backup(directory, True, False),
-        restore.RestoreTarget(f'{name}/{name}', '', '', records, None),
-    )
-
-
-@pytest.mark.parametrize('forgotten', (False, True))
-@pytest.mark.parametrize('what', DELETED)
+@pytest.mark.parametrize('is_collected', [False, True])
 def test_p4_records_deleted_after_the_backup_stay_deleted(
-    sites, what, forgotten, tmp_path
+    make_cloud, tmp_path, is_collected
 ):
-    kind, make, delete = DELETED[what]
-    make(sites.api('paris'))
-    sites.meet()
-    save(sites, 'paris', tmp_path / 'backup')
-    delete(sites.api('rennes'))
-    sites.meet()
-    if forgotten:
-        sites.forget()
-    assert lose_and_restore(sites, 'paris', tmp_path / 'backup').needs_catch_up
-    with pytest.raises(errors.SiteStale):
-        sites['paris'].create('image', 'x', lambda present: {'name': 'x'})
-    sites.compare()
-    assert not sites.live(kind)
-    sites['paris'].create('image', 'x', lambda present: {'name': 'x'})
-    sites.meet()
-    sites.check_equal()
+    cloud = make_cloud('paris', 'rennes', geo_trash_days=0)
+    paris, rennes = cloud
+    for _, create, _ in CASES:
+        create(paris.api.db)
+    cloud.sync()
+    paris.run('backup', 'create', tmp_path)
+    for _, _, delete in CASES:
+        delete(rennes.api.db)
+    cloud.sync()
+    if is_collected:
+        cloud.wait_for(lambda: rennes.status().tombstones.collected >= 3, 300)
+    paris.lose_disk()
+    paris.run('backup', 'restore', tmp_path)
+    with pytest.raises(RequestFailed, match='HTTP 503'):
+        paris.images.create()
+    paris.start()
+    cloud.wait_for(lambda: not paris.status().stale_reason)
+    image = paris.images.create()
+    cloud.sync()
+    for records in (paris.records, rennes.records):
+        assert [
+            record.id
+            for kind, *_ in CASES
+            for record in records.list(kind)
+            if not records.gc.is_deleted_or_expired(record)
+        ] == [image, 'OS::Nova::Flavor']  # The namespace created this type.
 
 
-def test_p4_unreplicated_records_reach_all_sites_after_a_restore(
-    sites, tmp_path
+def test_p4_only_unreplicated_records_are_sent_after_a_restore(
+    cloud, tmp_path
 ):
-    """Records that the other sites already have are not sent again (P5)."""
-    sites.api('rennes').image_create(ADMIN, {'id': ID, 'status': 'queued'})
-    sites.meet()
-    sites['paris'].create('image', 'alone', lambda present: {'name': 'mine'})
-    save(sites, 'paris', tmp_path / 'backup')
-    lose_and_restore(sites, 'paris', tmp_path / 'backup')
-    assert not list(
-        sites['rennes'].replication.newer(sites['paris'].replication.vector())
-    )
-    sites.meet()
-    for name in ('rennes', 'nantes'):
-        assert sites[name].get('image', 'alone') is not None
-        assert not list(
-            sites['paris'].replication.newer(sites[name].replication.vector())
-        )
-    sites.check_equal()
+    paris, rennes, nantes = cloud
+    replicated = rennes.images.create()
+    cloud.sync()
+    paris.stop()
+    unreplicated = paris.images.create()
+    paris.run('backup', 'create', tmp_path)
+    paris.lose_disk()
+    paris.run('backup', 'restore', tmp_path)
+    vector = paris.records.replication.vector()
+    assert not list(rennes.records.replication.newer(vector))
+    cloud.start()
+    cloud.sleep(15)
+    assert nantes.images.list().keys() == {replicated, unreplicated}
+    assert len({digest_of(node.records) for node in cloud}) == 1
 
 
-def test_a_backup_cannot_be_restored_to_another_site(sites, tmp_path):
-    save(sites, 'paris', tmp_path)
-    (reason,) = restore.find_blockers(
-        tmp_path,
-        restore.select_backup(tmp_path, True, True),
-        restore.RestoreTarget('rennes/rennes', '', '', None, None),
-        None,
-    )
-    assert 'to node paris/paris, but this node is rennes/rennes' in reason
+def test_a_backup_cannot_be_restored_to_another_site(cloud, tmp_path):
+    paris, rennes, _ = cloud
+    paris.run('backup', 'create', tmp_path)
+    rennes.lose_disk()
+    result = rennes.attempt('backup', 'restore', tmp_path)
+    assert 'paris/paris, but this node is rennes/rennes' in result.messages

@@ -28,15 +28,15 @@ from glance_geo.db import api
 from glance_geo.db.migration.copy import RecordSource
 from glance_geo.db.migration.sources import open_source
 from glance_geo.db.records import quarantine
+from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import backups, conflicts, metadata, restore
 from glance_geo.operations import quarantine as operations_quarantine
 from glance_geo.operations.adoption import copier
 from glance_geo.replication.sync.pull import RecordIngester
-from tests.support import agents, forgery
+from tests.support import forgery
 from tests.support.callers import ADMIN
+from tests.support.signed_sites import CORES, SignedStores
 
-authority = agents.authority  # a fixture
-sites = agents.idle_sites  # a fixture
 _AT = datetime.datetime(2026, 1, 2)
 _REFUSALS = (errors.GeoError, exception.GlanceException, webob.exc.HTTPError)
 
@@ -69,26 +69,26 @@ class Offer:
 
 
 @dataclasses.dataclass
-class World:
-    """The site under test, a hostile site, and a directory."""
+class Target:
+    """The records of the site under test and of a hostile site."""
 
-    site: agents.Site
-    other: agents.Site
-    folder: Path
+    records: RecordStore
+    hostile: RecordStore
+    directory: Path
 
     @property
     def data_api(self):
-        return api.DataAPI(self.site.records, api.NoAgent())
+        return api.DataAPI(self.records, api.NoAgent())
 
     def forge(self, offer):
         """Store the offer at the other site; return its record."""
         with forgery.without_validation():
-            return self.other.records.create(
+            return self.hostile.create(
                 offer.kind, offer.id, lambda present: offer.fields
             )
 
     def has(self, offer):
-        record = self.site.records.get(offer.kind, offer.id)
+        record = self.records.get(offer.kind, offer.id)
         values = {} if record is None else resolved_values(record)
         return values.get('owner') == 'offering' and all(
             values.get(name) == offer.fields[name] for name in offer.values
@@ -96,19 +96,19 @@ class World:
 
 
 # -- write paths -------------------------------------------------------------
-def glance_api(world, offer):
-    create = getattr(world.data_api, f'{offer.kind}_create')
+def glance_api(target, offer):
+    create = getattr(target.data_api, f'{offer.kind}_create')
     create(ADMIN, offer.columns)
 
 
-def conflict_resolution(world, offer):
+def conflict_resolution(target, offer):
     """``/v2/geo`` and ``glance-geo conflicts resolve`` share the operation."""
     ((field, value),) = offer.values.items()
     usual = {'owner': 'offering', field: 1 if field == 'min_ram' else 'a'}
-    records = world.site.records
+    records = target.records
     created = records.create('image', offer.id, lambda present: usual)
-    world.other.records.merge(created)
-    for each in (records, world.other.records):
+    target.hostile.merge(created)
+    for each in (records, target.hostile):
         concurrent = {field: usual[field] * (2 if each is records else 3)}
         changed = each.update('image', offer.id, lambda _, c=concurrent: c)
     records.merge(changed)
@@ -117,8 +117,8 @@ def conflict_resolution(world, offer):
     )
 
 
-def review_restore(world, offer):
-    record, records = world.forge(offer), world.site.records
+def quarantine_restore(target, offer):
+    record, records = target.forge(offer), target.records
     records.quarantine.add(DROPPED, record.key, 'a test', codec.encode(record))
     (entry,) = (
         each for each in records.quarantine.pending() if each.key == record.key
@@ -144,68 +144,66 @@ def sql_database(directory, offer, **more):
     return url
 
 
-def adoption(world, offer, **more):
-    url = sql_database(world.folder, offer, **more)
-    with contextlib.closing(open_source(url, world.site.name)) as source:
-        copier.migrate(source, world.site.records)
+def adoption(target, offer, **more):
+    url = sql_database(target.directory, offer, **more)
+    with contextlib.closing(open_source(url, target.records.site)) as source:
+        copier.migrate(source, target.records)
 
 
-def migration(world, offer):
-    world.forge(offer)
-    metadata.migrate(RecordSource(world.other.records), world.site.records)
+def migration(target, offer):
+    target.forge(offer)
+    metadata.migrate(RecordSource(target.hostile), target.records)
 
 
-def metadata_import(world, offer):
-    world.forge(offer)
-    path = str(world.folder / 'export')
-    metadata.export(world.other.records, path)
-    metadata.import_file(world.site.records, path)
+def metadata_import(target, offer):
+    target.forge(offer)
+    path = str(target.directory / 'export')
+    metadata.export(target.hostile, path)
+    metadata.import_file(target.records, path)
 
 
-def backup_restore(world, offer):
-    world.forge(offer)
-    directory = world.folder / 'backup'
-    backups.create(directory, 'other', 'node', world.other.records, None)
-    node = restore.RestoreTarget(
-        'node', '', '', lambda: world.site.records, None
-    )
+def backup_restore(target, offer):
+    target.forge(offer)
+    directory = target.directory / 'backup'
+    backups.create(directory, 'other', 'node', target.hostile, None)
+    node = restore.RestoreTarget('node', '', '', lambda: target.records, None)
     restore.restore(
         directory, restore.select_backup(directory, True, False), node
     )
 
 
-def replication(world, offer):
-    ingester = RecordIngester(world.site.records, world.other.name)
-    ingester.take(codec.encode(world.other.records.sign(world.forge(offer))))
+def replication(target, offer):
+    ingester = RecordIngester(target.records, target.hostile.site)
+    ingester.take(codec.encode(target.hostile.sign(target.forge(offer))))
 
 
-def agent_write(world, offer):
-    world.site.records.update(offer.kind, offer.id, lambda _: offer.fields)
+def agent_write(target, offer):
+    target.records.update(offer.kind, offer.id, lambda _: offer.fields)
 
 
 # -- invariants --------------------------------------------------------------
 def _refuses(kind, field, valid, invalid):
-    def check(world, enter):
+    def check(target, enter):
         good, bad = (Offer(kind, {field: each}) for each in (valid, invalid))
-        enter(world, good)
-        assert world.has(good)
+        enter(target, good)
+        assert target.has(good)
         with contextlib.suppress(*_REFUSALS):
-            enter(world, bad)
-        assert not world.has(bad)
+            enter(target, bad)
+        assert not target.has(bad)
 
     return check
 
 
-def _never_reuses_an_id(world, enter):
+def _never_reuses_an_id(target, enter):
     good, bad = (Offer('image', {'name': 'new'}) for _ in range(2))
-    world.data_api.image_create(ADMIN, {'id': bad.id, 'status': 'queued'})
-    world.data_api.image_destroy(ADMIN, bad.id)
-    enter(world, good)
-    assert world.has(good)
+    target.data_api.image_create(ADMIN, {'id': bad.id, 'status': 'queued'})
+    target.data_api.image_destroy(ADMIN, bad.id)
+    enter(target, good)
+    assert target.has(good)
     with contextlib.suppress(*_REFUSALS):
-        enter(world, bad)
+        enter(target, bad)
     with pytest.raises(exception.ImageNotFound):
-        world.data_api.image_get(ADMIN, bad.id)
+        target.data_api.image_get(ADMIN, bad.id)
 
 
 INVARIANTS = {
@@ -256,7 +254,7 @@ TABLE = {
         *(_NO_TASKS, GENERATED, GENERATED, _NO_IDS),
         *(_NO_DATA, _OPERATOR),
     ),
-    review_restore: (*_RECORDS, _NO_DATA, _OPERATOR),
+    quarantine_restore: (*_RECORDS, _NO_DATA, _OPERATOR),
     adoption: (
         *_RECORDS,
         Covered(
@@ -299,16 +297,17 @@ CELLS = [
 
 
 @pytest.fixture
-def world(sites, tmp_path):
-    return World(*sites, tmp_path)
+def target(tmp_path):
+    stores = SignedStores(tmp_path, CORES)
+    return Target(stores['paris'], stores['lille'], tmp_path)
 
 
 @pytest.mark.parametrize(
     ('entrance', 'invariant'),
     [(entrance, name) for entrance, name, cell in CELLS if cell is GENERATED],
 )
-def test_a_write_path_keeps_an_invariant(world, entrance, invariant):
-    INVARIANTS[invariant](world, entrance)
+def test_a_write_path_keeps_an_invariant(target, entrance, invariant):
+    INVARIANTS[invariant](target, entrance)
 
 
 def test_the_table_names_tests_that_exist():
@@ -318,51 +317,53 @@ def test_the_table_names_tests_that_exist():
             assert f'def {cell.test}(' in source
 
 
-def test_an_id_that_was_deleted_before_the_adoption_stays_taken(world):
+def test_an_id_that_was_deleted_before_the_adoption_stays_taken(target):
     offer = Offer('image', {'status': 'deleted'})
-    adoption(world, offer, deleted=True, deleted_at=_AT)
+    adoption(target, offer, deleted=True, deleted_at=_AT)
     with pytest.raises(exception.Duplicate):
-        world.data_api.image_create(
+        target.data_api.image_create(
             ADMIN, {'id': offer.id, 'status': 'queued'}
         )
-    assert not world.data_api.image_get_all(ADMIN, {'deleted': False})
+    assert not target.data_api.image_get_all(ADMIN, {'deleted': False})
 
 
-def test_a_restore_finishes_and_names_an_invalid_record(world):
+def test_a_restore_finishes_and_names_an_invalid_record(target):
     good, bad = (Offer('image', {'min_ram': each}) for each in (1, -1))
-    world.forge(bad)
-    backup_restore(world, good)
-    assert world.has(good)
-    assert [each.key for each in world.site.records.quarantine.pending()] == [
+    target.forge(bad)
+    backup_restore(target, good)
+    assert target.has(good)
+    assert [each.key for each in target.records.quarantine.pending()] == [
         f'image/{bad.id}'
     ]
 
 
 def test_p4_a_quarantined_record_holds_the_vector_for_a_limited_time(
-    world, monkeypatch
+    target, monkeypatch
 ):
-    frame = codec.encode(world.forge(Offer('task', {'input': float('nan')})))
-    peer_vector = world.other.records.replication.vector()
+    frame = codec.encode(target.forge(Offer('task', {'input': float('nan')})))
+    peer_vector = target.hostile.replication.vector()
 
     def counted_as_seen():
-        ingester = RecordIngester(world.site.records, world.other.name)
+        ingester = RecordIngester(target.records, target.hostile.site)
         ingester.take(frame)
-        return ingester.seen(peer_vector, world.site.name)
+        return ingester.seen(peer_vector, target.records.site)
 
     assert counted_as_seen() != peer_vector
     later = quarantine.wall_ms() + quarantine.HOLD_MS
     monkeypatch.setattr(quarantine, 'wall_ms', lambda: later)
     assert counted_as_seen() == peer_vector
-    assert len(list(world.site.records.quarantine.pending())) == 1
+    assert len(list(target.records.quarantine.pending())) == 1
 
 
-def test_an_image_whose_id_another_region_deleted_is_reported(world):
+def test_an_image_whose_id_another_region_deleted_is_reported(target):
     offer = Offer('image', {})
-    deleted = sql_database(world.folder, offer, deleted=True, deleted_at=_AT)
+    deleted = sql_database(
+        target.directory, offer, deleted=True, deleted_at=_AT
+    )
     with contextlib.closing(open_source(deleted, 'other')) as source:
-        copier.migrate(source, world.other.records)
-    world.site.records.merge(world.other.records.get('image', offer.id))
-    live = sql_database(world.folder, offer)
-    with contextlib.closing(open_source(live, world.site.name)) as source:
-        (problem,) = copier.migrate(source, world.site.records).problems
+        copier.migrate(source, target.hostile)
+    target.records.merge(target.hostile.get('image', offer.id))
+    live = sql_database(target.directory, offer)
+    with contextlib.closing(open_source(live, target.records.site)) as source:
+        (problem,) = copier.migrate(source, target.records).problems
     assert problem.image == offer.id and 'has deleted' in problem.detail

@@ -23,8 +23,8 @@ SITES = ('paris', 'rennes', 'nantes')
 URL = 'memory://'
 
 
-class Sites:
-    """Three synchronized sites."""
+class SyncedStores:
+    """The record stores of three sites, which a test syncs by hand."""
 
     def __init__(self):
         self.stores = {

@@ -54,19 +54,19 @@ def location(url, site=None):
     }
 
 
-class Cloud(dict):
-    """The record stores of five synchronized sites, by name."""
+class SignedStores(dict):
+    """The record stores of synchronized sites, by name."""
 
-    def __init__(self, folder):
-        self.folder, self.ca = folder, folder / 'ca'
+    def __init__(self, directory, names=(*CORES, *EDGES)):
+        self.directory, self.ca = directory, directory / 'ca'
         self._ids = itertools.count(1)
         ca.create_authority(self.ca)
-        for name in (*CORES, *EDGES):
+        for name in names:
             self.add(name, Role.CORE if name in CORES else Role.EDGE)
         self.sync()
 
     def issue(self, name, role, directory=None):
-        keys = self.folder / (directory or name)
+        keys = self.directory / (directory or name)
         ca.create_node(self.ca, keys, name, name, ['::1'], True, role=role)
         files = (str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key'))
         return FileRecordKeys(name, *files)
@@ -188,7 +188,7 @@ class Thief:
 
 @pytest.fixture
 def cloud(tmp_path):
-    return Cloud(tmp_path)
+    return SignedStores(tmp_path)
 
 
 def forbidden():

@@ -14,7 +14,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from tests.property.sync import Peer, pull
 from tests.support import audits
-from tests.support.deletions import DELETED, SITES, Sites
+from tests.support.deletions import DELETED, SITES, SyncedStores
 from tests.support.markers import ID
 
 BEHIND_MS = 1_000_000  # the clock came up in 1970
@@ -23,7 +23,7 @@ KEYS = {'image': ID, 'namespace': 'N'}
 
 @pytest.fixture
 def sites():
-    return Sites()
+    return SyncedStores()
 
 
 def new_site(name='lyon', wall=BEHIND_MS, **options):

@@ -22,7 +22,7 @@ from tests.support.deletions import (
     DELETED,
     SITES,
     URL,
-    Sites,
+    SyncedStores,
     _delete_image_held,
     _holding,
     _image,
@@ -39,7 +39,7 @@ DAY_US = 86_400_000_000
 
 @pytest.fixture
 def sites():
-    return Sites()
+    return SyncedStores()
 
 
 def test_every_record_kind_is_covered():
