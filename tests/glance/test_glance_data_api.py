@@ -5,10 +5,8 @@ Every class of ``glance.tests.functional.db`` except ``DBPurgeTests`` (SQL
 only) is subclassed once per backend. No test is overridden; only the functions
 that select and reset the data API are replaced.
 
-Redis Sentinel and Redis Cluster are marked long: they run the same scripts as
-a single Redis, and the backend conformance tests cover server discovery and
-keeping a site's keys in one slot. The in-memory backend is also marked long,
-because the history tests and most unit tests use it.
+All backends share the code of the data API. Therefore every run has all tests
+on SQLite, and the image tests on Redis and Riak. The others are marked long.
 """
 
 import tempfile
@@ -45,7 +43,6 @@ BACKENDS = {
     'Riak': 'riak',
 }
 
-LONG = ('memory', 'redis-sentinel', 'redis-cluster')
 
 CLASSES = {
     'Driver': (base.TestDriver, base.DriverTests),
@@ -65,6 +62,9 @@ CLASSES = {
     'AtomicOps': (test_sqlalchemy.TestImageAtomicOps,),
     'StorageUsage': (test_sqlalchemy.TestImageStorageUsage,),
 }
+
+
+EACH_RUN = {'sqlite': CLASSES, 'redis': ['Driver'], 'riak': ['Driver']}
 
 
 class MetadefFiles:
@@ -109,8 +109,9 @@ def subclass(name, bases, backend):
 for _title, _engine in BACKENDS.items():
     for _class, _bases in CLASSES.items():
         _made = subclass(f'Test{_class}On{_title}', _bases, _engine)
+        _is_regular = _class in EACH_RUN.get(_engine, ())
         globals()[_made.__name__] = (
-            pytest.mark.long(_made) if _engine in LONG else _made
+            _made if _is_regular else pytest.mark.long(_made)
         )
 del _made  # pytest would collect it as another class
 

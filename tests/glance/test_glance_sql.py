@@ -24,6 +24,9 @@ from glance_geo.db.glance_sql.placement import PlacementAPI
 from glance_geo.db.records.record_store import RecordStore
 from tests.support import glance_database
 
+# ``test_cockroachdb_contention`` calls each function in every run.
+pytestmark = pytest.mark.long
+
 database = glance_database.database  # a fixture
 
 

@@ -7,9 +7,10 @@ stores. ``doc/source/glance-tests.rst`` explains each test whose result differs
 from the stock run. These tests are strict expected failures, so a difference
 cannot appear or disappear unnoticed.
 
-All tests run on SQLite in every run. On the other backends they are marked
-long, because ``test_glance_data_api`` and the conformance tests already check
-the data API on every backend.
+Every run has the tests on SQLite, except for the classes that repeat the same
+calls of the data API under other policies or limits. Those and the other
+backends are marked long, because ``test_glance_data_api`` and the conformance
+tests already check the data API on every backend.
 """
 
 import copy
@@ -18,6 +19,7 @@ import importlib
 import inspect
 import os
 import pkgutil
+import re
 import socket
 import sys
 from importlib import metadata
@@ -64,6 +66,8 @@ if int(metadata.version('glance').partition('.')[0]) <= 32:
         'counts on the image not being cached yet four requests later; the '
         'green thread that caches it needs fewer turns than on SQL'
     )
+
+_REPETITIONS = re.compile('Policy|PropertyProtection|KeystoneQuotas')
 
 _resolve = socket.getaddrinfo
 
@@ -220,8 +224,9 @@ def _define():
                     **different,
                 },
             )
+            is_long = backend != 'sqlite' or _REPETITIONS.search(name)
             globals()[subclass.__name__] = (
-                subclass if backend == 'sqlite' else pytest.mark.long(subclass)
+                pytest.mark.long(subclass) if is_long else subclass
             )
 
 

@@ -38,7 +38,8 @@ def conformance(run):
 
 def data_api(run):
     cases = 'tests/glance/test_glance_data_api.py'
-    _passes(run, f"{_PYTEST} {cases} -m 'not long' -k 'OnSQLite or OnRedis'")
+    backends = 'OnSQLite or OnRedis and not Sentinel and not Cluster'
+    _passes(run, f"{_PYTEST} {cases} -k '{backends}'")
     _passes(
         run,
         f'{_PYTEST} tests/integration/test_data_api_selection.py -m "not '
@@ -62,7 +63,7 @@ def v2_api(run):
     """Run that release's Glance suite; any failure must also occur on
     stock.
     """
-    result = run(f'{_PYTEST} {_V2} -m "not long"')
+    result = run(f'{_PYTEST} {_V2} -k {_OURS}')
     failed = _failed(result)
     # A broken setup would fail all tests, on stock Glance too.
     assert len(failed) < 20, result.stdout[-8000:]
