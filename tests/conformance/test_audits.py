@@ -17,7 +17,7 @@ from tests.support.stored_records import digest_of
 PER_SITE = ('memory', 'sqlite', 'redis', 'redis-sentinel', 'redis-cluster')
 
 
-@pytest.mark.parametrize('name', PER_SITE)
+@pytest.mark.parametrize('name', metadata_backends.variants(PER_SITE))
 def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
     paris = RecordStore(
         open_backend(metadata_backends.url(name, tmp_path)), 'paris'

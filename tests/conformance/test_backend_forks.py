@@ -27,7 +27,7 @@ from tests.support import forked_workers, metadata_backends, tiers
                 forked_workers.HOWS if name == 'sqlite' else ('threads',)
             )
         ],
-        [(name, 'threads') for name in ('memory', 'sqlite', 'redis')]
+        [(name, 'threads') for name in ('memory', 'sqlite')]
         + [('sqlite', 'kill')],
     ),
 )

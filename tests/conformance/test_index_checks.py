@@ -53,7 +53,7 @@ def index_problems(store):
     return result.missing_entries, result.orphans, result.lost
 
 
-@pytest.fixture(params=metadata_backends.NAMES)
+@pytest.fixture(params=metadata_backends.variants())
 def store(request, tmp_path):
     records = RecordStore(
         open_backend(metadata_backends.url(request.param, tmp_path)), 'paris'

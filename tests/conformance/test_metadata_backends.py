@@ -43,12 +43,30 @@ def test_put_and_get(engine):
     } == {'a': (b'1',), 'b': (b'\0\xff',)}
 
 
-def test_many_keys_at_once(engine):
+def test_reads_return_more_keys_than_fit_into_one_page(engine):
     keys = [f'k{n}' for n in range(1200)]
-    for key in keys:
-        engine.put(key, key.encode(), None, ())
-    entries = engine.get_many(keys)
-    assert [entries[key].values[0].decode() for key in keys] == keys
+    terms = {
+        key: [
+            Term('i', b'\x00%04d' % n, descends=True),
+            Term(f'j{n % 3}', b'\xff'),
+        ]
+        for n, key in enumerate(keys)
+    }
+    terms['without an index'] = []
+    for key, key_terms in terms.items():
+        engine.put(key, key.encode(), None, key_terms)
+    entries = engine.get_many(list(terms))
+    assert all(entries[key].values == (key.encode(),) for key in terms)
+    listed = list(engine.entries())
+    assert len(listed) == len(terms) and dict(listed) == entries
+    assert [key for _, key in engine.scan('i')] == keys
+    page = engine.scan('i', b'\x000990', limit=20)
+    assert [key for _, key in page] == keys[990:1010]
+    assert sorted(engine.postings()) == sorted(
+        (*posting, key)
+        for key, key_terms in terms.items()
+        for posting in engine.postings_of(key_terms, 0)
+    )
 
 
 def test_fully_replicated_keys_need_no_propagation(engine):
@@ -213,15 +231,6 @@ def test_one_index_does_not_show_in_another(engine):
     assert engine.scan('i/') == [(b'1', 'ki/')]
 
 
-def test_many_terms_in_pages(engine):
-    for n in range(1100):
-        engine.put(f'k{n}', b'', None, [Term('i', b'%04d' % n)])
-    assert len(engine.scan('i')) == 1100
-    assert [k for _, k in engine.scan('i', b'0990', limit=20)] == [
-        f'k{n}' for n in range(990, 1010)
-    ]
-
-
 def test_a_put_replaces_the_terms_of_its_key(engine):
     engine.put('a', b'', None, [Term('i', b'1'), Term('i', b'2')])
     engine.put(
@@ -262,35 +271,6 @@ def test_p1_a_deletion_keeps_a_concurrent_write(engine):
     assert engine.scan('i') == [(b'2', 'a')]
     engine.delete('a', engine.get('a').token)
     assert engine.get('a') is None and engine.scan('i') == []
-
-
-def test_entries_lists_every_key_without_an_index(engine):
-    keys = {f'k{n}' for n in range(1100)}
-    for key in keys:
-        engine.put(key, key.encode(), None, ())
-    entries = list(engine.entries())
-    assert len(entries) == len(keys)
-    assert {key: entry.values for key, entry in entries} == {
-        key: (key.encode(),) for key in keys
-    }
-    assert dict(entries)['k7'] == engine.get('k7')
-
-
-def test_postings_lists_every_posting(engine):
-    terms = {
-        f'k{n}': [
-            Term('i', b'\0%d' % n, descends=True),
-            Term(f'j{n % 3}', b'\xff'),
-        ]
-        for n in range(1100)
-    }
-    for key, key_terms in terms.items():
-        engine.put(key, b'', None, key_terms)
-    assert sorted(engine.postings()) == sorted(
-        (*posting, key)
-        for key, key_terms in terms.items()
-        for posting in engine.postings_of(key_terms, 0)
-    )
 
 
 def test_repair_makes_postings_match_an_entry(engine):

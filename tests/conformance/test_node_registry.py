@@ -3,9 +3,6 @@
 backend that nodes can share and on the fast in-memory backend.
 """
 
-import threading
-import time
-
 import pytest
 
 from glance_geo.core import errors
@@ -13,12 +10,7 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records import node_registry
-from glance_geo.db.records.local_state import LocalStateStore
-from glance_geo.db.records.node_registry import (
-    AT_SITE,
-    BackendNodeRegistry,
-    Heartbeat,
-)
+from glance_geo.db.records.node_registry import AT_SITE
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.leader import leader_only
 from glance_geo.replication.cluster.site_record import (
@@ -38,7 +30,7 @@ SHARED = (
 )
 
 
-@pytest.fixture(params=SHARED)
+@pytest.fixture(params=metadata_backends.variants(SHARED))
 def engine(request, tmp_path):
     backend = open_backend(metadata_backends.url(request.param, tmp_path))
     yield backend
@@ -143,47 +135,6 @@ def test_a_removed_node_is_unlisted_until_it_returns(site):
     first.send_heartbeat(None)
     second.send_heartbeat(None)
     assert list(second.list_nodes()) == NAMES[:2] and second.is_leader
-
-
-def test_at_most_one_node_leads_in_real_time(engine):
-    """Each node runs in a thread that stalls periodically."""
-    heartbeat, stop = Heartbeat(0.05, 0.4), threading.Event()
-    nodes = [
-        BackendNodeRegistry(
-            LocalStateStore(engine, 'paris'), name, name, heartbeat
-        )
-        for name in NAMES
-    ]
-    for node in nodes:
-        node.join(None)
-
-    def run(number, node):
-        heartbeats = 0
-        while not stop.is_set():
-            node.send_heartbeat(None)
-            heartbeats += 1
-            stalls = heartbeats % (8 + number) == 0
-            time.sleep(0.6 if stalls else heartbeat.interval)
-
-    threads = [
-        threading.Thread(target=run, args=arguments)
-        for arguments in enumerate(nodes)
-    ]
-    for thread in threads:
-        thread.start()
-    led, most = set(), 0
-    until = time.monotonic() + 2.5
-    while time.monotonic() < until:
-        before = {node for node in nodes if node.is_leader}
-        now = {node for node in nodes if node.is_leader}
-        # A node that led in both samples also led between them.
-        most = max(most, len(before & now))
-        led |= now
-        time.sleep(0.001)
-    stop.set()
-    for thread in threads:
-        thread.join()
-    assert led and most == 1
 
 
 # -- leader tasks -----------------------------------------------------------

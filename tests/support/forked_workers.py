@@ -36,7 +36,7 @@ def update(store, id, fields):
                 raise
 
 
-def write(store, folder, name, number):
+def write(store, directory, name, number):
     """Write to a private record and to a shared record."""
     update(store, f'{name}-{number}', {'name': 'x'})
     update(
@@ -44,21 +44,21 @@ def write(store, folder, name, number):
         'shared',
         {f'prop:{name}-{number}': {'value': 'x', 'removed': False}},
     )
-    with open(folder / f'{name}.written', 'a') as file:
+    with open(directory / f'{name}.written', 'a') as file:
         file.write(f'{name}-{number}\n')
 
 
-def work(store, folder, name, parent, url):
+def work(store, directory, name, parent, url):
     """Write before and after the parent process exits."""
     for number in range(WRITES):
-        write(store, folder, name, number)
+        write(store, directory, name, number)
     while os.getppid() == parent:
         time.sleep(0.01)
     for number in range(WRITES, 2 * WRITES):
-        write(store, folder, name, number)
+        write(store, directory, name, number)
     # Another program opens and closes the backend, and may assume that it was
     # the last user.
-    gone = folder / 'outsider.gone'
+    gone = directory / 'outsider.gone'
     if name == 'worker2':
         subprocess.run(
             [
@@ -68,7 +68,7 @@ def work(store, folder, name, parent, url):
                 '-m',
                 MODULE,
                 url,
-                folder,
+                directory,
                 'outsider',
             ],
             check=True,
@@ -77,17 +77,17 @@ def work(store, folder, name, parent, url):
     while not gone.exists():
         time.sleep(0.01)
     for number in range(2 * WRITES, 3 * WRITES):
-        write(store, folder, name, number)
+        write(store, directory, name, number)
         time.sleep(0.005)  # other processes exit meanwhile
 
 
-def threads(store, folder):
+def threads(store, directory):
     """Keep connections busy while the process forks."""
 
     def forever(name):
         with contextlib.suppress(errors.BackendUnavailable):
             for number in range(1_000_000):
-                write(store, folder, name, number)
+                write(store, directory, name, number)
                 time.sleep(0.01)
 
     for number in range(2):
@@ -109,37 +109,37 @@ def end(how, store, name):
     sys.exit(0)
 
 
-def main(url, folder, how):
-    folder = Path(folder)
+def main(url, directory, how):
+    directory = Path(directory)
     store = api.load(url, 'paris').records
     if how == 'outsider':
-        write(store, folder, 'outsider', 0)
+        write(store, directory, 'outsider', 0)
         store.backend.close()
         return
     if how != 'untold':
-        write(store, folder, 'master', 0)
+        write(store, directory, 'master', 0)
     if how == 'threads':
-        threads(store, folder)
+        threads(store, directory)
     master = os.getpid()
     for number in range(WORKERS):
         if fork(how):
             continue
         if how == 'child-close' and number == 0:
-            write(store, folder, 'closing', 0)
+            write(store, directory, 'closing', 0)
             store.backend.close()
             sys.exit(0)
         name = f'worker{number}'
         me = os.getpid()
         if number == 1 and fork(how) == 0:
-            work(store, folder, 'grandchild', me, url)
+            work(store, directory, 'grandchild', me, url)
             sys.exit(0)
-        work(store, folder, name, master, url)
+        work(store, directory, name, master, url)
         if number == 2:
             os._exit(0)
         sys.exit(0)
-    write(store, folder, 'master', 1)
+    write(store, directory, 'master', 1)
     written = [
-        folder / f'worker{number}.written'
+        directory / f'worker{number}.written'
         for number in range(how == 'child-close', WORKERS)
     ]
     while not all(

@@ -11,7 +11,7 @@ import functools
 import os
 import uuid
 
-from tests.support import cockroach, leaks, servers
+from tests.support import cockroach, leaks, servers, tiers
 
 NAMES = (
     'memory',
@@ -24,6 +24,15 @@ NAMES = (
 )
 #: One per product, for suites that take long.
 PRODUCTS = ('memory', 'sqlite', 'redis', 'riak')
+
+
+def variants(names=NAMES):
+    """Return test parameters in which Redis Sentinel and Cluster are long.
+
+    They run the same scripts as a single Redis, and
+    ``conformance/test_metadata_backends.py`` covers them in every run.
+    """
+    return tiers.variants(names, (*PRODUCTS, 'cockroachdb'))
 
 
 @functools.cache
@@ -53,13 +62,13 @@ def riak_address():
     return f'riak://{hosts}' if hosts else server('riak').url(bucket='')[:-1]
 
 
-def url(name, folder):
+def url(name, directory):
     """Return the URL of an empty backend."""
     fresh = f'geo-test-{uuid.uuid4().hex[:12]}'
     if name == 'memory':
         return 'memory://'
     if name == 'sqlite':
-        return f'sqlite:///{folder}/{fresh}.db'
+        return f'sqlite:///{directory}/{fresh}.db'
     if name == 'cockroachdb':
         return cockroach.database()
     if name == 'riak':
