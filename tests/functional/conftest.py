@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 
-import pytest
+import shutil
 
-from tests.support.labs import Client, Lab, Stores
+import pytest
+from geolab import processes
+
+from tests.support.labs import Client, Stores, serve
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -10,25 +13,34 @@ SITES = ('paris', 'rennes', 'nantes')
 # Not session-scoped: idle agents would slow down all later tests.
 @pytest.fixture(scope='package')
 def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('lab') / 'lab')
-    deployment.up(
+    """Three sites with a geo and a file store, which several modules share."""
+    yield from serve(
+        tmp_path_factory.mktemp('lab'),
         SITES,
+        workers=2,
         stores=Stores(('geo', 'file')),
+        convert=bool(shutil.which('qemu-img')),
         extra=[
             'show_multiple_locations = true',
-            'enabled_import_methods = [glance-direct,web-download,copy-image]',
+            # The credentials with which agents call Glance.
+            '[keystone_authtoken]',
+            'auth_type = admin_token',
+            'endpoint = http://127.0.0.1',
+            'token = root:demo:admin',
+            '[glance_geo]',
+            'default_placement = image_type=snapshot geo_policy=local',
+            # The scrubber would repair the damage that tests inject.
+            '[geo]',
+            'geo_scrub_rate = 0',
         ],
     )
-    yield deployment
-    deployment.down()
 
 
 @pytest.fixture(scope='package')
 def shared_keystone_lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('keystone-lab') / 'lab')
-    deployment.up(SITES, keystone='per-site')
-    yield deployment
-    deployment.down()
+    yield from serve(
+        tmp_path_factory.mktemp('lab'), SITES, keystone='per-site'
+    )
 
 
 @pytest.fixture
@@ -40,9 +52,10 @@ def keystone_lab(shared_keystone_lab):
 
 def _heal(lab, roles):
     lab.heal()
-    for site in SITES:
+    running = processes.running(lab.directory).values()
+    for site in lab.sites:
         for role in roles:
-            if not lab._alive(f'{site}/{role}'):
+            if f'{site}/{role}' not in running:
                 lab.start(site, role)
 
 
@@ -57,6 +70,11 @@ def rennes(lab):
 
 
 @pytest.fixture
+def admin(lab):
+    return Client(lab, 'paris', 'root:demo:admin')
+
+
+@pytest.fixture
 def healed(lab):
     """Restore all links and processes after the test."""
     yield
@@ -65,4 +83,4 @@ def healed(lab):
 
 @pytest.fixture
 def sites(lab, healed):
-    return [Client(lab, site) for site in SITES]
+    return [Client(lab, site) for site in lab.sites]

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.labs import Client, Lab, Stores, command, wait
+from tests.support.labs import Client, Stores, command, serve, wait
 
 # The site will know this store by another name.
 _STOCK = """\
@@ -64,12 +64,12 @@ _BAD = 'deactivated', 'missing', 'damaged'
 
 @pytest.fixture
 def lab(tmp_path):
-    deployment = Lab(tmp_path / 'lab')
-    deployment.up(
-        ('paris', 'rennes'), stores=Stores(('geo', 'file')), apis=['rennes']
+    yield from serve(
+        tmp_path / 'lab',
+        ('paris', 'rennes'),
+        stores=Stores(('geo', 'file')),
+        apis=['rennes'],
     )
-    yield deployment
-    deployment.down()
 
 
 def fill_a_stock_glance(lab, data):

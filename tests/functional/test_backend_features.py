@@ -45,16 +45,6 @@ def supported(request, lab):
     return lab.backend not in feature.missing_from
 
 
-@pytest.fixture
-def paris(lab):
-    return Client(lab, 'paris')
-
-
-@pytest.fixture
-def rennes(lab):
-    return Client(lab, 'rennes')
-
-
 def geo(lab, *arguments, site='paris'):
     return labs.command(lab, site, 'glance-geo', *map(str, arguments))
 
@@ -178,7 +168,8 @@ def test_export(supported, lab, tmp_path):
 
 
 def test_backup(supported, lab, tmp_path):
-    create = 'backup', 'create', tmp_path / 'backup'
+    (tmp_path / 'lost+found').mkdir()  # as on a new file system
+    create = 'backup', 'create', tmp_path
     if supported:
         geo(lab, *create)
     else:

@@ -13,7 +13,13 @@ from glance_geo.core import errors
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from tests.riak import RiakCluster
-from tests.support import cockroach, documents, metadata_backends, servers
+from tests.support import (
+    cockroach,
+    documents,
+    metadata_backends,
+    servers,
+    tiers,
+)
 from tests.support.callers import ADMIN
 from tests.support.schema_commands import configuration, run
 
@@ -59,12 +65,7 @@ def sql_objects(url):
 
 
 @pytest.mark.parametrize(
-    'name',
-    [
-        *('sqlite', 'redis', 'riak', 'cockroachdb'),
-        pytest.param('redis-sentinel', marks=pytest.mark.long),
-        pytest.param('redis-cluster', marks=pytest.mark.long),
-    ],
+    'name', tiers.variants(metadata_backends.NAMES[1:], ('sqlite', 'redis'))
 )
 def test_verification_does_not_change_the_real_metadata(name, tmp_path):
     url = metadata_backends.url(name, tmp_path)

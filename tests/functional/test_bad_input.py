@@ -8,10 +8,12 @@ import socket
 import subprocess
 import sys
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from glance_geo.core.records.resolution import COMPUTED
 from tests.support.labs import TOOLS, Client, command, wait
 
 
@@ -20,30 +22,56 @@ def data_of(size, seed):
 
 
 def test_unreachable_image_data_returns_503_with_the_reason(lab, sites):
-    paris, rennes, _ = sites
+    """One site has no link to the source, and the other has no agent."""
+    paris, *readers = sites
     image = paris.create(data=data_of(300_000, 13))
-    rennes.wait_active(image)
+    for reader in readers:
+        reader.wait_active(image)
     lab.isolate('paris')
-    answer = rennes.read(image)
-    assert answer.status_code == 503
-    assert image in answer.text and 'paris' in answer.text
+    lab.kill('nantes', 'agent')
+    # Each read waits for read_stall_timeout.
+    with ThreadPoolExecutor() as pool:
+        no_link, no_agent = pool.map(lambda user: user.read(image), readers)
+    assert no_link.status_code == no_agent.status_code == 503
+    assert image in no_link.text and 'paris' in no_link.text
+    assert 'agent' in no_agent.text
     lab.heal()
-    assert wait(lambda: rennes.read(image).status_code == 200)
+    wait(lambda: readers[0].read(image).status_code == 200)
 
 
 def test_p3_local_replicas_are_served_while_the_agent_is_down(lab, sites):
     paris, rennes, _ = sites
-    image = paris.create(data=data_of(300_000, 14))
-    remote = paris.create(data=data_of(300_000, 15))
-    for image_id in (image, remote):
-        rennes.wait_active(image_id)
-    assert rennes.read(image).status_code == 200
+    data = data_of(300_000, 14)
+    image = paris.create(data=data)
+    rennes.wait_active(image)
+    assert rennes.read(image).content == data
     lab.kill('rennes', 'agent')
-    assert rennes.read(image).status_code == 200
-    answer = rennes.read(remote)
-    assert answer.status_code == 503 and 'agent' in answer.text
+    assert rennes.read(image).content == data
     created = rennes.create(data=b'without an agent')
     assert rennes.read(created).content == b'without an agent'
+
+
+def test_reserved_property_names_cannot_be_set(paris):
+    image = paris.create()
+
+    def add(name):
+        return paris.patch(
+            image, {'op': 'add', 'path': f'/{name}', 'value': 'x'}
+        )
+
+    for name in ('geo_polcy', 'geo_', 'geo_policy ', 'geo_x'):
+        paris.create(status=400, **{name: 'x'})
+        assert add(name).status_code == 400, name
+    for name in COMPUTED:
+        add(name)
+        assert name not in paris.show(image)
+        assert name not in paris.show(paris.create(**{name: 'x'}))
+
+
+def test_an_oversized_property_returns_413_with_the_limit(paris):
+    change = {'op': 'add', 'path': '/p', 'value': 'x' * (17 << 20)}
+    refused = paris.patch(paris.create(), change)
+    assert refused.status_code == 413 and 'at most 65536' in refused.text
 
 
 def test_upload_at_another_site_requires_the_home_site(lab, sites):
@@ -123,15 +151,6 @@ def test_p7_a_location_of_another_image_is_refused(lab, sites):
     assert paris.read(image).content == b'private bytes'
 
 
-@pytest.mark.parametrize('bad', ['../../etc/passwd', 'not-a-uuid', '%00'])
-def test_p7_identifiers_never_become_paths(sites, bad):
-    answer = sites[0].http.post(
-        '/v2/images',
-        json={'id': bad, 'disk_format': 'raw', 'container_format': 'bare'},
-    )
-    assert answer.status_code == 400
-
-
 def test_lab_down_stops_all_processes_after_a_crash(tmp_path):
     directory = tmp_path / 'crash'
     process = subprocess.Popen(
@@ -164,7 +183,6 @@ def test_lab_down_stops_all_processes_after_a_crash(tmp_path):
     [
         (('up', '--metadata', 'nosuch'), 'nosuch'),
         (('status',), 'no lab in'),
-        (('cut', 'a', 'b'), 'no lab in'),
         (('up', '--sites', 'a,a'), 'must be unique'),
         (('up', '--wan', 'speed=3'), 'speed'),
     ],

@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The plugin's commands in the real ``openstack``, at three real sites."""
 
+import subprocess
+
 import pytest
 
 from tests.support import geo_api
@@ -32,7 +34,10 @@ def test_p9_an_owner_places_an_image_and_sees_it_arrive(keystone_lab):
 
 def test_colours_are_for_terminals_only(keystone_lab):
     alice = User(keystone_lab, 'alice')
-    table = alice.run('image site list --sort-column RTT').stdout
+    line = 'openstack image site list --sort-column RTT'
+    argv, environment = keystone_lab.command('paris', line.split(), 'alice')
+    # Without the preloaded modules, so that a missing import is noticed.
+    table = subprocess.check_output(argv, env=environment, text=True)
     assert 'rennes' in table and '\x1b' not in table
     with alice.terminal('image site list') as terminal:
         assert terminal.wait() == 0

@@ -26,7 +26,7 @@ from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.cockroachdb import plugin
 from glance_geo.db.glance_sql.placement import PlacementAPI
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import cockroach, glance_database
+from tests.support import cockroach, glance_database, tiers
 from tests.support.glance_database import (
     ADMIN,
     new_image,
@@ -82,17 +82,10 @@ def told(monkeypatch):
     return events
 
 
-def test_p1_conditional_updates_of_one_image_are_not_lost(api):
-    acknowledged, stored = conditional_updates(api, 6, 20)
-    assert acknowledged == 120
-    assert stored['status'] == 'queued'
-
-
-@pytest.mark.long
-def test_p1_ten_thousand_conditional_updates_are_not_lost(api):
-    acknowledged, stored = conditional_updates(api, 8, 1250)
-    assert acknowledged == 10_000
-    assert stored['status'] == 'queued'
+@pytest.mark.parametrize('turns', tiers.variants([20, 1700], [20]))
+def test_p1_conditional_updates_of_one_image_are_not_lost(api, turns):
+    acknowledged, stored = conditional_updates(api, 6, turns)
+    assert (acknowledged, stored['status']) == (6 * turns, 'queued')
 
 
 def test_p1_one_of_many_takes_the_import_lock(api):

@@ -215,20 +215,17 @@ class CallRecorder:
         return getattr(self._api, name)
 
 
+def image_and_namespace(api):
+    space = f'n{uuid.uuid4().hex[:8]}'
+    values = {'visibility': 'public', 'protected': False, 'owner': 't'}
+    api.metadef_namespace_create(ADMIN, {'namespace': space, **values})
+    return new_image(api), space
+
+
 def test_no_statement_behaves_differently_on_cockroachdb(connect, database):
     node = SQLProxy(database)
     api = connect(through(database, node))
-    image = new_image(api)
-    space = f'n{uuid.uuid4().hex[:8]}'
-    api.metadef_namespace_create(
-        ADMIN,
-        {
-            'namespace': space,
-            'visibility': 'public',
-            'protected': False,
-            'owner': 't',
-        },
-    )
+    image, space = image_and_namespace(api)
     for scenario in STORIES:
         scenario(api, image, space)
     node.stop()
@@ -238,17 +235,7 @@ def test_no_statement_behaves_differently_on_cockroachdb(connect, database):
 
 def test_p1_every_function_succeeds_under_contention(api, rng):
     recorder = CallRecorder(api)
-    image = new_image(recorder)
-    space = f'n{uuid.uuid4().hex[:8]}'
-    recorder.metadef_namespace_create(
-        ADMIN,
-        {
-            'namespace': space,
-            'visibility': 'public',
-            'protected': False,
-            'owner': 't',
-        },
-    )
+    image, space = image_and_namespace(recorder)
     failed = run_concurrently(
         6,
         3,

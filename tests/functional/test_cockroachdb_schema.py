@@ -19,7 +19,7 @@ from sqlalchemy.engine import make_url
 
 from glance_geo.db import backends
 from glance_geo.db.cockroachdb import call_context, schema
-from tests.support import cockroach, glance_database
+from tests.support import cockroach, glance_database, tiers
 from tests.support.glance_database import through
 from tests.support.schema_commands import configuration, run
 from tests.support.sql_proxy import SQLProxy
@@ -85,22 +85,11 @@ def over(connect, monkeypatch):
     return point
 
 
-@on_postgresql
-def test_sync_of_an_empty_database_matches_glances_schema(over, stock):
-    url = cockroach.database()
-    engine = over(url)
-    messages = []
-    schema.sync(engine, messages.append)
-    assert messages[-1] == 'up to date' and len(messages) == 4
-    assert described(url) == stock
-    assert not [f for f in schema.check(engine) if f.advice]
-    schema.sync(engine, messages.append)
-    assert messages[4:] == ['up to date']
-
-
 def test_missing_tables_columns_and_indexes_are_reported(over):
-    engine = over(cockroach.database())
-    schema.sync(engine, lambda text: None)
+    engine, messages = over(cockroach.database()), []
+    for _ in range(2):
+        schema.sync(engine, messages.append)
+    assert messages[3:] == ['up to date'] * 2
     assert schema.differences(engine) == []
     with engine.begin() as connection:
         connection.execute(sa.text('ALTER TABLE images DROP COLUMN min_ram'))
@@ -117,18 +106,22 @@ def test_missing_tables_columns_and_indexes_are_reported(over):
 @on_postgresql
 @pytest.mark.parametrize(
     'revision',
-    [
-        'liberty',
-        'mitaka02',
-        'ocata_contract01',
-        'pike_contract01',
-        'queens_contract01',
-        'rocky_contract02',
-        'train_contract01',
-        'wallaby_contract01',
-        'zed_contract01',
-        '2023_1_contract01',
-    ],
+    # The upgrade from Liberty applies every migration.
+    tiers.variants(
+        [
+            'liberty',
+            'mitaka02',
+            'ocata_contract01',
+            'pike_contract01',
+            'queens_contract01',
+            'rocky_contract02',
+            'train_contract01',
+            'wallaby_contract01',
+            'zed_contract01',
+            '2023_1_contract01',
+        ],
+        ['liberty'],
+    ),
 )
 def test_sync_from_every_older_release_gives_the_same_schema(
     over, stock, revision

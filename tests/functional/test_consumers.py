@@ -10,22 +10,10 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.migration.read_only import BackendReader
 from tests.support.geo_api import ask
-from tests.support.labs import Client, Lab, Stores, wait
+from tests.support.labs import Client, wait
 
 ADMIN = 'root:demo:admin'
 RESOLVE = 'POST /conflicts/resolve'
-
-
-@pytest.fixture(scope='module')
-def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('consumers') / 'lab')
-    deployment.up(
-        ('paris', 'rennes'),
-        stores=Stores(('geo', 'file')),
-        extra=['enabled_import_methods = [copy-image]'],
-    )
-    yield deployment
-    deployment.down()
 
 
 def conflicts(client, image):
@@ -97,6 +85,17 @@ def test_p7_owners_resolve_conflicts_within_their_rights(lab, paris):
     assert 'a/b' not in shown and not conflicts(paris, image)
     paris.set(image, visibility='private')
     ask(stranger, listing, status=404)
+
+
+def test_p9_an_imported_snapshot_keeps_its_default_placement(paris, rennes):
+    """Glance runs the import with an administrator's context."""
+    image = paris.staged(b'snapshot' * 1000, image_type='snapshot')
+    paris.import_into(image, ['geo'])
+    assert 'geo_policy' not in paris.show(image)
+    rennes.wait_active(image)
+    answer = rennes.read(image)
+    reason = 'geo_policy: default of site paris for image_type=snapshot'
+    assert answer.status_code == 403 and reason in answer.text
 
 
 def record_time(lab, image):

@@ -14,7 +14,6 @@ from glance_geo.db.records.record_store import RecordStore
 from tests.support import forgery, geo_api
 from tests.support.labs import (
     Client,
-    Lab,
     ask_agent,
     collect,
     command,
@@ -22,24 +21,10 @@ from tests.support.labs import (
     purge,
     wait,
 )
-from tests.support.packs import flip_data
+
+pytestmark = pytest.mark.usefixtures('healed')
 
 SITES = ('paris', 'rennes', 'nantes')
-_OCTETS = {'Content-Type': 'application/octet-stream'}
-
-
-@pytest.fixture(scope='module')
-def running_lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('safety') / 'lab')
-    deployment.up(SITES, extra=['[geo]', 'geo_scrub_rate = 0'])
-    yield deployment
-    deployment.down()
-
-
-@pytest.fixture
-def lab(running_lab):
-    yield running_lab
-    running_lab.heal()
 
 
 @pytest.fixture
@@ -58,12 +43,6 @@ def configure(lab, site, directory, *lines):
     extra.write_text('\n'.join(['[glance_geo]', *lines]))
     own = lab.directory / site / 'etc' / 'glance-api.conf'
     return '--config-file', own, '--config-file', extra
-
-
-def stage(user, image):
-    return user.http.put(
-        f'/v2/images/{image}/stage', content=b'data', headers=_OCTETS
-    )
 
 
 def records_of(lab, site):
@@ -86,46 +65,6 @@ def in_conflict(lab, paris, rennes, image, one, other):
 
 
 # -- data loss ---------------------------------------------------------------
-def backup(lab, directory):
-    result = geo(lab, 'paris', 'backup', 'create', directory, '-f', 'json')
-    assert result.stdout, result.stderr
-    return result.returncode, json.loads(result.stdout)
-
-
-def test_p1_a_backup_is_repaired_and_keeps_what_the_node_lost(
-    lab, sites, rng, tmp_path
-):
-    paris, rennes, _ = sites
-    data = rng.randbytes(1_500_000)
-    image = paris.create(data=data, geo_policy='local')
-    remote = rennes.create(data=b'remote')
-    paris.wait_active(remote)
-    (tmp_path / 'lost+found').mkdir()
-    status, first = backup(lab, tmp_path)
-    assert status == 0 and remote in first['not_covered']
-    assert image not in first['not_covered']
-
-    flip_data(tmp_path / 'packs', data, 700_000)
-    status, second = backup(lab, tmp_path)
-    assert status == 0 and len(second['repaired_packs']) == 1
-
-    for pack in (lab.directory / 'paris' / 'chunks' / 'packs').iterdir():
-        if data[700_000:700_032] in pack.read_bytes():
-            pack.unlink()
-    geo(lab, 'paris', 'store', 'gc')
-    status, third = backup(lab, tmp_path)
-    assert (status, third['damaged_images']) == (1, [image])
-    assert image not in third['not_covered']
-
-    for role in ('glance-api', 'agent'):
-        lab.kill('paris', role)
-    restored = geo(
-        lab, 'paris', 'backup', 'restore', tmp_path, '--no-metadata', '--merge'
-    )
-    for role in ('agent', 'glance-api'):
-        lab.start('paris', role)
-    assert restored.returncode == 0, restored.stderr
-    assert paris.read(image).content == data
 
 
 def trash(lab, sites, image):
@@ -204,7 +143,7 @@ def test_p8_a_download_survives_deletion_and_garbage_collection(
 def test_p4_an_import_that_peers_would_reject_is_refused(sites, value):
     paris = sites[0]
     image = paris.create()
-    assert stage(paris, image).status_code == 204
+    assert paris.stage(image, b'data').status_code == 204
 
     def start(value):
         return paris.http.post(
@@ -345,7 +284,7 @@ def test_p7_zones_apply_to_uploads_imports_and_local_replicas(sites):
     }
     for answer in (
         paris.upload(image, b'data'),
-        stage(paris, image),
+        paris.stage(image, b'data'),
         paris.http.post(f'/v2/images/{image}/import', json=download),
     ):
         assert answer.status_code == 403, answer.text
@@ -429,7 +368,7 @@ def test_a_batch_skips_and_names_an_image(lab):
 def test_a_drain_ends_at_a_staged_image(lab, sites):
     nantes = sites[2]
     image = nantes.create()
-    assert stage(nantes, image).status_code == 204
+    assert nantes.stage(image, b'data').status_code == 204
     try:
         result = geo(lab, 'nantes', 'site', 'drain', '-f', 'json')
     finally:

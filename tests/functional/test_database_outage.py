@@ -2,7 +2,7 @@
 """Upload, list, download and delete while one site cannot reach the database
 that all sites share.
 
-``pytest -s -m long`` prints the response times that the manual states.
+``pytest -s`` prints the response times that the manual states.
 """
 
 import concurrent.futures
@@ -11,24 +11,19 @@ import time
 
 import pytest
 
-from tests.support import backend_labs
-from tests.support.labs import Client, wait
+from tests.support import backend_labs, tiers
+from tests.support.labs import Client, geo_json, wait
 
 
 @pytest.fixture(
     scope='module',
-    params=[
-        pytest.param(('sql', backend_labs.SHORT_SQL_TIMEOUTS), id='sql-short'),
-        *(
-            pytest.param((name, ()), id=name, marks=pytest.mark.long)
-            for name in ('sql', 'cockroachdb', 'shared-redis')
-        ),
-    ],
+    params=tiers.variants(
+        ('shared-redis', 'sql', 'cockroachdb'), ['shared-redis']
+    ),
 )
 def lab(request, tmp_path_factory):
-    backend, options = request.param
     directory = tmp_path_factory.mktemp('outage-lab')
-    with backend_labs.running(backend, directory, options) as deployment:
+    with backend_labs.running(request.param, directory) as deployment:
         yield deployment
 
 
@@ -57,11 +52,18 @@ def assert_unavailable(responses):
     assert all(each.headers['Retry-After'] for each in responses.values())
 
 
-@pytest.mark.parametrize('fault', ['refused', 'silent'])
+def test_agents_with_a_shared_database_send_no_records(lab, paris, rennes):
+    run_main_job(paris, rennes, b'data')
+    (peer,) = geo_json(lab, 'paris', 'status')['peers']
+    assert peer['reachable'] and not peer['records_received']
+
+
+@pytest.mark.parametrize(
+    'fault', tiers.variants(['refused', 'silent'], ['refused'])
+)
 def test_a_site_without_its_database_returns_503_and_recovers(lab, fault, rng):
     paris, rennes = (Client(lab, site) for site in lab.sites)
     data, other = rng.randbytes(300_000), rng.randbytes(300_000)
-    run_main_job(paris, rennes, data)
     remote, doomed = paris.create(data=data), paris.create(data=b'x')
     local, queued = rennes.create(data=other), rennes.create()
     copied = rennes.create(data=data[::-1])

@@ -14,7 +14,7 @@ from studylib import scratch
 from studylib.evaluation import rally, report
 from studylib.evaluation.results import Results
 
-from tests.support import browsers
+from tests.support import browsers, tiers
 from tests.support.labs import TOOLS, wait
 from tests.support.studies import command, needs_root, study
 
@@ -31,7 +31,9 @@ def figures(directory):
     }
 
 
-@pytest.mark.parametrize('name', ['small', 'middle'])
+@pytest.mark.parametrize(
+    'name', tiers.variants(['small', 'middle'], ['small'])
+)
 def test_a_report_has_all_verdicts_and_fits_every_screen(name, tmp_path):
     with tarfile.open(CELLS) as archive:
         archive.extractall(tmp_path)

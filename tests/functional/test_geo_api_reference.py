@@ -8,7 +8,7 @@ import pytest
 from tests.support import api_reference
 from tests.support.disk_images import text_of
 from tests.support.geo_api import arrived, ask, listed, states
-from tests.support.labs import Client, Lab, command, wait
+from tests.support.labs import Client, command, serve, wait
 
 ADMIN = 'admin:ops:admin'
 DATA = text_of(1_500_000, 1)
@@ -16,10 +16,7 @@ DATA = text_of(1_500_000, 1)
 
 @pytest.fixture
 def lab(tmp_path):
-    deployment = Lab(tmp_path / 'lab')
-    deployment.up(['paris', 'rennes'])
-    yield deployment
-    deployment.down()
+    yield from serve(tmp_path / 'lab', ['paris', 'rennes'])
 
 
 class Tour:

@@ -6,7 +6,7 @@ returns the available information when the agent is down.
 import pytest
 
 from tests.support.geo_api import ask, replicas
-from tests.support.labs import Client, Lab
+from tests.support.labs import Client, serve
 
 _PROTECTIONS = """\
 [^geo_(sites|policy)$]
@@ -32,8 +32,8 @@ def lab(tmp_path_factory):
     directory = tmp_path_factory.mktemp('geo-api')
     (directory / 'protections.conf').write_text(_PROTECTIONS)
     (directory / 'policy.yaml').write_text(_POLICY)
-    deployment = Lab(directory / 'lab')
-    deployment.up(
+    yield from serve(
+        directory / 'lab',
         ['paris'],
         extra=[
             f'property_protection_file = {directory}/protections.conf',
@@ -41,13 +41,6 @@ def lab(tmp_path_factory):
             f'policy_file = {directory}/policy.yaml',
         ],
     )
-    yield deployment
-    deployment.down()
-
-
-@pytest.fixture
-def admin(lab):
-    return Client(lab, 'paris', 'admin:demo:admin')
 
 
 def test_the_policy_file_is_enforced(lab, paris):

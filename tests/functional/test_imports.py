@@ -20,7 +20,7 @@ ADMIN = 'root:demo:admin'
 
 
 def _cache_images(lab):
-    """Add Glance's cache to each site's pipeline, and restart the site."""
+    """Add Glance's cache to each site's pipeline, and start glance-api."""
     for site in SITES:
         etc = lab.directory / site / 'etc'
         paste = etc / 'glance-api-paste.ini'
@@ -37,16 +37,18 @@ def _cache_images(lab):
                 1,
             )
         )
-        for role in ('glance-api', 'agent'):
-            lab.kill(site, role)
+        lab.kill(site, 'agent')
+        for role in ('agent', 'glance-api'):
             lab.start(site, role)
 
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
     deployment = Lab(tmp_path_factory.mktemp('imports') / 'lab')
+    deployment.workers = 1
     deployment.up(
         SITES,
+        apis=[],
         stores=Stores(('geo', 'file')),
         extra=[
             'show_multiple_locations = true',
@@ -64,12 +66,6 @@ def lab(tmp_path_factory):
     deployment.down()
 
 
-@pytest.fixture
-def healed(lab):
-    yield
-    lab.heal()
-
-
 @pytest.fixture(scope='module')
 def web(tmp_path_factory):
     """A web server; yields its directory and its URL."""
@@ -83,25 +79,6 @@ def web(tmp_path_factory):
     threading.Thread(target=server.serve_forever, daemon=True).start()
     yield directory, f'http://127.0.0.1:{server.server_port}'
     server.shutdown()
-
-
-def stage(client, data):
-    image = client.create()
-    answer = client.http.put(
-        f'/v2/images/{image}/stage',
-        content=data,
-        headers={'Content-Type': 'application/octet-stream'},
-    )
-    assert answer.status_code == 204, answer.text
-    return image
-
-
-def bring_in(client, image, method, stores, headers=None, **more):
-    return client.http.post(
-        f'/v2/images/{image}/import',
-        json={'method': {'name': method, **more}, 'stores': stores},
-        headers=headers or {},
-    )
 
 
 def tasks(client, image):
@@ -135,9 +112,9 @@ def files(lab, image):
 def test_other_sites_see_an_import_by_its_status_alone(lab, paris, rennes):
     """Import into two stores at once, for which Glance lists placeholders."""
     data = text_of(20_000_000, 1)
-    image = stage(paris, data)
+    image = paris.staged(data)
     assert (
-        bring_in(paris, image, 'glance-direct', ['geo', 'file']).status_code
+        paris.start_import(image, 'glance-direct', ['geo', 'file']).status_code
         == 202
     )
     snapshots = []
@@ -166,9 +143,9 @@ def test_other_sites_see_an_import_by_its_status_alone(lab, paris, rennes):
 def test_staged_data_is_imported_and_freed_at_the_staging_site(
     lab, paris, rennes
 ):
-    image = stage(paris, b'x' * 100_000)
+    image = paris.staged(b'x' * 100_000)
     wait(lambda: (rennes.show(image) or {}).get('status') == 'uploading')
-    answer = bring_in(rennes, image, 'glance-direct', ['geo'])
+    answer = rennes.start_import(image, 'glance-direct', ['geo'])
     assert answer.status_code == 409 and 'at site paris' in answer.text
     assert files(lab, image) == [('paris', 'staging')]
     assert rennes.delete(image).status_code == 204
@@ -180,13 +157,13 @@ def test_a_download_from_the_web_and_its_failure(paris, rennes, web):
     data = text_of(500_000, 2)
     (directory / 'x.raw').write_bytes(data)
     image = paris.create()
-    bring_in(
-        paris, image, 'web-download', ['geo', 'file'], uri=f'{address}/x.raw'
+    paris.start_import(
+        image, 'web-download', ['geo', 'file'], uri=f'{address}/x.raw'
     )
     wait_active(rennes, image)
     assert rennes.read(image).content == data
     lost = paris.create()
-    bring_in(paris, lost, 'web-download', ['geo'], uri=f'{address}/nothing')
+    paris.start_import(lost, 'web-download', ['geo'], uri=f'{address}/nothing')
     wait(lambda: tasks(paris, lost) == ['failure'], 120)
     assert paris.show(lost)['os_glance_failed_import'] == 'geo'
     wait(lambda: tasks(rennes, lost) == ['failure'], 120)
@@ -209,8 +186,7 @@ def test_glance_download_treats_a_site_as_a_region(lab, paris, rennes):
         }
     ]
     image = rennes.create()
-    answer = bring_in(
-        rennes,
+    answer = rennes.start_import(
         image,
         'glance-download',
         ['file'],
@@ -228,8 +204,8 @@ def test_sites_copy_an_image_to_their_own_stores_at_once(lab, paris, rennes):
     image = paris.create(data=text_of(5_000_000, 4))
     rennes.wait_active(image)
     for site in SITES:
-        answer = bring_in(
-            Client(lab, site, ADMIN), image, 'copy-image', ['file']
+        answer = Client(lab, site, ADMIN).start_import(
+            image, 'copy-image', ['file']
         )
         assert answer.status_code == 202, answer.text
     for client in (paris, rennes):
@@ -246,8 +222,8 @@ def test_a_reconnected_site_frees_all_data_of_deleted_images(
 ):
     """This covers stored, staged and cached data."""
     data = text_of(300_000, 5)
-    image, staged = stage(paris, data), stage(paris, data)
-    bring_in(paris, image, 'glance-direct', ['geo', 'file'])
+    image, staged = paris.staged(data), paris.staged(data)
+    paris.start_import(image, 'glance-direct', ['geo', 'file'])
     wait_imported(rennes, image)
     wait_active(rennes, image)
     wait(lambda: rennes.show(staged))

@@ -22,12 +22,12 @@ from tests.support.labs import (
 )
 
 DATA = bytes(range(256)) * 40
-_OCTETS = {'Content-Type': 'application/octet-stream'}
 
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
     deployment = Lab(tmp_path_factory.mktemp('crashes') / 'lab')
+    deployment.workers = 1
     deployment.up(['paris'], apis=[])
     control = str(deployment.directory / 'writes')
     setup = f'from tests.support import crashes; crashes.install({control!r})'
@@ -54,12 +54,6 @@ def crash_after(lab, writes):
     finally:
         for path in lab.directory.glob('writes*'):
             path.unlink()
-
-
-def stage(user, image):
-    return user.http.put(
-        f'/v2/images/{image}/stage', content=DATA, headers=_OCTETS
-    )
 
 
 def create(user, image, has_crashed):
@@ -90,7 +84,7 @@ def import_(user, image, has_crashed):
 REQUESTS = {
     'create': (None, create),
     'upload': ('queued', lambda user, image, _: user.upload(image, DATA)),
-    'stage': ('queued', lambda user, image, _: stage(user, image)),
+    'stage': ('queued', lambda user, image, _: user.stage(image, DATA)),
     'import': ('uploading', import_),
     'update': ('active', update),
     'delete': ('active', lambda user, image, _: user.delete(image)),
@@ -103,7 +97,7 @@ def prepare(user, state):
     if state is not None:
         user.create(id=image, data=DATA if state == 'active' else None)
     if state == 'uploading':
-        assert stage(user, image).status_code == 204
+        assert user.stage(image, DATA).status_code == 204
     return image
 
 

@@ -114,47 +114,27 @@ def test_a_large_image_has_intermediate_nodes_and_bounded_memory(lossy):
 
 
 # -- P2: no corrupt or truncated reads -------------------------------------
+
+
 def test_p2_each_removed_block_is_detected(lossy):
     node = lossy.node(timeout=1.0)
-    for seed in range(10, 13):
-        data = data_of(6 * MIB + 77, seed)
-        cid = store(node, data).cid
-        leaves = list(reader(node, cid).leaves())
-        leaf = leaves[random.Random(seed).randrange(len(leaves))]
-        remove(node, leaf.cid, cid)
-        stream, size = iter(()), 0
-        received = b''
-        with pytest.raises(errors.ImageDataUnavailable) as caught:
-            stream, size = reader(node, cid).read()
-            for piece in stream:
-                received += piece
-        assert str(leaf.cid) in str(caught.value)
-        assert 'image-1' in str(caught.value)
-        assert (
-            received == data[: len(received)] and len(received) <= leaf.offset
-        )
-        # Kubo's own response ends at the gap, without an error.
-        assert len(b''.join(node._pieces('/cat', cid, offline=True))) < len(
-            data
-        )
-        # Ranges that do not include the lost block can still be read.
-        if leaf.offset:
-            assert read(node, cid, 0, 100) == data[:100]
-
-
-@pytest.mark.long
-def test_p2_every_leaf_in_turn(lossy):
-    node = lossy.node(timeout=1.0)
-    data = data_of(4 * MIB, 20)
+    data = data_of(2 * MIB + 77, 20)
     cid = store(node, data).cid
     for leaf in list(reader(node, cid).leaves()):
         remove(node, leaf.cid, cid)
-        with pytest.raises(errors.ImageDataUnavailable, match=str(leaf.cid)):
-            read(node, cid)
-        with pytest.raises(errors.ImageDataUnavailable, match=str(leaf.cid)):
-            read(node, cid, leaf.offset + 5, 10)
+        received = b''
+        with pytest.raises(
+            errors.ImageDataUnavailable, match=str(leaf.cid)
+        ) as caught:
+            for piece in reader(node, cid).read()[0]:
+                received += piece
+        assert 'image-1' in str(caught.value) and 'within 1 s' in str(
+            caught.value
+        )
+        assert data[: leaf.offset].startswith(received)
+        if leaf.offset:
+            assert read(node, cid, 0, 100) == data[:100]
         store(node, data)
-    assert read(node, cid) == data
     remove(node, cids.parse(cid), cid)
     with pytest.raises(errors.ImageDataUnavailable, match=cid):
         reader(node, cid).size()

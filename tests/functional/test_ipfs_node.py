@@ -39,13 +39,6 @@ def test_a_cid_that_is_no_file_is_refused(here):
 
 
 # -- the node ---------------------------------------------------------------
-def test_a_miss_fails_within_the_time_limit(nodes, rng):
-    node = nodes[0].node(timeout=1.0)
-    started = time.monotonic()
-    with pytest.raises(errors.ImageDataUnavailable, match='within 1 s'):
-        read(node, str(cids.of_leaf(rng.randbytes(20))))
-    # At most two attempts, with a reconnection to peers in between.
-    assert time.monotonic() - started < 30
 
 
 def test_a_block_that_comes_late_is_asked_for_again(nodes, rng):

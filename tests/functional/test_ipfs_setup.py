@@ -8,8 +8,9 @@ import subprocess
 import pytest
 
 from tests.support import kubo
-from tests.support.ipfs_images import data_of, held, of
-from tests.support.labs import Client, Lab, LabError, Stores, command, wait
+from tests.support.ipfs_files import data_of
+from tests.support.ipfs_images import held, of
+from tests.support.labs import Client, Lab, Stores, command, wait
 
 
 @pytest.mark.long
@@ -96,9 +97,3 @@ def test_ipfs_init_reports_errors_and_is_repeatable(tmp_path):
     assert again['peer_id'] == created['peer_id'] and len(again['peers']) == 1
     assert again['ipfs_api'] == '/ip4/127.0.0.1/tcp/5999/http'
     assert len(json.loads(init('-f', 'json').stdout)['peers']) == 1
-
-
-def test_the_lab_reports_a_missing_kubo(monkeypatch, tmp_path):
-    monkeypatch.setattr(kubo.ipfs, 'binary', lambda: None)
-    with pytest.raises(LabError, match='make kubo'):
-        Lab(tmp_path / 'lab').up(['paris'], stores=Stores(('swarm',)))

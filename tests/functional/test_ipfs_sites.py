@@ -12,35 +12,32 @@ import pytest
 
 from glance_geo.core.images import location
 from glance_geo.store.ipfs.node import IPFSNode
-from tests.support import ipfs_images, kubo
-from tests.support.ipfs_images import SITES, data_of, held, of
-from tests.support.labs import Client, command, openstack, purge, wait
+from tests.support import kubo
+from tests.support.ipfs_files import data_of
+from tests.support.ipfs_images import held, of
+from tests.support.labs import (
+    Stores,
+    command,
+    geo_json,
+    openstack,
+    purge,
+    serve,
+    wait,
+)
 from tests.support.unixfs_nodes import add_directory
-
-lab = ipfs_images.lab  # a fixture
 
 SWARM = {'x-image-meta-store': 'swarm'}
 
 
-@pytest.fixture
-def paris(lab):
-    return Client(lab, 'paris')
-
-
-@pytest.fixture
-def rennes(lab):
-    return Client(lab, 'rennes')
-
-
-@pytest.fixture
-def healed(lab):
-    """Restore all links and processes after the test."""
-    yield
-    lab.heal()
-    for site in SITES:
-        for role in ('ipfs', 'agent', 'glance-api'):
-            if not lab._alive(f'{site}/{role}'):
-                lab.start(site, role)
+@pytest.fixture(scope='module')
+def lab(tmp_path_factory):
+    kubo.needed()
+    yield from serve(
+        tmp_path_factory.mktemp('ipfs'),
+        ('paris', 'rennes'),
+        stores=Stores(('geo', 'swarm'), ipfs_timeout=3.0),
+        extra=['show_multiple_locations = true'],
+    )
 
 
 def node(lab, site, timeout=5.0):
@@ -59,65 +56,25 @@ def create(client, data, **values):
     return image
 
 
-def test_the_openstack_client_with_an_image_in_ipfs(lab, tmp_path):
-    path = tmp_path / 'x.img'
-    path.write_bytes(data_of(3_000_000, 1))
-    image = json.loads(
-        openstack(
-            lab,
-            'paris',
-            'image',
-            'create',
-            '--file',
-            str(path),
-            '--disk-format',
-            'raw',
-            '--container-format',
-            'bare',
-            '--import',
-            '-f',
-            'json',
-            'made',
-        )
-    )['id']
-    wait(
-        lambda: (
-            'active'
-            in openstack(
-                lab,
-                'rennes',
-                'image',
-                'show',
-                image,
-                '-c',
-                'status',
-                '-f',
-                'value',
-                check=False,
-            ).stdout
-        )
-    )
+def test_the_openstack_client_with_an_image_in_ipfs(
+    lab, paris, rennes, tmp_path
+):
+    data = data_of(3_000_000, 1)
+    image = paris.create(data=data)
     openstack(
         lab,
         'paris',
         'image',
         'import',
         image,
-        '--method',
-        'copy-image',
-        '--store',
-        'swarm',
+        '--method=copy-image',
+        '--store=swarm',
     )
-    wait(
-        lambda: (
-            'swarm'
-            in openstack(lab, 'paris', 'image', 'show', image, '-f', 'json')
-        )
-    )
-    wait(lambda: of(lab, 'paris', image))
+    wait(lambda: rennes.stores(image) == {'geo', 'swarm'}, 120)
+    assert of(lab, 'paris', image)
     target = tmp_path / 'out'
     openstack(lab, 'rennes', 'image', 'save', '--file', str(target), image)
-    assert target.read_bytes() == path.read_bytes()
+    assert target.read_bytes() == data
 
 
 def read_or_none(client, image):
@@ -183,16 +140,12 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, healed):
         '/tcp/.*(is unreachable|was interrupted): .',
         (lab.directory / 'paris' / 'log' / 'glance-api.log').read_text(),
     )
-    state = wait(
-        lambda: json.loads(
-            command(lab, 'paris', 'glance-geo', 'status', '-f', 'json')
-        )['ipfs']
-    )
+    state = wait(lambda: geo_json(lab, 'paris', 'status')['ipfs'])
     wait(
         lambda: (
-            not json.loads(
-                command(lab, 'paris', 'glance-geo', 'status', '-f', 'json')
-            )['ipfs']['nodes']['swarm']['reachable']
+            not geo_json(lab, 'paris', 'status')['ipfs']['nodes']['swarm'][
+                'reachable'
+            ]
         )
     )
     assert state['traffic'] == 'unmetered'
@@ -265,9 +218,7 @@ def test_p8_two_images_of_one_cid(lab, paris):
     assert all(row['pinned'] for row in of(lab, 'paris', second))
     assert paris.delete(second).status_code == 204
     wait(lambda: not of(lab, 'paris', second))
-    freed = json.loads(
-        command(lab, 'paris', 'glance-geo', 'ipfs', 'gc', '-f', 'json')
-    )
+    freed = geo_json(lab, 'paris', 'ipfs', 'gc')
     assert freed[0]['freed_bytes'] > 2_900_000
 
 
@@ -360,24 +311,6 @@ def test_a_signed_location_of_something_else_than_a_file(lab, paris):
     if answer.status_code == 200:
         answer = paris.read(image)
     assert answer.status_code >= 400, answer.text
-
-
-def test_an_upload_that_is_cut_short_leaves_nothing(lab, paris):
-    image = paris.create()
-    data = data_of(3_000_000, 9)
-    port = lab.sites['paris']['endpoint'].rpartition(':')[2]
-    import socket
-
-    with socket.create_connection(('127.0.0.1', int(port))) as client:
-        client.sendall(
-            f'PUT /v2/images/{image}/file HTTP/1.1\r\nHost: x\r\n'
-            f'X-Auth-Token: alice:demo:member\r\nX-Image-Meta-Store: swarm\r\n'
-            f'Content-Type: application/octet-stream\r\n'
-            f'Content-Length: {len(data)}\r\n\r\n'.encode()
-            + data[:-5]
-        )
-    wait(lambda: paris.show(image)['status'] in ('queued', 'killed'))
-    assert not of(lab, 'paris', image)
 
 
 # -- commands ----------------------------------------------------------------

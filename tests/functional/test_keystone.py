@@ -8,13 +8,16 @@ client. See tests/support/cockroach.py for the database that is used.
 import json
 import os
 import subprocess
-import sys
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from geolab.processes import program
 
 from tests.support import cockroach
 from tests.support.servers import free_port, until
+
+# ``test_keystone_users`` uses Keystone, on SQLite, in every run.
+pytestmark = pytest.mark.long
 
 _CONF = """\
 [DEFAULT]
@@ -32,10 +35,6 @@ key_repository = {directory}/receipts
 key_repository = {directory}/credentials
 """
 _PASSWORD = 'a-password'
-
-
-def program(name):
-    return str(Path(sys.executable).with_name(name))
 
 
 @pytest.fixture(scope='module')
@@ -141,7 +140,6 @@ def test_keystone_issues_tokens(keystone):
     assert cockroach.count(url, 'geo_commits') > 0
 
 
-@pytest.mark.long
 def test_keystone_writes_at_once(keystone):
     """Create projects concurrently, with serialization failures.
 
@@ -150,41 +148,18 @@ def test_keystone_writes_at_once(keystone):
     """
     endpoint, _ = keystone
     names = [f'project-{n}' for n in range(4)]
-    running = [
-        subprocess.Popen(
-            [
-                program('openstack'),
-                '--os-auth-url',
-                endpoint,
-                '--os-username',
-                'admin',
-                '--os-password',
-                _PASSWORD,
-                '--os-project-name',
-                'admin',
-                '--os-user-domain-id',
-                'default',
-                '--os-project-domain-id',
-                'default',
-                'project',
-                'create',
-                name,
-            ],
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
+
+    def create(name):
+        until(
+            lambda: (
+                not openstack(endpoint, 'project', 'create', name).returncode
+            ),
+            180,
+            f'the creation of {name}',
         )
-        for name in names
-    ]
-    for name, process in zip(names, running, strict=True):
-        if process.wait(120):
-            until(
-                lambda name=name: (
-                    openstack(endpoint, 'project', 'create', name).returncode
-                    == 0
-                ),
-                60,
-                'the repeated request',
-            )
+
+    with ThreadPoolExecutor(len(names)) as pool:
+        list(pool.map(create, names))
     listed = json.loads(openstack(endpoint, 'project', 'list').stdout)
     assert (
         sorted(

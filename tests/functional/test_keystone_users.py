@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Roles, members and quotas for the users of a real Keystone."""
+"""Roles and quotas for the users of a real Keystone."""
 
 import contextlib
 
@@ -68,55 +68,24 @@ def test_roles_hold_at_another_site(keystone_lab):
     assert member.delete(image).status_code == 204
 
 
-def test_shared_at_one_site_accepted_at_a_second_read_at_a_third(keystone_lab):
-    lab, project = keystone_lab, project_id('other')
-    alice = signed_in(lab, 'paris', 'alice')
-    image = alice.create(data=b'shared bits')
-    members = f'/v2/images/{image}/members'
-    alice.http.post(members, json={'member': project}).raise_for_status()
-    near, far = (signed_in(lab, site, 'bob') for site in ('rennes', 'nantes'))
-    near.wait_active(image)
-    assert image not in near.listed()
-    openstack(lab, 'rennes', 'image', 'set', '--accept', image, user='bob')
-    wait(lambda: image in far.listed())
-    assert far.read(image).content == b'shared bits'
-    assert signed_in(lab, 'nantes', 'carol').read(image).status_code == 404
-    alice.http.delete(f'{members}/{project}').raise_for_status()
-    # The site now has a replica, but that grants no access to the data.
-    wait(lambda: far.read(image).status_code == 404)
-    alice.delete(image)
-
-
-def test_a_region_s_limit_counts_the_images_of_all_sites(keystone_lab):
+def test_a_region_s_limits_count_each_image_of_all_sites_once(
+    keystone_lab, rng
+):
     paris, rennes = (
         signed_in(keystone_lab, site, 'carol') for site in ('paris', 'rennes')
     )
-    image = paris.create()
-    wait(lambda: rennes.show(image))
-    count = usage(rennes, 'image_count_total')
-    assert count >= 1
-    with limited(keystone_lab, 'rennes', 'third', 'image_count_total', count):
+    data = rng.randbytes(2 * MIB)
+    image, another = paris.create(data=data), rennes.create()
+    rennes.wait_active(image)
+    assert rennes.read(image).content == data
+    assert usage(rennes, 'image_size_total') == 2
+    with limited(keystone_lab, 'rennes', 'third', 'image_size_total', 1):
+        assert rennes.upload(another, b'').status_code == 413
+    with limited(keystone_lab, 'rennes', 'third', 'image_count_total', 2):
         assert 'image_count_total' in rennes.create(status=413).text
         paris.delete(image)
         wait(lambda: not rennes.show(image))
-        rennes.delete(rennes.create())
-
-
-def test_an_image_counts_once_however_many_sites_hold_it(keystone_lab, rng):
-    paris, rennes = (
-        signed_in(keystone_lab, site, 'carol') for site in ('paris', 'rennes')
-    )
-    before, data = usage(rennes, 'image_size_total'), rng.randbytes(2 * MIB)
-    image = paris.create(data=data)
-    rennes.wait_active(image)
-    assert rennes.read(image).content == data
-    assert usage(rennes, 'image_size_total') == before + 2
-    another = rennes.create()
-    with limited(keystone_lab, 'rennes', 'third', 'image_size_total', 1):
-        assert rennes.upload(another, b'').status_code == 413
-    assert rennes.upload(another, b'more').status_code == 204
-    for image_id in image, another:
-        rennes.delete(image_id)
+        rennes.create(data=b'more')
 
 
 def test_p3_users_sign_in_and_work_at_a_site_that_is_cut_off(keystone_lab):

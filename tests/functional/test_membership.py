@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites join and leave under load, with no data loss and no restart of other
-sites.
-"""
+"""A site joins and leaves by commands, with no restart of other sites."""
 
 import json
 import re
@@ -9,14 +7,13 @@ import re
 import pytest
 
 from glance_geo.replication.pki import ca
-from tests.support.labs import Client, Lab, command, wait
-from tests.support.traffic import Traffic
+from tests.support.labs import Lab, command, geo_json, wait
 
-SITES = ('paris', 'rennes', 'nantes', 'lille')
+SITES = ('paris', 'rennes')
 
 
 class Agents(Lab):
-    """A lab that runs agents but no glance-api.
+    """A lab that remembers the output of its commands.
 
     :ivar said: the last output of each join-related command, by command name
     """
@@ -27,38 +24,20 @@ class Agents(Lab):
         self.said[arguments[1]] = super().say(site, *arguments)
         return self.said[arguments[1]]
 
-    def start_api(self, name, wait=True):
-        pass
-
-    def _wait_api(self, name):
-        pass
-
 
 @pytest.fixture
 def quiet(tmp_path):
     deployment = Agents(tmp_path / 'lab')
-    deployment.up(SITES[:2], cores=SITES[:2])
+    deployment.workers = 1
+    deployment.up(SITES, cores=SITES, apis=[])
     yield deployment
     deployment.down()
-
-
-@pytest.fixture
-def lab(tmp_path):
-    deployment = Lab(tmp_path / 'lab')
-    deployment.up(SITES, cores=SITES[:2])
-    yield deployment
-    deployment.down()
-
-
-def geo(lab, site, *arguments):
-    return json.loads(
-        command(lab, site, 'glance-geo', *arguments, '-f', 'json')
-    )
 
 
 def states(lab, site):
     return {
-        row['site']: row['state'] for row in geo(lab, site, 'site', 'list')
+        row['site']: row['state']
+        for row in geo_json(lab, site, 'site', 'list')
     }
 
 
@@ -71,7 +50,7 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
             60,
             f'site {site} does not find the others',
         )
-    listed = geo(quiet, 'paris', 'site', 'list')[0]
+    listed = geo_json(quiet, 'paris', 'site', 'list')[0]
     assert listed['rtt_ms'] and listed['release']
     # A name can be used only once, and a token is valid for only one site.
     again = [
@@ -87,7 +66,6 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
         quiet, 'lyon', 'glance-geo', 'site', 'join', token, check=False
     )
     assert refused.returncode and 'invites site metz' in refused.stderr
-    wait(lambda: states(quiet, 'rennes')['lyon'] == 'down', 60)
     quiet.start('lyon', 'agent')
 
     def is_safe():
@@ -101,9 +79,9 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
 
     wait(is_safe, 60)
     wait(lambda: states(quiet, 'paris')['lyon'] == 'leaving', 60)
-    left = geo(quiet, 'lyon', 'site', 'leave')
+    left = geo_json(quiet, 'lyon', 'site', 'leave')
     assert left['retired_by'] in SITES
-    for site in SITES[:2]:
+    for site in SITES:
         wait(lambda s=site: states(quiet, s)['lyon'] == 'retired', 60)
 
 
@@ -147,7 +125,7 @@ def test_rejected_joins_explain_what_to_do(quiet):
     )
     keys.with_name('own').rename(keys)
     quiet.start('lyon', 'agent')
-    by = geo(quiet, 'lyon', 'site', 'leave')['retired_by']
+    by = geo_json(quiet, 'lyon', 'site', 'leave')['retired_by']
     # The retired site restarts.
     quiet.kill('lyon', 'agent')
     quiet.start('lyon', 'agent')
@@ -165,57 +143,3 @@ def test_rejected_joins_explain_what_to_do(quiet):
         'the name lyon belongs to a retired site: use another name, or '
         'readmit that site with "glance-geo site admit lyon"'
     )
-
-
-@pytest.mark.long
-def test_p3_four_sites_grow_to_five_and_shrink_to_three_under_load(lab):
-    shared = []
-    traffic = {site: Traffic(Client(lab, site), shared) for site in SITES}
-    try:
-        wait(lambda: all(load.done for load in traffic.values()), 60)
-        lab.join('lyon', by='paris')
-        traffic['lyon'] = Traffic(Client(lab, 'lyon'), shared)
-        for site in SITES:
-            wait(
-                lambda s=site: states(lab, s).get('lyon') == 'alive',
-                60,
-                f'site {site} does not find the new one',
-            )
-        wait(lambda: traffic['lyon'].done > 3, 60)
-        # Two original sites leave, including the one that admitted the new
-        # site.
-        for site in ('lille', 'paris'):
-            traffic[site].stop()
-            lab.kill(site, 'glance-api')
-            left = geo(lab, site, 'site', 'leave')
-            assert left['safe'] and left['retired_by'], left
-            lab.kill(site, 'agent')
-        done = {site: load.done for site, load in traffic.items()}
-        remaining = ('rennes', 'nantes', 'lyon')
-        wait(
-            lambda: (
-                any(traffic[s].failed for s in remaining)
-                or all(traffic[s].done > done[s] + 1 for s in remaining)
-            ),
-            60,
-        )
-    finally:
-        for load in traffic.values():
-            load.stop()
-    assert not [load.failed for load in traffic.values() if load.failed]
-    assert all(lab._alive(f'{site}/agent') for site in remaining)
-    clients = [Client(lab, site) for site in remaining]
-    wait(
-        lambda: (
-            len({json.dumps(c.listed(), sort_keys=True) for c in clients}) == 1
-        )
-    )
-    for number, (image, data) in enumerate(shared):
-        assert clients[number % 3].read(image).content == data
-    assert states(lab, 'lyon') == {
-        'lille': 'retired',
-        'paris': 'retired',
-        'lyon': 'this site',
-        'nantes': 'alive',
-        'rennes': 'alive',
-    }

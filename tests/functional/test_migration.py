@@ -4,14 +4,8 @@
 import datetime
 import json
 import sqlite3
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
-import sqlalchemy as sa
-from glance.db.sqlalchemy import models
-from sqlalchemy.orm import Session
 
 from glance_geo.db import api
 from tests.support import metadata_backends, migrations, tiers
@@ -132,73 +126,6 @@ def test_from_glances_sql_database(sql, target, tmp_path):
         == 'hw_'
     )
     data_api.close()
-
-
-def test_a_database_that_is_not_there_is_one_clear_error(tmp_path):
-    config = configure(tmp_path, metadata_backends.url('sqlite', tmp_path))
-    text = command(
-        config,
-        'metadata',
-        'migrate',
-        '--from',
-        f'sql+sqlite:///{tmp_path}/none.db',
-        ok=False,
-    )
-    assert 'Traceback' not in text and 'No such file' in text
-
-
-def test_the_guides_migration_steps_succeed(tmp_path):
-    """Run the operator guide's commands, in order, on a database that
-    ``glance-manage`` created.
-    """
-    metadefs = Path(sys.prefix) / 'etc' / 'glance' / 'metadefs'
-    if not metadefs.is_dir():
-        pytest.skip('Glance was installed without its metadata definitions')
-    database = tmp_path / 'glance.db'
-    (tmp_path / 'manage.conf').write_text(
-        f'[database]\nconnection = sqlite:///{database}\n'
-    )
-    for arguments in (('db_sync',), ('db_load_metadefs', str(metadefs))):
-        subprocess.run(
-            [
-                sys.executable,
-                '-c',
-                'from glance.cmd.manage import main; main()',
-                '--config-file',
-                str(tmp_path / 'manage.conf'),
-                *arguments,
-            ],
-            check=True,
-            capture_output=True,
-        )
-    with Session(sa.create_engine(f'sqlite:///{database}')) as session:
-        session.add(
-            models.Image(
-                id='00000000-0000-4000-8000-000000000000',
-                status='queued',
-                visibility='public',
-                min_disk=0,
-                min_ram=0,
-            )
-        )
-        session.commit()
-    config = configure(tmp_path, f'sqlite:///{tmp_path}/metadata.db')
-    command(config, 'metadefs', 'load', '--path', str(metadefs))
-    before = database.read_bytes()
-    result = json.loads(
-        command(
-            config,
-            'metadata',
-            'migrate',
-            '--from',
-            f'sqlite:///{database}',
-            '-f',
-            'json',
-        )
-    )
-    assert result['copied'] == 1 and result['differing'] == 0
-    assert result['present'] == result['records'] - 1 > 30
-    assert database.read_bytes() == before
 
 
 def test_an_unreadable_record_is_named_in_the_error(tmp_path):

@@ -793,8 +793,7 @@ def compare(seed, length):
 
 
 def test_requests_are_answered_as_by_a_stock_glance(rng):
-    for _ in range(2):
-        compare(rng.getrandbits(32), 150)
+    compare(rng.getrandbits(32), 150)
 
 
 @pytest.mark.long

@@ -13,14 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from geolab import processes
 
-from tests.support.labs import (
-    MAX_IDLE_AGENT_THREADS,
-    Client,
-    Lab,
-    collect,
-    figures,
-    wait,
-)
+from tests.support.labs import Client, collect, figures, serve, wait
 from tests.support.polling import poll
 
 pytestmark = pytest.mark.long
@@ -40,7 +33,8 @@ AGENT_CACHE_MIB = 50
 
 SWARM_SITES = tuple(f'site{number}' for number in range(10))
 SWARM_IMAGE_BYTES = 16 * MIB
-# The bound that ARCHITECTURE.rst states for one image at ten sites.
+# The bounds in ARCHITECTURE.rst: idle, and for one image at ten sites.
+MAX_IDLE_AGENT_THREADS = 15
 MAX_SWARM_THREADS = 49
 
 
@@ -79,11 +73,8 @@ def measure(lab):
 
 @pytest.fixture
 def lab(tmp_path):
-    deployment = Lab(tmp_path / 'lab')
-    deployment.workers = 1  # so that one process serves every cycle
-    deployment.up(SITES)
-    yield deployment
-    deployment.down()
+    """One glance-api process at each site serves every cycle."""
+    yield from serve(tmp_path / 'lab', SITES, workers=1)
 
 
 def run_cycle(lab, cycle):
@@ -176,11 +167,7 @@ def test_resource_use_reaches_a_plateau(lab):
 
 @pytest.fixture
 def swarm(tmp_path):
-    deployment = Lab(tmp_path / 'lab')
-    deployment.workers = 1
-    deployment.up(SWARM_SITES, apis=SWARM_SITES[:1])
-    yield deployment
-    deployment.down()
+    yield from serve(tmp_path / 'lab', SWARM_SITES, apis=SWARM_SITES[:1])
 
 
 def test_threads_stay_bounded_in_a_swarm_of_ten_sites(swarm, rng):

@@ -16,6 +16,7 @@ from geolab.tokens import project_id
 
 from tests.riak import RiakCluster
 from tests.riak.model import Refused
+from tests.support.backend_labs import has_replica
 from tests.support.labs import Client, Lab, command, wait
 
 NODES = {'paris': 0, 'rennes': 1, 'nantes': 3}
@@ -40,6 +41,7 @@ def lab(riak, tmp_path_factory):
         return riak.url(NODES[site])
 
     deployment = Lab(tmp_path_factory.mktemp('riak') / 'lab')
+    deployment.workers = 1
     with mock.patch.object(databases, 'url', url):
         deployment.up(list(NODES), metadata=riak.url(), cores=list(NODES))
     yield deployment
@@ -226,13 +228,6 @@ def test_agents_replicate_past_an_unavailable_record(lab, ring, rng):
     """The watcher at rennes skips one image, and returns to it later."""
     paris = Client(lab, 'paris')
 
-    def has_replica(image):
-        response = paris.http.get(f'/v2/geo/images/{image}/replicas')
-        return response.status_code == 200 and any(
-            (row['site'], row['state']) == ('rennes', 'complete')
-            for row in response.json()['replicas']
-        )
-
     skipped, other = sorted(new_ids(rng, 2))
     get = ring.get
 
@@ -244,9 +239,9 @@ def test_agents_replicate_past_an_unavailable_record(lab, ring, rng):
     with mock.patch.object(ring, 'get', get_except_skipped):
         for image in (skipped, other):
             paris.create(id=image, data=DATA, geo_policy='everywhere')
-        wait(lambda: has_replica(other), 120)
-        assert not has_replica(skipped)
-    wait(lambda: has_replica(skipped), 120)
+        wait(lambda: has_replica(lab, 'rennes', other), 120)
+        assert not has_replica(lab, 'rennes', skipped)
+    wait(lambda: has_replica(lab, 'rennes', skipped), 120)
 
 
 def test_restored_image_is_downloaded_with_a_hung_node(lab, ring, rng):

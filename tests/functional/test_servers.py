@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from tests.support import wsgi_servers
-from tests.support.labs import Client, Lab, command, wait
+from tests.support.labs import Client, command, serve, wait
 
 pytestmark = pytest.mark.long
 
@@ -23,11 +23,9 @@ _DEADLINE = 300
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('lab'))
-    deployment.workers = 1
-    deployment.up(['paris', 'rennes'], apis=['rennes'])
-    yield deployment
-    deployment.down()
+    yield from serve(
+        tmp_path_factory.mktemp('lab'), ['paris', 'rennes'], apis=['rennes']
+    )
 
 
 @pytest.fixture(scope='module', params=wsgi_servers.ALL)
@@ -84,13 +82,9 @@ def test_a_cinder_style_upload_may_pause(server, paris, rng):
 
 
 def test_an_image_is_imported(paris, rng):
-    data, image = rng.randbytes(3 * MIB), paris.create()
-    kind = {'Content-Type': 'application/octet-stream'}
-    path = f'/v2/images/{image}'
-    paris.http.put(f'{path}/stage', content=data, headers=kind)
-    body = {'method': {'name': 'glance-direct'}}
-    assert paris.http.post(f'{path}/import', json=body).status_code == 202
-    paris.wait_active(image)
+    data = rng.randbytes(3 * MIB)
+    image = paris.staged(data)
+    paris.import_into(image, ['geo'])
     assert paris.read(image).content == data
 
 

@@ -119,7 +119,7 @@ def test_p3_glance_with_other_files_serves_its_own_site(tmp_path, machine):
     before = contents(tmp_path)
     logs = run(tmp_path, 'exposed')
     assert contents(tmp_path) == before
-    assert len(logs) == 2
+    assert len(logs) == 1
     for path, text in logs.items():
         workers = set(
             re.findall(r' (\d+) INFO glance_geo\S* .*Site (\w+) runs', text)

@@ -2,69 +2,31 @@
 """Real sites, each with a site-local file store beside the geo store."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.disk_images import text_of
-from tests.support.labs import Client, Lab, Stores, command, purge, wait
+from tests.support.labs import (
+    Client,
+    Stores,
+    command,
+    geo_json,
+    purge,
+    serve,
+    wait,
+)
 
 SITES = ('paris', 'rennes')
-
-
-@pytest.fixture(scope='module')
-def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('own') / 'lab')
-    deployment.up(
-        SITES,
-        stores=Stores(('geo', 'file')),
-        extra=[
-            'show_multiple_locations = true',
-            'delayed_delete = false',
-            'enabled_import_methods = [glance-direct,copy-image]',
-            # The credentials with which agents call Glance.
-            '[keystone_authtoken]',
-            'auth_type = admin_token',
-            'endpoint = http://127.0.0.1',
-            'token = root:demo:admin',
-        ],
-    )
-    yield deployment
-    deployment.down()
 
 
 def admin(lab, site):
     return Client(lab, site, 'root:demo:admin')
 
 
-def bring_in(client, image, stores, method='glance-direct', status=202):
-    answer = client.http.post(
-        f'/v2/images/{image}/import',
-        json={'method': {'name': method}, 'stores': stores},
-    )
-    assert answer.status_code == status, answer.text
-
-
-def stored(client, data, *stores, **values):
-    image = client.create(**values)
-    assert (
-        client.http.put(
-            f'/v2/images/{image}/stage',
-            content=data,
-            headers={'Content-Type': 'application/octet-stream'},
-        ).status_code
-        == 204
-    )
-    bring_in(client, image, list(stores))
-    wait(
-        lambda: (
-            set(stores)
-            <= set((client.show(image) or {}).get('stores', '').split(','))
-        ),
-        60,
-    )
-    client.wait_active(image)
+def stored(client, data, *stores):
+    image = client.staged(data)
+    client.import_into(image, stores)
     return image
 
 
@@ -115,27 +77,24 @@ def test_p9_data_in_a_site_local_store_is_reported_and_freed_there(
     assert 'stores' not in shown
     assert str(lab.directory) not in json.dumps(shown)
     for site in SITES:
-        rows = json.loads(
-            command(
-                lab, site, 'glance-geo', 'image', 'show', image, '-f', 'json'
-            )
-        )
+        rows = geo_json(lab, site, 'image', 'show', image)
         assert {(row['site'], row['store'], row['state']) for row in rows} == {
             ('paris', 'file', 'complete'),
             ('rennes', None, 'none'),
+            ('nantes', None, 'none'),
         }
         assert {
             row['id']: row['complete_at']
-            for row in json.loads(
-                command(lab, site, 'glance-geo', 'image', 'list', '-f', 'json')
-            )
+            for row in geo_json(lab, site, 'image', 'list')
         }[image] == 'paris'
     # The other site can update the image, and adds no location to it.
     rennes.set(image, name='renamed')
     wait(lambda: paris.show(image)['name'] == 'renamed')
     assert len(paris.show(image)['locations']) == 1
     # The other site has no data to copy.
-    bring_in(admin(lab, 'rennes'), image, ['geo'], 'copy-image')
+    admin(lab, 'rennes').start_import(
+        image, 'copy-image', ['geo']
+    ).raise_for_status()
     wait(
         lambda: (
             'failure'
@@ -171,105 +130,34 @@ def test_p9_data_in_a_site_local_store_is_reported_and_freed_there(
     )
 
 
+@pytest.fixture
+def delaying_lab(tmp_path):
+    yield from serve(
+        tmp_path / 'lab',
+        SITES,
+        stores=Stores(('geo', 'file')),
+        extra=['delayed_delete = true'],
+    )
+
+
 @pytest.mark.long
-def test_p10_glance_scrubber_leaves_the_trash_of_the_home(lab, paris, rennes):
+def test_p10_glance_scrubber_leaves_the_trash_of_the_home(delaying_lab):
     """With delayed deletion, regardless of the site that runs each step."""
+    lab = delaying_lab
+    paris, rennes = (Client(lab, site) for site in SITES)
     own = stored(paris, text_of(500_000, 3), 'file')
     both = stored(paris, text_of(500_000, 4), 'geo', 'file')
     for image in (own, both):
         rennes.wait_active(image)
-    for site in SITES:
-        path = lab.directory / site / 'etc' / 'glance-api.conf'
-        if not path.exists():
-            (path,) = (lab.directory / site).rglob('glance-api.conf')
-        path.write_text(
-            path.read_text().replace(
-                'delayed_delete = false', 'delayed_delete = true'
-            )
-        )
-        lab.kill(site, 'glance-api')
-        lab.start(site, 'glance-api')
-    for image in (own, both):
-        answer = wait(lambda image=image: _delete(rennes, image), 60)
-        assert answer.status_code == 204, answer.text
+        assert rennes.delete(image).status_code == 204
         wait(lambda image=image: paris.show(image) is None)
-        assert files(lab, 'paris', image)
-    for site in ('paris', 'rennes'):
-        command(
-            lab,
-            site,
-            'glance-scrubber',
-            '--config-file',
-            str(next((lab.directory / site).rglob('glance-api.conf'))),
-        )
+    for site in SITES:
+        conf = lab.directory / site / 'etc' / 'glance-api.conf'
+        command(lab, site, 'glance-scrubber', '--config-file', str(conf))
     for image in (own, both):
         assert files(lab, 'paris', image)
         purge(lab, 'paris', image)
         wait(lambda image=image: not files(lab, 'paris', image))
-
-
-def _delete(client, image):
-    import httpx
-
-    try:
-        return client.delete(image)
-    except httpx.HTTPError:
-        time.sleep(0.2)
-        return None
-
-
-@pytest.mark.long
-def test_p4_a_retired_site_rejects_writes(lab, paris, rennes):
-    """Must run last: the site stays retired."""
-    held = stored(rennes, text_of(300_000, 5), 'geo')
-    own = stored(rennes, text_of(300_000, 6), 'file')
-    for image in (held, own):
-        paris.wait_active(image)
-    refused = command(
-        lab, 'paris', 'glance-geo', 'site', 'retire', 'rennes', check=False
-    )
-    assert refused.returncode == 1 and '--force' in refused.stderr
-    assert held in refused.stderr and own in refused.stderr
-    assert rennes.create()  # it is still a member
-    result = command(
-        lab,
-        'paris',
-        'glance-geo',
-        'site',
-        'retire',
-        'rennes',
-        '--force',
-        check=False,
-    )
-    assert (
-        result.returncode == 0
-        and held in result.stderr
-        and own in result.stderr
-    )
-    rows = json.loads(
-        command(
-            lab, 'paris', 'glance-geo', 'image', 'show', held, '-f', 'json'
-        )
-    )
-    assert {row['site'] for row in rows} == {'paris'}
-    assert all(row['state'] == 'none' for row in rows)
-
-    def refused_upload():
-        answer = rennes.http.post(
-            '/v2/images',
-            json={
-                'name': 'x',
-                'disk_format': 'raw',
-                'container_format': 'bare',
-            },
-        )
-        return answer if answer.status_code != 201 else None
-
-    answer = wait(refused_upload, 60)
-    assert answer.status_code == 409
-    assert 'it was retired' in answer.text
-    assert rennes.delete(own).status_code == 409
-    assert rennes.show(own) and rennes.read(held).content
 
 
 def test_images_are_materialized_where_placement_requires_them(

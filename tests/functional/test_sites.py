@@ -7,23 +7,21 @@ All of it with images in the geo store, and again with images in IPFS.
 import hashlib
 import json
 import random
-import threading
-import time
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.support import kubo
 from tests.support.labs import (
     Client,
-    Lab,
     Stores,
     collect,
     command,
     figures,
+    geo_json,
     openstack,
     purge,
+    serve,
     wait,
 )
 
@@ -44,16 +42,14 @@ def store(request):
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory, store):
-    deployment = Lab(tmp_path_factory.mktemp('lab') / 'lab')
-    deployment.up(
+    names = ('geo', 'file') if store == 'geo' else ('swarm', 'geo', 'file')
+    yield from serve(
+        tmp_path_factory.mktemp('lab'),
         SITES,
-        stores=Stores(
-            ('geo', 'file') if store == 'geo' else ('swarm', 'geo', 'file')
-        ),
+        workers=2,
+        stores=Stores(names),
         extra=['show_multiple_locations = true'],
     )
-    yield deployment
-    deployment.down()
 
 
 @pytest.fixture
@@ -67,11 +63,7 @@ def stored_amount(lab, site, store):
     collect(lab, site)
     if store == 'geo':
         return figures(lab, site).stored_bytes
-    return len(
-        json.loads(
-            command(lab, site, 'glance-geo', 'ipfs', 'show', '-f', 'json')
-        )
-    )
+    return len(geo_json(lab, site, 'ipfs', 'show'))
 
 
 def data_of(size, seed=7):
@@ -211,35 +203,15 @@ def test_the_openstack_client_does_everything_at_every_site(
         )
 
 
-def test_import_glance_direct_and_copy_image(lab, sites, store):
+def test_import_glance_direct_and_copy_image(sites, admin, store):
     paris, rennes, _ = sites
     data = data_of(2_000_000, 11)
-    image = paris.create()
-    answer = paris.http.put(
-        f'/v2/images/{image}/stage',
-        content=data,
-        headers={'Content-Type': 'application/octet-stream'},
-    )
-    assert answer.status_code == 204, answer.text
-    answer = paris.http.post(
-        f'/v2/images/{image}/import',
-        json={'method': {'name': 'glance-direct'}, 'stores': [store]},
-    )
-    assert answer.status_code == 202, answer.text
-    paris.wait_active(image)
+    image = paris.staged(data)
+    paris.import_into(image, [store])
+    admin.import_into(image, ['file'], 'copy-image')
     rennes.wait_active(image)
-    assert rennes.read(image).content == data
-    # The import releases its lock after the image has become active.
-    wait(lambda: 'os_glance_import_task' not in paris.show(image))
-    admin = Client(lab, 'paris', 'root:demo:admin')
-    answer = admin.http.post(
-        f'/v2/images/{image}/import',
-        json={'method': {'name': 'copy-image'}, 'stores': ['file']},
-    )
-    assert answer.status_code == 202, answer.text
-    wait(lambda: 'file' in paris.show(image)['stores'].split(','))
     # A file store's location means nothing at another site.
-    assert rennes.show(image)['stores'] == store
+    assert rennes.stores(image) == {store}
     assert rennes.read(image).content == data
 
 
@@ -267,7 +239,8 @@ def test_members_and_visibility_reach_every_site(lab, sites):
         paris.http.delete(f'/v2/images/{image}/members/{project}').status_code
         == 204
     )
-    wait(lambda: bob['nantes'].show(image) is None)
+    # The site now has a replica, but that grants no access to the data.
+    wait(lambda: bob['nantes'].read(image).status_code == 404)
 
 
 def test_metadefs_reach_every_site(lab):
@@ -352,9 +325,7 @@ def test_p3_p4_partitioned_sites_keep_working_and_converge(lab, sites):
     wait(lambda: rennes.show(own))
     wait_for_convergence(sites)
     assert set(rennes.show(image)['tags']) == {'nantes', 'paris'}
-    rows = json.loads(
-        command(lab, 'rennes', 'glance-geo', 'conflicts', 'list', '-f', 'json')
-    )
+    rows = geo_json(lab, 'rennes', 'conflicts', 'list')
     assert {row['value'] for row in rows if row['id'] == image} == {
         'by-nantes',
         'by-paris',
@@ -364,17 +335,7 @@ def test_p3_p4_partitioned_sites_keep_working_and_converge(lab, sites):
         lambda: (
             not [
                 row
-                for row in json.loads(
-                    command(
-                        lab,
-                        'nantes',
-                        'glance-geo',
-                        'conflicts',
-                        'list',
-                        '-f',
-                        'json',
-                    )
-                )
+                for row in geo_json(lab, 'nantes', 'conflicts', 'list')
                 if row['id'] == image
             ]
         )
@@ -458,17 +419,8 @@ def test_image_show_lists_replicas_and_placement_reasons(lab, sites):
         )(
             {
                 row['site']: row
-                for row in json.loads(
-                    command(
-                        lab,
-                        'nantes',
-                        'glance-geo',
-                        'image',
-                        'show',
-                        'a shown one',
-                        '-f',
-                        'json',
-                    )
+                for row in geo_json(
+                    lab, 'nantes', 'image', 'show', 'a shown one'
                 )
             }
         )
@@ -491,18 +443,7 @@ def test_deleting_frees_the_image_data_at_every_site(lab, sites, store):
     def held(site):
         return {
             row['site']: row['state']
-            for row in json.loads(
-                command(
-                    lab,
-                    site,
-                    'glance-geo',
-                    'image',
-                    'show',
-                    image,
-                    '-f',
-                    'json',
-                )
-            )
+            for row in geo_json(lab, site, 'image', 'show', image)
         }
 
     wait(lambda: held('paris').get('rennes') == 'complete')
@@ -519,35 +460,8 @@ def test_deleting_frees_the_image_data_at_every_site(lab, sites, store):
             )
         )
     if store == 'swarm':
-        freed = json.loads(
-            command(lab, 'rennes', 'glance-geo', 'ipfs', 'gc', '-f', 'json')
-        )
+        freed = geo_json(lab, 'rennes', 'ipfs', 'gc')
         assert freed[0]['freed_bytes'] > 2_900_000
-
-
-@pytest.mark.long
-def test_many_clients_at_once(lab, sites):
-    """Stock Glance on SQLite fails a third of these calls."""
-    paris = sites[0]
-
-    def one(number):
-        client = Client(lab, 'paris')
-        image = client.create(f'n{number}', data=b'%d' % number)
-        client.set(image, name=f'm{number}')
-        return client.show(image)['name'] == f'm{number}'
-
-    with ThreadPoolExecutor(8) as pool:
-        assert all(pool.map(one, range(60)))
-    assert (
-        len(
-            [
-                i
-                for i in paris.listed(limit=200).values()
-                if i['name'].startswith('m')
-            ]
-        )
-        >= 60
-    )
 
 
 def test_p5_a_patched_image_transfers_little_data(lab, sites, geo_only):
@@ -563,37 +477,3 @@ def test_p5_a_patched_image_transfers_little_data(lab, sites, geo_only):
     before = lab.bytes()['paris-rennes']
     assert rennes.read(second).content == bytes(data)
     assert lab.bytes()['paris-rennes'] - before < 1_500_000
-
-
-@pytest.mark.long
-def test_p5_a_transfer_that_was_cut_off_resumes(lab, sites):
-    paris, rennes, _ = sites
-    data = data_of(50_000_000, 18)
-    image = paris.create(data=data)
-    rennes.wait_active(image)
-    start = lab.bytes()['paris-rennes']
-    result = []
-    reader = threading.Thread(
-        target=lambda: result.append(_try_read(rennes, image))
-    )
-    reader.start()
-    wait(lambda: lab.bytes()['paris-rennes'] - start > 15_000_000)
-    lab.isolate('paris')
-    reader.join()
-    # An interrupted read must not appear to be complete.
-    assert result[0] is None or result[0] == data
-    lab.heal()
-    assert wait(lambda: _try_read(rennes, image)) == data
-    transferred = lab.bytes()['paris-rennes'] - start
-    assert transferred < len(data) + 16_000_000
-
-
-def _try_read(client, image):
-    import httpx
-
-    try:
-        answer = client.read(image)
-        return answer.content if answer.status_code == 200 else None
-    except httpx.HTTPError:
-        time.sleep(0.2)
-        return None

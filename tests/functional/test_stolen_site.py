@@ -6,7 +6,6 @@ its database, so that its agent signs and sends whatever the thief chooses.
 """
 
 import datetime
-import json
 
 import pytest
 
@@ -15,7 +14,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
 from tests.support.ipfs_files import data_of
-from tests.support.labs import Client, Lab, collect, command, wait
+from tests.support.labs import Client, collect, command, geo_json, serve, wait
 from tests.support.signed_sites import DELETION, prop
 
 SITES = CORE, EDGE, STOLEN = 'paris', 'rennes', 'nantes'
@@ -24,10 +23,7 @@ ADMIN = 'root:admin:admin'
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('stolen') / 'lab')
-    deployment.up(SITES)
-    yield deployment
-    deployment.down()
+    yield from serve(tmp_path_factory.mktemp('lab'), SITES)
 
 
 @pytest.fixture
@@ -41,11 +37,6 @@ def disk(lab):
 def put(client, image, name, value):
     operation = {'op': 'add', 'path': f'/{name}', 'value': value}
     return client.patch(image, operation)
-
-
-def geo(lab, site, *arguments):
-    output = command(lab, site, 'glance-geo', *arguments, '-f', 'json')
-    return json.loads(output)
 
 
 def test_signatures_add_at_most_a_quarter_to_a_record(lab, disk):
@@ -132,7 +123,7 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
     wait(lambda: not any(c.show(i) for c in (core, edge) for i in ordinary))
     assert {
         (entry['kind'], entry['record'], entry['peer'])
-        for entry in geo(lab, CORE, 'quarantine', 'list')
+        for entry in geo_json(lab, CORE, 'quarantine', 'list')
     } == {
         ('unauthorized', key, STOLEN)
         for key in (f'image/{golden}', f'image/{secret}', f'site/{EDGE}')
@@ -148,7 +139,7 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
     assert planted in preview and f'data of image {planted}' not in preview
     assert not core.show(ordinary[0])
     outcomes = {
-        row['record']: row['outcome'] for row in geo(lab, CORE, *revert)
+        row['record']: row['outcome'] for row in geo_json(lab, CORE, *revert)
     }
     assert outcomes == {
         f'image/{planted}': 'deleted',

@@ -9,166 +9,33 @@ import time
 import pytest
 
 from tests.support.disk_images import text_of
-from tests.support.labs import (
-    Client,
-    Lab,
-    Stores,
-    command,
-    figures,
-    openstack,
-    wait,
-)
+from tests.support.labs import Client, command, figures, geo_json, serve, wait
 from tests.support.packs import flip_data
-
-SITES = ('paris', 'rennes')
-
-
-@pytest.fixture(scope='module')
-def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('stores') / 'lab')
-    deployment.up(
-        SITES,
-        stores=Stores(('geo', 'file')),
-        convert=bool(shutil.which('qemu-img')),
-        extra=[
-            'enabled_import_methods = [glance-direct,web-download,copy-image]',
-            # The scrubber would repair the damage that the tests inject.
-            '[geo]',
-            'geo_scrub_rate = 0',
-        ],
-    )
-    yield deployment
-    deployment.down()
-
-
-@pytest.fixture
-def admin(lab):
-    return Client(lab, 'paris', 'root:demo:admin')
-
-
-def stage(client, data, **values):
-    image = client.create(**values)
-    answer = client.http.put(
-        f'/v2/images/{image}/stage',
-        content=data,
-        headers={'Content-Type': 'application/octet-stream'},
-    )
-    assert answer.status_code == 204, answer.text
-    return image
-
-
-def bring_in(client, image, stores, method='glance-direct', **more):
-    def ask():
-        answer = client.http.post(
-            f'/v2/images/{image}/import',
-            json={'method': {'name': method}, 'stores': stores, **more},
-        )
-        # The previous import may have stored its data but still be running.
-        return answer if 'active task' not in answer.text else None
-
-    answer = wait(ask)
-    assert answer.status_code == 202, answer.text
-    wait(lambda: set(stores) <= set(stores_of(client, image)), 60)
-    client.wait_active(image)
-
-
-def stores_of(client, image):
-    return [
-        s for s in (client.show(image) or {}).get('stores', '').split(',') if s
-    ]
-
-
-def log_of(lab, site):
-    return (lab.directory / site / 'log' / 'glance-api.log').read_text()
 
 
 def test_import_into_both_stores_and_out_of_each(paris, admin):
     data = text_of(3_000_000, 1)
     # If other sites could read the image, its geo location would be required.
-    image = stage(paris, data, geo_policy='local')
-    bring_in(paris, image, ['geo', 'file'])
-    assert sorted(stores_of(paris, image)) == ['file', 'geo']
+    image = paris.staged(data, geo_policy='local')
+    paris.import_into(image, ['geo', 'file'])
+    assert paris.stores(image) == {'file', 'geo'}
     assert paris.read(image).content == data
     for store, left in (('geo', 'file'), ('file', 'geo')):
         answer = admin.http.delete(f'/v2/stores/{store}/{image}')
         assert answer.status_code == 204, answer.text
-        assert stores_of(paris, image) == [left]
+        assert paris.stores(image) == {left}
         assert paris.read(image).content == data
-        bring_in(admin, image, [store], 'copy-image')
-        assert sorted(stores_of(paris, image)) == ['file', 'geo']
+        admin.import_into(image, [store], 'copy-image')
+        assert paris.stores(image) == {'file', 'geo'}
     # The last location cannot be deleted.
     assert admin.http.delete(f'/v2/stores/geo/{image}').status_code == 204
     assert admin.http.delete(f'/v2/stores/file/{image}').status_code == 403
     assert paris.delete(image).status_code == 204
 
 
-def test_an_image_of_the_file_store_copied_to_geo_is_read_elsewhere(
-    lab, paris, admin, rennes
-):
-    data = text_of(2_000_000, 2)
-    image = stage(paris, data)
-    bring_in(paris, image, ['file'])
-    bring_in(admin, image, ['geo'], 'copy-image')
-    wait(lambda: stores_of(rennes, image) == ['geo'])
-    assert rennes.read(image).content == data
-
-
-@pytest.mark.long
-def test_the_openstack_client_imports_into_several_stores(lab, tmp_path):
-    path = tmp_path / 'x.raw'
-    path.write_bytes(text_of(1_000_000, 3))
-    image = json.loads(
-        openstack(
-            lab,
-            'paris',
-            'image',
-            'create',
-            '--disk-format',
-            'raw',
-            '--container-format',
-            'bare',
-            '--file',
-            str(path),
-            '--import',
-            'both',
-            '-f',
-            'json',
-        )
-    )['id']
-    wait(
-        lambda: (
-            'active'
-            in openstack(
-                lab,
-                'paris',
-                'image',
-                'show',
-                image,
-                '-c',
-                'status',
-                '-f',
-                'value',
-            )
-        )
-    )
-    openstack(
-        lab,
-        'paris',
-        'image',
-        'import',
-        image,
-        '--method',
-        'copy-image',
-        '--store',
-        'file',
-    )
-    stores = openstack(lab, 'paris', 'image', 'stores', 'list', '-f', 'json')
-    assert {s['ID'] for s in json.loads(stores)} == {'geo', 'file'}
-
-
 def test_data_deleted_from_the_geo_store_is_freed(lab, paris, admin, rng):
-    image = stage(paris, rng.randbytes(2_000_000), geo_policy='local')
-    bring_in(paris, image, ['geo', 'file'])
+    image = paris.staged(rng.randbytes(2_000_000), geo_policy='local')
+    paris.import_into(image, ['geo', 'file'])
     before = figures(lab, 'paris').stored_bytes
     assert admin.http.delete(f'/v2/stores/geo/{image}').status_code == 204
 
@@ -190,8 +57,8 @@ def test_compressed_qcow2_is_converted_on_import(lab, paris, tmp_path):
         ['qemu-img', 'convert', '-c', '-O', 'qcow2', str(raw), str(path)],
         check=True,
     )
-    image = stage(paris, path.read_bytes(), disk_format='qcow2')
-    bring_in(paris, image, ['geo'])
+    image = paris.staged(path.read_bytes(), disk_format='qcow2')
+    paris.import_into(image, ['geo'])
     assert paris.show(image)['disk_format'] == 'raw'
     assert paris.read(image).content == data
     # A direct upload is stored without conversion.
@@ -227,78 +94,52 @@ def test_p7_projects_share_nothing_but_public_images(lab, rng):
         carol = Client(lab, 'paris', f'carol:c{time.monotonic_ns()}:member')
 
 
-def test_check_and_repair_from_another_site(lab, paris, rennes, rng):
+def test_p2_damage_is_repaired_from_another_site(lab, paris, rennes, rng):
+    """First by the command, and then by a read."""
     data = rng.randbytes(3_000_000)
     image = paris.create(data=data)
     rennes.wait_active(image)
     assert rennes.read(image).content == data
-    clean = command(
-        lab,
-        'paris',
-        'glance-geo',
-        'store',
-        'check',
-        '--read-data',
-        '-f',
-        'json',
-    )
-    assert json.loads(clean) == []
     packs = lab.directory / 'paris' / 'chunks' / 'packs'
     flip_data(packs, data, 500_000, 1_500_000, 2_500_000)
-    checked = command(
-        lab,
-        'paris',
-        'glance-geo',
-        'store',
-        'check',
-        '--read-data=100%',
-        '-f',
-        'json',
-        check=False,
-    )
+    check = 'glance-geo', 'store', 'check', '--read-data=100%', '-f', 'json'
+    checked = command(lab, 'paris', *check, check=False)
     assert checked.returncode == 2
     rows = json.loads(checked.stdout)
     assert {row['kind'] for row in rows} >= {'chunk', 'image'}
     assert figures(lab, 'paris').damaged_chunks >= 3
-    result = command(
-        lab, 'paris', 'glance-geo', 'store', 'check', '--repair', '-f', 'json'
-    )
-    assert [
-        row['state'] for row in json.loads(result) if row['kind'] == 'image'
-    ] == ['repaired']
-    assert paris.read(image).content == data
-    assert (
-        json.loads(
-            command(
-                lab,
-                'paris',
-                'glance-geo',
-                'store',
-                'check',
-                '--read-data',
-                '-f',
-                'json',
-            )
-        )
-        == []
-    )
+    rows = geo_json(lab, 'paris', 'store', 'check', '--repair')
+    assert [row['state'] for row in rows if row['kind'] == 'image'] == [
+        'repaired'
+    ]
+    assert geo_json(lab, 'paris', 'store', 'check', '--read-data') == []
 
-
-def test_p2_a_reader_of_a_damaged_image_notices_nothing(
-    lab, paris, rennes, rng
-):
-    data = rng.randbytes(3_000_000)
-    image = paris.create(data=data)
-    rennes.wait_active(image)
-    assert rennes.read(image).content == data
-    packs = lab.directory / 'paris' / 'chunks' / 'packs'
     flip_data(packs, data, 1_000_000)
-    answer = paris.read(image)
-    assert answer.status_code == 200 and answer.content == data
+    assert paris.read(image).content == data
+
+
+@pytest.fixture
+def small_lab(tmp_path):
+    """Two sites whose stores hold 20 MiB, for one test."""
+    limit = ['[geo]', 'geo_store_size_limit = 20']
+    yield from serve(tmp_path / 'lab', ('paris', 'rennes'), extra=limit)
 
 
 @pytest.mark.long
-def test_the_index_is_rebuilt_by_command(lab, paris, rennes, rng):
+def test_p3_a_full_store_rejects_uploads_but_serves_reads(small_lab, rng):
+    paris, rennes = (Client(small_lab, site) for site in small_lab.sites)
+    rennes.create(data=rng.randbytes(12_000_000))
+    data = rng.randbytes(12_000_000)
+    assert rennes.upload(rennes.create(), data).status_code == 413
+    image = paris.create(data=data)
+    rennes.wait_active(image)
+    assert rennes.read(image).content == data
+
+
+@pytest.mark.long
+def test_the_index_is_rebuilt_by_command(small_lab, rng):
+    lab = small_lab
+    paris, rennes = (Client(lab, site) for site in lab.sites)
     data = rng.randbytes(1_500_000)
     image = paris.create(data=data)
     copy = rennes.create(data=data[::-1])
@@ -313,20 +154,12 @@ def test_the_index_is_rebuilt_by_command(lab, paris, rennes, rng):
         lab.kill('paris', role)
     for path in (lab.directory / 'paris' / 'chunks').glob('index.db*'):
         path.unlink()
-    result = json.loads(
-        command(
-            lab, 'paris', 'glance-geo', 'store', 'rebuild-index', '-f', 'json'
-        )
-    )
+    result = geo_json(lab, 'paris', 'store', 'rebuild-index')
     assert result['damaged'] == 0 and result['images'] >= 2
     for role in ('agent', 'glance-api'):
         lab.start('paris', role)
     lab.isolate('paris')
-    try:
-        wait(lambda: paris.show(image))
-        assert paris.read(image).content == data
-        assert paris.read(copy).content == data[::-1]
-    finally:
-        lab.heal()
+    assert paris.read(image).content == data
+    assert paris.read(copy).content == data[::-1]
     command(lab, 'paris', 'glance-geo', 'store', 'gc')
     assert figures(lab, 'paris').images == before.images

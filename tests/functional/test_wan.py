@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites in network namespaces, joined by shaped links (needs root)."""
+"""Sites in network namespaces, joined by shaped links (needs root).
+
+``test_sites`` has the same scenarios on loopback links, and
+``integration/test_shaped_links`` tests the links in every run.
+"""
 
 import json
 import os
@@ -12,6 +16,7 @@ import pytest
 from tests.support.labs import Client, Lab, command, restart_with, wait
 
 pytestmark = [
+    pytest.mark.long,
     pytest.mark.root,
     pytest.mark.skipif(
         os.geteuid() != 0, reason='network namespaces need root'
@@ -70,21 +75,8 @@ def test_an_image_crosses_a_shaped_link(lab, rng):
     assert elapsed > 0.8 * 6_000_000 * 8 / 50e6
 
 
-@pytest.mark.long
 def test_the_link_has_the_delay_asked_for_and_can_be_changed(lab):
     wait(lambda: (rtt_ms(lab) or 0) >= 40)
     lab.link('paris', 'rennes', ['delay=120ms', 'rate=50mbit'])
     wait(lambda: rtt_ms(lab) > 150, 60)
     lab.link('paris', 'rennes', ['delay=1ms', 'rate=50mbit'])
-
-
-def test_p3_p4_a_cut_link_heals(lab):
-    paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')
-    lab.cut('paris', 'rennes')
-    assert lab.status()['cut'] == ['paris-rennes']
-    image = rennes.create(data=b'apart')
-    assert rennes.read(image).content == b'apart'
-    assert paris.show(image) is None
-    lab.heal('paris', 'rennes')
-    wait(lambda: paris.show(image), 60)
-    assert wait(lambda: paris.read(image).status_code == 200, 60)

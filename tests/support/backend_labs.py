@@ -24,6 +24,7 @@ class BackendLab(labs.Lab):
 
     def __init__(self, directory, backend):
         super().__init__(directory)
+        self.workers = 1
         self.backend = backend
         self.database_links = []
 

@@ -21,15 +21,25 @@ from glance_geo.replication.rpc.local_client import LocalAgent  # noqa: E402
 from glance_geo.store.chunks.chunkstore import ChunkStore  # noqa: E402
 from tests.support.polling import poll  # noqa: E402
 
-MAX_IDLE_AGENT_THREADS = 15
-"""The bound that ARCHITECTURE.rst states."""
-
 
 def wait(condition, seconds=30, what='not in time'):
     """Return the condition's first true value."""
     value = poll(condition, seconds, 0.05)
     assert value, what
     return value
+
+
+def serve(directory, names, workers=1, **options):
+    """Start a lab and yield it once, for ``yield from`` in a fixture.
+
+    :param workers: processes of each glance-api; each takes seconds to start
+    :param options: passed to ``Lab.up``
+    """
+    lab = Lab(directory)
+    lab.workers = workers
+    lab.up(names, **options)
+    yield lab
+    lab.down()
 
 
 class Client:
@@ -73,6 +83,37 @@ class Client:
             content=data,
             headers={'Content-Type': 'application/octet-stream', **headers},
         )
+
+    def stage(self, image, data):
+        return self.http.put(
+            f'/v2/images/{image}/stage',
+            content=data,
+            headers={'Content-Type': 'application/octet-stream'},
+        )
+
+    def staged(self, data, **values):
+        """Create an image and stage its data; return its ID."""
+        image = self.create(**values)
+        self.stage(image, data).raise_for_status()
+        return image
+
+    def start_import(self, image, method, stores, headers=None, **arguments):
+        return self.http.post(
+            f'/v2/images/{image}/import',
+            json={'method': {'name': method, **arguments}, 'stores': stores},
+            headers=headers,
+        )
+
+    def import_into(self, image, stores, method='glance-direct'):
+        """Import an image, and wait until the task has released its lock."""
+        self.start_import(image, method, stores).raise_for_status()
+        wait(lambda: {*stores} <= self.stores(image), 120)
+        wait(lambda: 'os_glance_import_task' not in self.show(image), 120)
+        self.wait_active(image)
+
+    def stores(self, image):
+        """Return the names of the stores that have an image at this site."""
+        return {*(self.show(image) or {}).get('stores', '').split(',')} - {''}
 
     def show(self, image):
         response = self.http.get(f'/v2/images/{image}')
@@ -144,6 +185,13 @@ def command(lab, site, *arguments, stdin=None, check=True, user=None):
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
     return done
+
+
+def geo_json(lab, site, *arguments):
+    """Run glance-geo at a site with ``-f json``; return the parsed output."""
+    return json.loads(
+        command(lab, site, 'glance-geo', *arguments, '-f', 'json')
+    )
 
 
 def purge(lab, site, image):

@@ -68,12 +68,12 @@ def killed(config, step, *arguments):
     assert done.returncode == -signal.SIGKILL
 
 
-def configure(folder, url):
-    path = folder / 'glance-api.conf'
+def configure(directory, url):
+    path = directory / 'glance-api.conf'
     path.write_text(
         f'[glance_geo]\nsite_name = {SITE}\n'
         f'metadata_backend = {url}\nagent_socket = '
-        f'{folder}/none.sock\n'
+        f'{directory}/none.sock\n'
     )
     return path
 

@@ -9,8 +9,8 @@ main program.
 
 Problems that need a cold start, such as a late import, are covered by tests
 that start programs normally: ``tests/integration/test_startup.py`` for our
-programs and Glance's, ``tests/functional/test_keystone.py`` for the client,
-and ``tests/functional/test_bad_input.py`` and ``test_wan.py`` for whole sites.
+programs and Glance's, ``tests/functional/test_client.py`` for the client,
+and ``tests/functional/test_site_isolation.py`` for a whole site.
 """
 
 import contextlib

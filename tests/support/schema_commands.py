@@ -6,16 +6,16 @@ import os
 from geolab import lab, processes
 
 
-def configuration(folder, url, backend='sql'):
-    folder.mkdir(exist_ok=True)
+def configuration(directory, url, backend='sql'):
+    directory.mkdir(exist_ok=True)
     source = 'config_source = glance_geo\n' if backend else ''
-    (folder / 'glance-api.conf').write_text(
+    (directory / 'glance-api.conf').write_text(
         f'[DEFAULT]\n{source}enabled_backends = geo:geo\n'
         f'[glance_geo]\ndriver = glance_geo\nsite_name = paris\n'
         f'metadata_backend = {backend}\n[database]\nconnection = {url}\n'
-        f'[geo]\ngeo_store_datadir = {folder}/chunks\n'
+        f'[geo]\ngeo_store_datadir = {directory}/chunks\n'
     )
-    return folder / 'glance-api.conf'
+    return directory / 'glance-api.conf'
 
 
 def run(program, conf, *arguments, before=()):

@@ -30,7 +30,14 @@ _SHARED_FIXTURES = {
     f'tests/functional/test_{name}.py': fixture
     for fixture, names in {
         'keystone_lab': ('client', 'geo_api_users', 'keystone_users', 'scope'),
-        'lab': ('bad_input', 'consumers', 'data_safety', 'prefetch'),
+        'lab': (
+            'bad_input',
+            'consumers',
+            'data_safety',
+            'prefetch',
+            'site_local_stores',
+            'stores',
+        ),
     }.items()
     for name in names
 }
