@@ -137,3 +137,16 @@ def test_a_round_survives_encoding_and_decoding(base, its):
         )
         == its
     )
+
+
+def test_p4_nothing_is_stable_until_the_writes_of_the_round_have_arrived():
+    """One of them may be concurrent with a deletion that all sites have."""
+    done = round_of(
+        RoundEntry(site, {'paris.1': 1, f'{site}.1': 2}, {}) for site in SITES
+    )
+    for number, is_stable in ((1, False), (2, True)):
+        local = dict.fromkeys(NAMES, 2) | {'lyon.1': number}
+        assert (
+            bool(stability_rounds.stable_vector(done, done, local, SITES))
+            is is_stable
+        )
