@@ -66,7 +66,7 @@ def _parse_deadline(text):
 
     A time of day without a date means the next occurrence of that time.
     """
-    now = datetime.datetime.now()
+    now = datetime.datetime.fromtimestamp(time.time())
     match = _TIME_OF_DAY.fullmatch(text)
     try:
         if match is None:
@@ -83,7 +83,7 @@ def _parse_deadline(text):
             f'{text!r} is not a valid time: use 06:00 or 2026-12-24T06:00 for '
             f'the local time of this node, or 2026-12-24T06:00Z for UTC'
         ) from error
-    seconds_left = seconds - time.time()
+    seconds_left = seconds - now.timestamp()
     if seconds_left <= 0:
         raise argparse.ArgumentTypeError(
             f'{text} is in the past: give a future time'
