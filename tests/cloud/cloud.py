@@ -109,6 +109,8 @@ class Cloud:
         :param nodes: by default, all nodes whose agents run
         """
         nodes = nodes or [node for node in self if node.is_running]
+        if all(node.records.replicates for node in nodes):
+            return  # The sites share one backend.
         written = {}
         for node in nodes:
             written = join(written, node.records.replication.vector())

@@ -149,5 +149,6 @@ def run_command(conf, words, output_format) -> Result:
         app.stderr.write(f'Error: {error}\n')
         status = 1
     text = app.stdout.getvalue()
-    output = json.loads(text) if text and output_format == 'json' else None
+    is_document = output_format == 'json' and '--watch' not in arguments
+    output = json.loads(text) if text and is_document else None
     return Result(status, output, text, app.stderr.getvalue())
