@@ -6,46 +6,33 @@ import threading
 
 import pytest
 
+from glance_geo.assembly import local
 from glance_geo.core import progress_context
-from glance_geo.replication.api.listeners import serve_local
-from tests.support import agents
 from tests.support.terminals import Terminal
 
-authority = agents.authority  # a fixture
-sites = agents.sites  # a fixture
+pytestmark = [pytest.mark.system, pytest.mark.real_time]
 
 
 @pytest.mark.parametrize(
     'words, what', [('audit', 'sites'), ('store gc', 'chunks')]
 )
 def test_a_command_shows_a_progress_bar_while_the_agent_works(
-    sites, words, what, monkeypatch, tmp_path_factory
+    make_cloud, rng, words, what, monkeypatch
 ):
-    directory, seen, report = (
-        tmp_path_factory.mktemp('s'),
-        threading.Event(),
-        progress_context.report,
-    )
+    paris, _ = make_cloud('paris', 'rennes')
+    paris.images.create(rng.randbytes(600_000))
+    agent = local.local_agent(paris.api.program.conf)
+    seen, report = threading.Event(), progress_context.report
 
-    def tell_and_wait(*step):
+    def report_and_wait(*step):
         report(*step)
-        if sites[0].agent.local_server._dispatch('/command-progress', {}):
-            seen.wait()
+        if agent.call('/command-progress', {}):
+            seen.wait(180)
 
-    monkeypatch.setattr(progress_context, 'report', tell_and_wait)
-    sites[0].create(agents.data_of(600_000))
-    conf = directory / 'glance-api.conf'
-    conf.write_text(f'[glance_geo]\nagent_socket = {directory}/agent.sock\n')
-    serving = serve_local(
-        sites[0].agent.local_server, f'{directory}/agent.sock'
-    )
-    argv = ['glance-geo', '--config-file', str(conf), *words.split()]
-    try:
-        with Terminal(argv, os.environ) as terminal:
-            terminal.expect(rf'{what}: +0%.*<')
-            seen.set()
-            assert terminal.wait() == 0
-    finally:
+    monkeypatch.setattr(progress_context, 'report', report_and_wait)
+    argv = ['glance-geo', f'--config-file={paris.config_file}', *words.split()]
+    with Terminal(argv, os.environ) as terminal:
+        terminal.expect(rf'{what}: +0%.*<')
         seen.set()
-        serving.stop()
+        assert terminal.wait() == 0
     assert not [line for line in terminal.lines() if '%|' in line]

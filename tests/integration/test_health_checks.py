@@ -2,6 +2,7 @@
 """P9: /healthz, systemd's watchdog, and failure metrics."""
 
 import dataclasses
+import itertools
 import re
 import select
 import socket
@@ -12,18 +13,12 @@ import threading
 import httpx
 import pytest
 import webob
-from geolab import uploads
 
 from glance_geo.core import errors
-from glance_geo.operations import conflicts
+from glance_geo.core.status import PeerStatus
 from glance_geo.replication.monitoring import health, metrics
-from tests.support import agents, nodes, servers, status_sites
-from tests.support.labs import wait
-
-pytestmark = pytest.mark.system
-
-authority = agents.authority  # a fixture
-site = status_sites.site  # a fixture
+from tests.support import servers
+from tests.support.polling import poll
 
 _ANOTHER_PROCESS = """\
 import sys
@@ -61,38 +56,38 @@ def systemd(tmp_path):
         yield listener
 
 
-def test_p3_a_disconnected_site_stays_in_its_load_balancer(site):
-    assert checked(site.agent.status) == (200, 'ready', [])
-    for sync in site.agent.syncs.values():
-        sync.peer.reachable = False
-    assert checked(site.agent.status) == (
+def test_p3_a_disconnected_site_stays_in_its_load_balancer(cloud):
+    paris, *_ = cloud
+    cloud.wait_for(lambda: checked(paris.status) == (200, 'ready', []))
+    cloud.isolate(paris)
+    cloud.sleep(60)
+    assert checked(paris.status) == (
         200,
         'degraded',
         ['site nantes is unreachable', 'site rennes is unreachable'],
     )
 
 
-def test_an_untried_site_matters_only_if_it_is_a_gossip_peer(site):
-    sync = site.agent.syncs['rennes']
-    sync.peer.reachable, sync.peer.is_gossip_peer = None, True
-    assert checked(site.agent.status)[1] == 'degraded'
-    sync.peer.is_gossip_peer = False
-    assert checked(site.agent.status)[1] == 'ready'
-
-
 @pytest.mark.parametrize(
-    'trouble',
+    'change, expected',
     [
-        {'stale_reason': 'restored'},
-        {'retired': ['paris']},
-        {'metadata_free_bytes': 0},
+        # A site that was never tried matters only if it is a gossip peer.
+        (
+            {'peers': [PeerStatus('lyon', gossip_peer=False)]},
+            (200, 'ready', 0),
+        ),
+        ({'peers': [PeerStatus('lyon')]}, (200, 'degraded', 1)),
+        # The node rejects writes.
+        ({'stale_reason': 'restored'}, (503, 'failing', 1)),
+        ({'retired': ['paris']}, (503, 'failing', 1)),
+        ({'metadata_free_bytes': 0}, (503, 'failing', 1)),
     ],
 )
-def test_a_node_that_rejects_writes_is_failing(site, trouble):
-    code, state, reasons = checked(
-        lambda: dataclasses.replace(site.agent.status(), **trouble)
-    )
-    assert (code, state, len(reasons)) == (503, 'failing', 1)
+def test_healthz_follows_the_status(make_cloud, change, expected):
+    (paris,) = make_cloud('paris')
+    status = dataclasses.replace(paris.status(), **change)
+    code, state, reasons = checked(lambda: status)
+    assert (code, state, len(reasons)) == expected
 
 
 def test_without_its_backend_an_agent_is_failing_and_not_restarted(
@@ -127,7 +122,7 @@ def test_a_hung_agent_is_failing_and_starves_the_watchdog(
     assert systemd.recv(99) == b'READY=1'
     for _ in range(20):
         assert checked(probe.status)[:2] == (503, 'failing')
-    assert wait(lambda: calls) == [1]
+    assert poll(lambda: calls, 60, 0.01) and calls == [1]
     assert not select.select([systemd], [], [], 0)[0]
     resume.set()
     assert systemd.recv(99) == b'WATCHDOG=1'
@@ -135,62 +130,43 @@ def test_a_hung_agent_is_failing_and_starves_the_watchdog(
     probe.stop()
 
 
-def test_conflicts_are_counted_until_they_are_resolved(site):
-    def counted(number):
-        return f'conflicts{{site="paris"}} {number}.0' in scraped(
-            site.agent.status
-        )
-
-    images = resolved, deleted, unseen = [site.image(name) for name in 'abc']
-    for image in images:
-        site.conflict(image)
-    site.follow()
-    site.agent.monitor.catalogue.prune()
-    assert counted(3)
-    conflicts.resolve(
-        site.records, 'image', resolved, 'os', conflicts.KeepValue()
-    )
-    uploads.delete(site.records, deleted)
-    site.follow()
-    assert counted(1)
-    # The watcher misses this change, as it misses records merged by an audit.
-    conflicts.resolve(
-        site.records, 'image', unseen, 'os', conflicts.KeepValue()
-    )
-    site.agent.monitor.catalogue.prune()
-    assert counted(0)
+def test_conflicts_are_counted_until_they_are_resolved(cloud):
+    paris, rennes, _ = cloud
+    images = resolved, deleted, _ = [paris.images.create() for _ in range(3)]
+    cloud.sync()
+    for node, image in itertools.product((paris, rennes), images):
+        node.images.update(image, os=node.site)
+    cloud.wait_for(lambda: paris.status().conflicts == 3)
+    assert 'conflicts{site="paris"} 3.0' in scraped(paris.status)
+    rennes.images.update(resolved, os='linux')
+    rennes.images.delete(deleted)
+    cloud.wait_for(lambda: paris.status().conflicts == 1)
 
 
+@pytest.mark.system
+@pytest.mark.real_time
 def test_a_real_agent_notifies_and_counts_for_other_processes(
-    tmp_path, authority, systemd, monkeypatch
+    make_cloud, systemd, monkeypatch
 ):
+    (paris,) = cloud = make_cloud('paris')
     monkeypatch.setenv('NOTIFY_SOCKET', systemd.getsockname())
     monkeypatch.setenv('WATCHDOG_USEC', '2000000')
     monkeypatch.delenv('WATCHDOG_PID', raising=False)
-    node = nodes.RunningNode(tmp_path, authority, 'paris', 'a')
     address = f'127.0.0.1:{servers.free_port()}'
-    node.values['more'] = f'metrics_listen = {address}'
-    http = httpx.Client(
-        base_url=f'http://{address}', trust_env=False, timeout=60
+    paris.spawn(metrics_listen=address)
+    assert systemd.recv(99) == b'READY=1'
+    assert 'page' not in paris.status().servers
+    assert systemd.recv(99) == systemd.recv(99) == b'WATCHDOG=1'
+    config = f'--config-file={paris.config_file}'
+    subprocess.run(
+        [sys.executable, '-c', _ANOTHER_PROCESS, config], check=True
     )
-    node.start()
-    try:
-        assert systemd.recv(99) == b'READY=1'
-        assert 'page' not in node.status()['servers']
-        assert systemd.recv(99) == systemd.recv(99) == b'WATCHDOG=1'
-        wait(lambda: http.get('/healthz').json()['status'] == 'ready')
+    counted = re.compile(r'^glance_geo_sql_.* 1.0$', re.M)
+    with httpx.Client(
+        base_url=f'http://{address}', trust_env=False, timeout=60
+    ) as http:
+        assert http.get('/healthz').json()['status'] == 'ready'
         assert http.head('/healthz').status_code == 200
-        subprocess.run(
-            [
-                sys.executable,
-                '-c',
-                _ANOTHER_PROCESS,
-                '--config-file',
-                node.configure(),
-            ],
-            check=True,
+        cloud.wait_for(
+            lambda: len(counted.findall(http.get('/metrics').text)) == 5
         )
-        counted = re.compile(r'^glance_geo_sql_.* 1.0$', re.M)
-        wait(lambda: len(counted.findall(http.get('/metrics').text)) == 5)
-    finally:
-        node.stop()

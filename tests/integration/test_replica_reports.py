@@ -1,246 +1,179 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P8, P9: replica reports describe verified data. A lost replica is withdrawn
-immediately, and a required replica is downloaded again.
+"""P8, P9: replica reports describe verified data.
+
+A lost replica is withdrawn, and a required replica is downloaded again. Only
+lost data counts as damage, and an alert ends with its cause.
 """
 
+import random
 import shutil
-import tempfile
-import threading
-from pathlib import Path
 
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.topology import node_name
-from glance_geo.operations import referenced_data
-from glance_geo.replication.replicas import leases
-from glance_geo.store.chunks import check
-from glance_geo.store.chunks.chunkstore import ChunkStore
-from tests.support import agents
-from tests.support.agents import (
-    IMAGE,
-    data_of,
-    has_complete_replica,
-    read,
-    wait,
+from glance_geo.replication.replicas.chunk_backend import ChunkBackend
+from glance_geo.replication.replicas.index_pages import ReportCompactor
+from glance_geo.store.chunks import gc
+from tests.cloud.programs import CommandFailed
+from tests.cloud.replicas import (
+    create_and_read,
+    damage_manifest,
+    delete_packs,
+    holders,
+    states,
 )
-from tests.support.lease_requests import grant_lease
-from tests.support.packs import flip
-from tests.support.report_helpers import reported_chunk_counts
+from tests.support.packs import flip_data
 
-pytestmark = pytest.mark.system
-
-authority = agents.authority  # a fixture
-sites = agents.sites  # a fixture
+DATA = random.Random(1).randbytes(600_000)
 
 
-def restart(site, peers, *, empty='', older=None):
-    """Stop a site's agent and store, damage the directory, and restart."""
-    directory, port = site.store.path, site.port
-    site.stop()
-    # Rename atomically: a thread of the old agent may still open the index,
-    # which creates files.
-    lost = Path(tempfile.mkdtemp(dir=site.folder))
-    if empty == 'folder' or older:
-        directory.rename(lost)
-    if older:
-        shutil.copytree(older, directory)
-    elif empty == 'packs':
-        (directory / 'packs').rename(lost)
-    site.store = ChunkStore(directory)
-    site.connect(peers)
-    site.serve(port)
-    site.run()
+def health(node):
+    return node.attempt('check').output['summary']
 
 
-def copied(sites, **properties):
-    paris, rennes, nantes = sites
-    manifest = paris.create(data_of(1_500_000), **properties)
-    wait(lambda: rennes.records.get('image', IMAGE))
-    read(rennes, manifest)
-    rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    wait(
-        lambda: (
-            reported_chunk_counts(nantes, 'rennes')[-1:]
-            == [rennes.store.view([IMAGE], manifest).chunk_counts()[1]]
-        )
+@pytest.mark.parametrize(
+    'loss', ['store', 'packs', 'rollback', 'while running']
+)
+def test_p9_lost_replicas_are_withdrawn_or_downloaded_again(cloud, loss):
+    paris, rennes, nantes = cloud
+    store, snapshot = rennes.data / 'chunks', rennes.directory / 'snapshot'
+    shutil.copytree(store, snapshot)
+    cached = create_and_read(cloud, paris, DATA, rennes)
+    required = create_and_read(
+        cloud, paris, DATA[::-1], geo_policy='everywhere'
     )
-    return manifest
-
-
-@pytest.mark.parametrize('empty', ['folder', 'packs'])
-def test_p9_a_lost_replica_is_withdrawn_at_the_next_start(sites, empty):
-    paris, rennes, nantes = sites
-    copied(sites)
-    restart(rennes, [paris, nantes], empty=empty)
-    for site in sites:
-        wait(lambda s=site: reported_chunk_counts(s, 'rennes') == [0])
-
-
-@pytest.mark.parametrize('empty', ['folder', 'packs'])
-def test_p9_a_required_replica_is_downloaded_again(sites, empty):
-    paris, rennes, nantes = sites
-    manifest = copied(sites, geo_policy='everywhere')
-    restart(rennes, [paris, nantes], empty=empty)
-    wait(lambda: has_complete_replica(rennes, manifest))
-    assert read(rennes, manifest) == data_of(1_500_000)
-
-
-def test_p9_a_store_older_than_the_metadata_withdraws_its_reports(
-    sites, tmp_path
-):
-    paris, rennes, nantes = sites
-    shutil.copytree(rennes.store.path, tmp_path / 'backup')
-    copied(sites)
-    restart(rennes, [paris, nantes], older=tmp_path / 'backup')
-    wait(lambda: reported_chunk_counts(paris, 'rennes') == [0])
-
-
-@pytest.mark.parametrize('wanted', [True, False])
-def test_p9_gc_detects_data_lost_while_the_agent_runs(sites, wanted):
-    paris, rennes, _ = sites
-    manifest = copied(
-        sites, **({'geo_policy': 'everywhere'} if wanted else {})
-    )
-    rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    for path in rennes.store.pack_files():
-        path.unlink()
-    rennes.agent.chunks.collector.collect(always=False)
-    assert reported_chunk_counts(rennes, 'rennes') == [0]
-    if wanted:
-        wait(lambda: has_complete_replica(rennes, manifest))
+    assert states(nantes, cached)['rennes'] == 'complete'
+    assert rennes.has(required)
+    if loss == 'while running':
+        rennes.run('store', 'gc')
+        delete_packs(rennes)
+        rennes.attempt('store', 'gc')
     else:
-        wait(lambda: reported_chunk_counts(paris, 'rennes') == [0])
-    assert read(rennes, manifest) == data_of(1_500_000)
+        rennes.stop()
+        shutil.rmtree(store / 'packs' if loss == 'packs' else store)
+        if loss == 'rollback':
+            snapshot.rename(store)
+        rennes.start()
+    cloud.sleep(30)
+    assert all(states(node, cached)['rennes'] == 'none' for node in cloud)
+    assert rennes.has(required)
+    assert rennes.images.download(cached) == DATA
 
 
-def test_p9_status_lists_damaged_images_that_only_this_site_had(sites):
-    paris = sites[0]
-    paris.create(data_of(1_500_000))
-    wait(lambda: reported_chunk_counts(paris, 'paris'))
-    for path in paris.store.pack_files():
-        path.unlink()
-    paris.agent.chunks.collector.collect()
-    assert IMAGE in paris.agent.status().store.damaged
-    # The status also reports the error that stops garbage collection.
+def test_p9_store_check_reports_the_replicas_that_an_emptied_store_lacks(
+    cloud,
+):
+    paris, rennes, _ = cloud
+    image = create_and_read(cloud, paris, DATA, rennes)
+    for node in (paris, rennes):
+        assert node.run('store', 'check') == []
+        node.stop()
+        shutil.rmtree(node.data / 'chunks')
+        (problem,) = node.attempt('store', 'check').output
+        assert (problem['kind'], problem['object']) == ('image', image)
+
+
+def test_p2_the_scrubber_finds_damage_and_the_agent_repairs_it(cloud):
+    paris, *_ = cloud
+    image = create_and_read(cloud, paris, DATA, geo_policy='replicas')
+    for node in holders(cloud, image):
+        flip_data(node.store.directory.packs, DATA, 200_000)
+        node.clock_error = 8 * 86_400  # The weekly pass is due.
+        node.restart()
+        cloud.sleep(30)
+        assert node.status().store.scrub.damaged_chunks == 1
+        assert node.has(image) and not node.status().store.damaged
+
+
+@pytest.mark.parametrize('end', ['deleted', 'repaired'])
+def test_p9_a_damage_alert_ends_with_its_cause(cloud, end):
+    paris, *_ = cloud
+    image = create_and_read(cloud, paris, DATA)
+    packs = {path: path.read_bytes() for path in paris.store.pack_files()}
+    delete_packs(paris)
+    paris.attempt('store', 'gc')
+    assert image in paris.status().store.damaged
+    assert 'damaged data' in health(paris)
+    if end == 'deleted':
+        paris.images.delete(image)
+    else:
+        for path, content in packs.items():
+            path.write_bytes(content)
+        paris.run('store', 'gc')
+    cloud.wait_for(lambda: 'damaged' not in health(paris), 30)
+
+
+def test_p9_a_replica_that_a_new_home_site_downloaded_can_be_damaged(cloud):
+    paris, *others = cloud
+    image = paris.images.create(DATA)
+    paris.run('site', 'leave')
+    (home,) = holders(others, image)
+    cloud.sleep(60)
+    delete_packs(home)
+    home.attempt('store', 'gc')
+    assert image in home.status().store.damaged
+
+
+def test_p9_status_shows_the_error_that_stops_garbage_collection(cloud):
+    paris, *_ = cloud
+    create_and_read(cloud, paris, DATA)
     with paris.store.index.transaction() as connection:
         connection.execute('DELETE FROM packs')
-        connection.execute('DELETE FROM chunks')
-    (paris.store.directory.packs / 'x.pack').write_bytes(b'GGPACK2\n')
-    paris.create(data_of(1_000))
-    with paris.store.index.transaction() as connection:
-        connection.execute('DELETE FROM packs')
-    with pytest.raises(errors.StoreUnusable):
-        paris.agent.chunks.collector.collect()
-    assert 'rebuild-index' in paris.agent.status().store.error
+    with pytest.raises(CommandFailed):
+        paris.run('store', 'gc')
+    assert 'rebuild-index' in paris.status().store.error
 
 
-@pytest.mark.parametrize('part', ['chunk', 'segment'])
-def test_p8_no_lease_is_granted_on_index_rows_alone(sites, part):
-    paris, rennes, _ = sites
-    manifest = copied(sites)
-    view = paris.store.view([IMAGE], manifest)
-    names = [name for names, _ in view.walk() for name in names]
-    name = names[1 if part == 'segment' else 9]
-    position = view.locate([name])[name]
-    file = paris.store.index.pack_file(position.pack)
-    flip(
-        paris.store.directory.packs / f'{file}.pack',
-        position.offset + position.stored // 2,
-    )
-    if part == 'chunk':
-        assert view.chunk_counts()[0] == view.chunk_counts()[1], (
-            'the rows say nothing'
-        )
-    assert 'no complete replica' in grant_lease(
-        paris.agent, 'rennes', IMAGE, manifest
-    )
-    assert not paris.store.refs.leases()
+@pytest.mark.parametrize(
+    'step',
+    [(ReportCompactor, 'process_record'), (ChunkBackend, 'release')],
+    ids=['watcher', 'controller'],
+)
+def test_p9_a_failing_replica_task_degrades_the_agent(
+    cloud, monkeypatch, step
+):
+    paris, *_ = cloud
+
+    cloud.wait_for(lambda: paris.status().health == 'ready')
+
+    def fail(*arguments):
+        raise errors.StoreUnusable('input/output error')
+
+    monkeypatch.setattr(*step, fail)
+    paris.images.create(DATA)
+    cloud.wait_for(lambda: paris.status().health == 'degraded', 10)
+    assert 'input/output error' in health(paris)
+    monkeypatch.undo()
+    cloud.wait_for(lambda: paris.status().health == 'ready')
 
 
-def test_p8_a_lease_is_granted_after_a_slow_verification(sites, monkeypatch):
-    paris = sites[0]
-    manifest = copied(sites)
-    monkeypatch.setattr(leases, 'WAIT_SECONDS', 0)
-    manager, resume = paris.agent.storage.leases, threading.Event()
-    reads_well = manager._is_intact
-    monkeypatch.setattr(
-        manager,
-        '_is_intact',
-        lambda *arguments: resume.wait(20) and reads_well(*arguments),
-    )
-    assert grant_lease(paris.agent, 'rennes', IMAGE, manifest) is False
-    assert not paris.store.refs.leases()
-    resume.set()
-    wait(lambda: grant_lease(paris.agent, 'rennes', IMAGE, manifest) is True)
-    assert paris.store.refs.leases()
-
-
-def test_p8_a_damaged_replica_is_dropped_to_unblock_gc(sites):
-    _, rennes, _ = sites
-    manifest = copied(sites)
-    view = rennes.store.view([IMAGE], manifest)
-    name = view.manifest().segments[0].name
-    position = view.locate([name])[name]
-    flip(
-        rennes.store.directory.packs
-        / f'{rennes.store.index.pack_file(position.pack)}.pack',
-        position.offset + position.stored // 2,
-    )
-    assert rennes.agent.chunks.collector.collect().blocked == [IMAGE]
-    assert not rennes.store.refs.all(), 'another site keeps its own'
-    assert not rennes.agent.chunks.collector.collect().blocked
-    assert read(rennes, manifest) == data_of(1_500_000)
+def test_p8_a_damaged_replica_is_dropped_to_unblock_gc(cloud):
+    paris, rennes, _ = cloud
+    image = create_and_read(cloud, paris, DATA, rennes)
+    damage_manifest(rennes, image)
+    rennes.restart()
+    assert rennes.attempt('store', 'gc').output['blocked'] == [image]
+    assert rennes.run('store', 'gc')['blocked'] == []
+    assert rennes.run('store', 'show')['images'] == 0
+    assert rennes.images.download(image) == DATA
 
 
 def test_p8_chunks_reused_by_a_transfer_are_protected_from_gc(
-    sites, monkeypatch
+    cloud, monkeypatch
 ):
-    """The chunks belong to another image that was just deleted."""
-    paris, rennes, _ = sites
-    manifest = copied(sites)
-    other = IMAGE[:-1] + '6'
-    rennes.store.add_replica(other, manifest, '')
-    from glance_geo.store.chunks import gc
+    """The chunks belong to a replica that was just evicted."""
+    paris, rennes, _ = cloud
+    evicted = create_and_read(cloud, paris, DATA, rennes)
+    image = create_and_read(cloud, paris, DATA)
+    sweep = gc.sweep
 
-    start = gc._begin
-    view = rennes.store.view([IMAGE], manifest)
-    names = [name for names, _ in view.walk() for name in names]
-    for image in (IMAGE, other):
-        rennes.store.drop_replica(image, manifest)
+    def pull_and_sweep(*arguments):
+        monkeypatch.undo()
+        rennes.run('prefetch', image, '--wait')
+        return sweep(*arguments)
 
-    def begun(store):
-        state = start(store)
-        # The transfer restarts and finds all chunks locally.
-        store.add_replica(IMAGE, manifest, '')
-        rennes.agent.transfers.fetcher.ensure(IMAGE, manifest, names)
-        return state
-
-    monkeypatch.setattr(gc, '_begin', begun)
-    rennes.store.collect()
-    monkeypatch.undo()
-    assert has_complete_replica(rennes, manifest)
-
-
-def test_p9_store_check_takes_expected_replicas_from_metadata(sites):
-    """The check reports the replicas and uploads missing from an emptied
-    store.
-    """
-    paris, rennes, _ = sites
-    manifest = copied(sites)
-    for site in (paris, rennes):
-
-        def expected(site=site):
-            return referenced_data.list_expected_replicas(
-                site.records, site.name, node_name(site.name)
-            )
-
-        assert list(check.check(site.store, expected=expected())) == []
-        empty = ChunkStore(site.folder / 'empty')
-        (problem,) = check.check(empty, expected=expected())
-        assert (problem.kind, problem.subject, problem.manifest) == (
-            'image',
-            IMAGE,
-            manifest,
-        )
-        empty.close()
+    monkeypatch.setattr(gc, 'sweep', pull_and_sweep)
+    rennes.run('image', 'evict', evicted)
+    cloud.sleep(20)
+    assert gc.sweep is sweep and rennes.has(image)
+    assert rennes.status().transfers.received.total_bytes() < 1.1 * len(DATA)

@@ -14,7 +14,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
-from tests.support.agents import IMAGE
+from tests.support.chunks import IMAGE
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.monitoring.catalogue import Catalogue, View
 from glance_geo.replication.monitoring.health import StatusProbe
 from glance_geo.replication.monitoring.metrics import StatusCollector
-from tests.support.agents import IMAGE
+from tests.support.chunks import IMAGE
 
 MANIFEST = b'm' * 32
 
@@ -43,6 +43,23 @@ def test_p9_a_deleted_image_leaves_the_catalogue():
     catalogue.note(report_record)  # A report arrives after the deletion.
     catalogue.prune()
     assert catalogue.transferring() == []
+
+
+def test_p9_a_conflict_ends_even_if_its_resolution_was_not_noted():
+    """The watcher misses records that an audit has merged."""
+    paris, rennes = (
+        RecordStore(MemoryBackend(), s) for s in ('paris', 'rennes')
+    )
+    catalogue = Catalogue(paris)
+    rennes.merge(paris.update('image', IMAGE, lambda _: {'name': 'old'}))
+    paris.update('image', IMAGE, lambda _: {'name': 'a'})
+    paris.merge(rennes.update('image', IMAGE, lambda _: {'name': 'b'}))
+    catalogue.note(paris.get('image', IMAGE))
+    catalogue.prune()
+    assert len(catalogue.conflicts()) == 1
+    paris.update('image', IMAGE, lambda _: {'name': 'c'})
+    catalogue.prune()
+    assert catalogue.conflicts() == []
 
 
 def test_p9_the_metrics_of_a_retired_site_end():
