@@ -5,6 +5,7 @@ Operations that free space still succeed, and deferrable writes stop before the
 disk is full.
 """
 
+import contextlib
 import itertools
 
 import pytest
@@ -16,20 +17,17 @@ from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.disk import free_space
 from glance_geo.operations import record_files
-from glance_geo.replication.replicas import chunk_backend, watcher
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
-from tests.support import agents, disks
-from tests.support.agents import Site, wait
+from tests.cloud.replicas import MB, create_and_read, states
+from tests.support import disks
 from tests.support.batched_audits import Counting
 from tests.support.disks import fill
 from tests.support.marked_pages import Marked
-from tests.support.small_stores import BIG, MB, OTHER, SMALL, create, fetch
 
 pytestmark = pytest.mark.system
 
-authority = agents.authority  # fixtures
-disk = disks.disk
+disk = disks.disk  # a fixture
 
 
 def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
@@ -142,37 +140,23 @@ def test_p1_bootstrap_starts_only_with_enough_space(disk, rng):
     store.backend.close()
 
 
-def test_p8_full_disk_triggers_eviction_without_a_limit(
-    disk, tmp_path, authority, rng, monkeypatch
-):
-    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
-    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
-    chunks = disk('rennes/chunks', 160)
-    sites = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
-    for site in sites:
-        site.serve()
-    for site, peer in zip(sites, reversed(sites), strict=True):
-        site.connect([peer])
-    for site in sites:
-        site.run()
-    paris, rennes = sites
-    try:
-        copy = create(paris, SMALL, rng.randbytes(70 * MB))
-        fetch(rennes, SMALL, copy)
-        rennes.store.request_space = rennes.agent.chunks.maintenance.free_space
-        kept = create(rennes, OTHER, rng.randbytes(90 * MB))
-        assert not rennes.store.find_image_id([SMALL], copy)
-        # A required replica that cannot fit evicts nothing.
-        create(paris, BIG, rng.randbytes(150 * MB), geo_policy='everywhere')
-        wait(
-            lambda: (
-                (status := agents.fetches_of(rennes).status(BIG))
-                and status.error
-            )
+@pytest.mark.usefixtures('disk')  # It skips the test without root.
+def test_p8_full_disk_triggers_eviction_without_a_limit(make_cloud, rng):
+    cloud = make_cloud('paris')
+    paris, rennes = *cloud, cloud.add('rennes')
+    with contextlib.closing(disks.SmallDisks()) as mounts:
+        # 32 MiB of a disk are reserved for deletions.
+        chunks = mounts.mount(rennes.data / 'chunks', 32 + 24)
+        paris.stop()
+        cloud.start()
+        cached = create_and_read(cloud, paris, rng.randbytes(14 * MB), rennes)
+        uploaded = rennes.images.create(rng.randbytes(16 * MB))
+        assert not rennes.has(cached)
+        # A required replica that cannot fit is not downloaded.
+        large = create_and_read(
+            cloud, paris, rng.randbytes(20 * MB), geo_policy='everywhere'
         )
-        assert rennes.store.find_image_id([OTHER], kept)
-        assert free_space.free(chunks) > 40 * MB
-        create(rennes, SMALL[:-1] + '6', rng.randbytes(10 * MB))
-    finally:
-        for site in sites:
-            site.stop()
+        assert states(rennes, large)['rennes'] == 'does not fit'
+        assert rennes.has(uploaded) and free_space.free(chunks) > 37 * MB
+        rennes.images.create(rng.randbytes(4 * MB))
+        rennes.kill()

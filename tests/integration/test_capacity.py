@@ -5,209 +5,128 @@ A pull that cannot fit is not started, replicas leave free space for uploads,
 and the size of the disk counts as a limit.
 """
 
-import math
-from types import SimpleNamespace
-
 import pytest
 
-from glance_geo.cmd import store as commands
-from glance_geo.core import errors
-from glance_geo.core.images import compression
-from glance_geo.core.images.manifest import name_of
-from glance_geo.core.replicas.model import ReplicaState
-from glance_geo.replication.replicas import (
-    chunk_backend,
-    eviction,
-    maintenance,
-    watcher,
+from glance_geo.store.chunks.directory import StoreDirectory
+from tests.cloud.images import RequestFailed
+from tests.cloud.replicas import (
+    MB,
+    create_and_read,
+    damage_manifest,
+    shown,
+    states,
 )
-from glance_geo.replication.transfer import writer
-from glance_geo.store.chunks.chunkstore import ChunkStore
-from tests.support import agents
-from tests.support.agents import wait
-from tests.support.commands import App
-from tests.support.packs import flip
-from tests.support.small_stores import BIG, MB, OTHER, SMALL, create, fetch
-
-pytestmark = pytest.mark.system
-
-authority = agents.authority  # fixtures
-sites = agents.sites
 
 
-@pytest.fixture(autouse=True)
-def _impatient(monkeypatch):
-    monkeypatch.setattr(maintenance, '_PRESSURE_SECONDS', 0.1)
-    monkeypatch.setattr(watcher, '_POLL_SECONDS', 0.1)
-    monkeypatch.setattr(chunk_backend, '_POLL_SECONDS', 0.1)
-    monkeypatch.setattr(eviction, '_CHECK_SECONDS', 0.1)
-
-
-def is_complete(site, image, manifest):
-    here, total, _ = site.store.view([image], manifest).chunk_counts()
-    return bool(total) and here == total
+@pytest.fixture
+def cloud(make_cloud):
+    return make_cloud('paris', 'rennes')
 
 
 def test_p8_a_pull_that_cannot_fit_is_not_started_and_evicts_nothing(
-    sites, rng
+    cloud, rng
 ):
-    paris, rennes, _ = sites
-    cached_manifest = create(paris, SMALL, rng.randbytes(3 * MB))
-    fetch(rennes, SMALL, cached_manifest)
-    rennes.store.limit = 10 * MB
-    big = create(paris, BIG, rng.randbytes(20 * MB), geo_policy='everywhere')
-    wait(lambda: agents.fetch_state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
-    rennes.agent.chunks.collector.collect()
-    assert rennes.store.used_bytes() < 4 * MB, 'it was not begun'
-    assert is_complete(rennes, SMALL, cached_manifest)
-    create(rennes, OTHER, rng.randbytes(5 * MB))
-    text = agents.fetches_of(rennes).status(BIG).error
-    assert '19.1 MiB more' in text and '9.5 MiB' in text
-    assert rennes.agent.status().pulls['does not fit'] == 1
-    # The pull starts when there is enough free space.
-    rennes.store.limit = 60 * MB
-    wait(lambda: is_complete(rennes, BIG, big))
-    wait(lambda: agents.fetch_state(rennes, BIG) is None)
+    paris, rennes = cloud
+    rennes.restart(geo_store_size_limit=5)
+    cached = create_and_read(cloud, paris, rng.randbytes(MB), rennes)
+    large = paris.images.create(rng.randbytes(8 * MB), geo_policy='everywhere')
+    cloud.sleep(60)
+    row = shown(paris, large)['rennes']
+    assert (row['state'], row['present_bytes']) == ('does not fit', 0)
+    assert '7.6 MiB more' in row['error'] and '5.0 MiB' in row['error']
+    assert rennes.status().pulls['does not fit'] == 1
+    assert rennes.has(cached)
+    rennes.images.create(rng.randbytes(3 * MB))
+    rennes.restart(geo_store_size_limit=20)
+    cloud.wait_for(lambda: states(paris, large)['rennes'] == 'complete')
 
 
-def test_p8_a_pull_evicts_only_as_much_as_it_needs(sites, rng):
-    """Both replicas can have been read in the same second, so either may be
-    evicted. ``test_simulated_capacity.py`` checks the order.
-    """
-    paris, rennes, _ = sites
-    manifests = {}
-    for image in (SMALL, OTHER):
-        manifests[image] = create(paris, image, rng.randbytes(4 * MB))
-        fetch(rennes, image, manifests[image])
-    rennes.store.limit = 14 * MB
-    big = create(paris, BIG, rng.randbytes(7 * MB), geo_policy='everywhere')
-    wait(lambda: is_complete(rennes, BIG, big))
-    assert sum(is_complete(rennes, *entry) for entry in manifests.items()) == 1
-    assert rennes.agent.chunks.evictor.stats.replicas == 1
-
-
-def test_p8_a_replica_that_was_just_read_is_evicted_for_an_upload(
-    sites, rng, monkeypatch
+@pytest.mark.parametrize('collects_often', [False, True])
+@pytest.mark.parametrize('other_pull_is_too_large', [False, True])
+def test_p8_a_pull_evicts_only_as_much_as_it_needs(
+    cloud, rng, collects_often, other_pull_is_too_large
 ):
-    """The write session of the transfer is still open."""
-    monkeypatch.setattr(writer, '_IDLE_SECONDS', math.inf)
-    monkeypatch.setattr(writer, '_SESSION_SECONDS', math.inf)
-    paris, rennes, _ = sites
-    manifest = create(paris, SMALL, rng.randbytes(3 * MB))
-    wait(lambda: rennes.records.get('image', SMALL))
-    rennes.agent.transfers.fetcher.pull(SMALL, manifest)
-    rennes.agent.chunks.collector.update_evictable(SMALL)
-    rennes.store.limit = 3 * MB
-    assert rennes.agent.chunks.maintenance.free_space()
-    create(rennes, OTHER, rng.randbytes(2 * MB))
+    """A pull that has started no longer counts as waiting for space."""
+    paris, rennes = cloud
+    rennes.restart(
+        geo_store_size_limit=13,
+        transfer_rate='3M',
+        gc_interval=1 if collects_often else None,
+    )
+    older, newer = (
+        create_and_read(cloud, paris, rng.randbytes(4 * MB), rennes)
+        for _ in range(2)
+    )
+    if other_pull_is_too_large:
+        paris.images.create(rng.randbytes(15 * MB), geo_policy='everywhere')
+    image = paris.images.create(rng.randbytes(7 * MB), geo_policy='everywhere')
+    cloud.sleep(90)
+    assert rennes.has(image) and rennes.has(newer) and not rennes.has(older)
+    assert rennes.status().evicted.replicas == 1
 
 
-@pytest.mark.parametrize('writers', [1, 5])
-@pytest.mark.parametrize('before', [0, 3], ids=['at first', 'meanwhile'])
-def test_p8_replicas_respect_even_a_small_reserve(
-    tmp_path, rng, writers, before
+@pytest.mark.parametrize('limited_by', ['option', 'disk'])
+def test_p8_an_upload_evicts_a_replica_that_was_just_read(
+    cloud, rng, monkeypatch, limited_by
 ):
-    """The reserve is small if other files fill the disk, possibly during the
-    transfer.
-    """
-    store, size = ChunkStore(tmp_path, upload_share=0.4), 20_000
-    sessions = [store.session(f'project{n}', True) for n in range(writers)]
+    """The write session of the replica's transfer is still open."""
+    paris, rennes = cloud
 
-    def put(session):
-        data = rng.randbytes(size)
-        session.put(name_of(data), *compression.compress(data), size)
+    def free_bytes(directory):
+        size = 10 * MB if directory.path == rennes.data / 'chunks' else 99 * MB
+        return size - sum(directory.pack_sizes().values())
 
-    for session in sessions * before:
-        put(session)
-        session.flush()
-    store.limit = 2 * MB
-    with pytest.raises(errors.StoreFull, match='reserved for uploads'):
-        for session in sessions * 200:
-            put(session)
-    for session in sessions:
-        session.commit()
-    assert store.capacity().free_for_replicas > -2 * size * writers
-    store.close()
+    if limited_by == 'disk':
+        monkeypatch.setattr(StoreDirectory, 'free_bytes', free_bytes)
+    else:
+        rennes.restart(geo_store_size_limit=10)
+    cached = paris.images.create(rng.randbytes(6 * MB))
+    cloud.sleep(5)
+    rennes.images.download(cached)
+    uploaded = rennes.images.create(rng.randbytes(8 * MB))
+    assert not rennes.has(cached)
+    with pytest.raises(RequestFailed, match='HTTP 413'):
+        rennes.images.create(rng.randbytes(8 * MB))
+    assert rennes.has(uploaded)
 
 
-def test_a_pull_stops_when_an_upload_uses_the_free_space(
-    sites, rng, monkeypatch
-):
-    paris, rennes, _ = sites
-    rennes.store.limit = 20 * MB
-    rennes.store._upload_share = 0.25
-    check = rennes.agent.chunks.capacity.check
-    uploads = []
+def test_p8_a_read_leaves_the_reserve_for_uploads(cloud, rng):
+    paris, rennes = cloud
+    rennes.restart(geo_store_size_limit=12, geo_upload_reserve=50)
+    image = create_and_read(cloud, paris, rng.randbytes(9 * MB), rennes)
+    assert not rennes.has(image)
+    assert rennes.status().store.used_bytes < 7 * MB
+    rennes.images.create(rng.randbytes(5 * MB))
 
-    def late(image_info, manifest, part):
-        check(image_info, manifest, part)
-        if rennes.store.view([BIG], manifest).coverage().size and not uploads:
-            uploads.append(create(rennes, OTHER, rng.randbytes(12 * MB)))
 
-    monkeypatch.setattr(rennes.agent.chunks.capacity, 'check', late)
-    create(paris, BIG, rng.randbytes(11 * MB), geo_policy='everywhere')
-    wait(lambda: agents.fetch_state(rennes, BIG) is ReplicaState.DOES_NOT_FIT)
-    assert rennes.store.capacity().free_for_uploads > 2 * MB
+def test_a_pull_stops_when_an_upload_uses_the_free_space(cloud, rng):
+    paris, rennes = cloud
+    rennes.restart(
+        geo_store_size_limit=20, geo_upload_reserve=25, transfer_rate='1M'
+    )
+    image = paris.images.create(
+        rng.randbytes(11 * MB), geo_policy='everywhere'
+    )
+    cloud.wait_for(lambda: rennes.status().store.used_bytes > MB)
+    uploaded = rennes.images.create(rng.randbytes(12 * MB))
+    cloud.wait_for(lambda: states(rennes, image)['rennes'] == 'does not fit')
+    assert rennes.status().store.free_bytes > 2 * MB
     # The partial replica is useless, and is evicted to free space for uploads.
-    wait(lambda: rennes.store.capacity().free_for_uploads > 7 * MB)
-    assert is_complete(rennes, OTHER, uploads[0])
+    cloud.wait_for(lambda: rennes.status().store.free_bytes > 8 * MB)
+    assert rennes.has(uploaded)
 
 
-def test_p8_the_disk_size_is_a_limit(sites, rng, monkeypatch):
-    paris, rennes, _ = sites
-    size = 10 * MB
-    monkeypatch.setattr(
-        rennes.store.directory,
-        'free_bytes',
-        lambda: size - sum(rennes.store.directory.pack_sizes().values()),
-    )
-    cached_manifest = create(paris, SMALL, rng.randbytes(6 * MB))
-    fetch(rennes, SMALL, cached_manifest)
-    rennes.store.request_space = rennes.agent.chunks.maintenance.free_space
-    uploaded = create(rennes, OTHER, rng.randbytes(8 * MB))
-    assert is_complete(rennes, OTHER, uploaded)
-    assert not rennes.store.find_image_id([SMALL], cached_manifest), (
-        'it made room'
-    )
-    with pytest.raises(errors.StoreFull):
-        create(rennes, BIG, rng.randbytes(8 * MB))
-    assert is_complete(rennes, OTHER, uploaded)
-
-
-def collect(site, monkeypatch):
-    """Run ``store gc`` at a site; return (exit status, stdout, stderr)."""
-    monkeypatch.setattr(
-        commands.local,
-        'local_agent',
-        lambda conf: SimpleNamespace(call=site.agent.local_server._dispatch),
-    )
-    app = App()
-    command = commands.StoreGC(app, None)
-    code = command.run(command.get_parser('x').parse_args([]))
-    return code, app.stdout.getvalue(), app.stderr.getvalue()
-
-
-def test_gc_reports_why_it_is_blocked(sites, rng, monkeypatch):
-    paris, rennes, nantes = sites
-    cached_manifest = create(paris, SMALL, rng.randbytes(3 * MB))
-    fetch(rennes, SMALL, cached_manifest)
-    assert collect(rennes, monkeypatch)[::2] == (0, '')
-    # A replica should be evicted, but no site can grant a lease.
-    rennes.store.limit = 2 * MB
-    for site in (paris, nantes):
-        site.serving.stop()
-        site.serving = None
-    code, _, text = collect(rennes, monkeypatch)
-    assert code == 1 and SMALL in text and 'granted a lease' in text
-    # A manifest that can't be read.
-    view = paris.store.view([SMALL], cached_manifest)
-    name = view.manifest().segments[0].name
-    position = view.locate([name])[name]
-    flip(
-        paris.store.directory.packs
-        / f'{paris.store.index.pack_file(position.pack)}.pack',
-        position.offset + position.stored // 2,
-    )
-    code, table, text = collect(paris, monkeypatch)
-    assert code == 1 and SMALL in text and SMALL in table
-    assert '--repair' in text
+def test_p9_gc_reports_why_it_cannot_free_space(cloud, rng):
+    paris, rennes = cloud
+    image = create_and_read(cloud, paris, rng.randbytes(2 * MB), rennes)
+    assert rennes.attempt('store', 'gc').messages == ''
+    paris.stop()
+    rennes.restart(geo_store_size_limit=1)
+    result = rennes.attempt('store', 'gc')
+    assert result.status == 1 and 'granted a lease' in result.messages
+    assert list(result.output['kept']) == [image]
+    damage_manifest(paris, image)
+    paris.start()
+    result = paris.attempt('store', 'gc')
+    assert result.status == 1 and '--repair' in result.messages
+    assert result.output['blocked'] == [image]

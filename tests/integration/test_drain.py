@@ -3,373 +3,229 @@
 it can be switched off without data loss.
 """
 
-import threading
+import random
 import time
-import uuid
 
 import pytest
-from geolab import uploads
 
+from glance_geo.assembly import local
 from glance_geo.core import errors
-from glance_geo.core.interfaces.progress import ignore_progress
-from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.operations import drain
-from glance_geo.replication.cluster import membership
-from glance_geo.replication.placement import drain as agent_drain
-from glance_geo.replication.replicas import leases
-from tests.support import agents
-from tests.support.agents import (
-    IMAGE,
-    Commands,
-    data_of,
-    has_complete_replica,
-    read,
-    wait,
-)
-from tests.support.lease_requests import request_lease
-from tests.support.report_helpers import reported_chunk_counts
+from glance_geo.replication.rpc import local_messages, messages
+from glance_geo.store.chunks.view import LocalChunkView
+from tests.cloud.programs import CommandFailed
+from tests.cloud.replicas import create_and_read, holders
 
-pytestmark = pytest.mark.system
-
-authority = agents.authority  # a fixture
-DATA = data_of(1_500_000)
+DATA = random.Random(1).randbytes(1_500_000)
 
 
-@pytest.fixture
-def sites(tmp_path, authority, monkeypatch):
-    monkeypatch.setattr(agent_drain, '_PAUSE_SECONDS', 0.1)
-    monkeypatch.setattr(agent_drain, '_ALL_SECONDS', 0.1)
-    all_sites = [
-        agents.Site(name, tmp_path, authority)
-        for name in ('paris', 'rennes', 'nantes')
-    ]
-    for site in all_sites:
-        site.serve()
-    for site in all_sites:
-        site.connect(
-            [peer for peer in all_sites if peer is not site], finds=True
-        )
-        site.run()
-    yield all_sites
-    for site in all_sites:
-        site.stop()
+def leases(node):
+    return node.run('store', 'show')['leases']
 
 
-def progress(site):
-    return site.agent.storage.drain.progress
+def start_drain(node):
+    node.attempt('site', 'drain', '--no-wait')
 
 
-def is_safe(site):
-    return progress(site) is not None and progress(site).safe
+def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(cloud):
+    paris, *others = cloud
+    image = paris.images.create(DATA)
+    result = paris.run('site', 'drain')
+    assert result['images'] == result['images_handed_off'] == 1
+    assert paris.run('site', 'drain') == result
+    (target,) = holders(others, image)
+    assert leases(target) == 1
+    assert target.run('image', 'list')[0]['home'] == target.site
+    assert paris.run('site', 'leave')['retired_by'] in ('rennes', 'nantes')
+    cloud.wait_for(lambda: all(n.status().retired == ['paris'] for n in cloud))
+    with pytest.raises(CommandFailed, match='was retired at site'):
+        paris.run('site', 'leave')
+    cloud.remove(paris)
+    assert all(node.images.download(image) == DATA for node in others)
 
 
-def has_lease(site, manifest):
-    """Return True if a site has granted a lease on the image."""
-    return any(
-        lease[:2] == (IMAGE, manifest) for lease in site.store.refs.leases()
-    )
-
-
-def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(sites):
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA)
-    agent = Commands(paris)
-    result = drain.drain(agent, ignore_progress, True)
-    assert (result.images, result.handed_off, result.safe) == (1, 1, True)
-    (target,) = [
-        site
-        for site in (rennes, nantes)
-        if has_complete_replica(site, manifest)
-    ]
-    assert has_lease(target, manifest)
-    assert (
-        resolved_values(target.records.get('image', IMAGE))['home']
-        == target.name
-    )
-    # A second drain returns the same result immediately.
-    assert drain.drain(agent, ignore_progress, True) == result
-
-    drained, by = drain.leave(agent, ignore_progress)
-    assert drained.safe and by in ('rennes', 'nantes')
-    for site in sites:
-        wait(lambda s=site: membership.retired(s.records.get('site', 'paris')))
-    wait(lambda: 'paris' not in target.agent.peer_table.members())
-    with pytest.raises(errors.SiteRetired, match='was retired at site'):
-        drain.leave(agent, ignore_progress)
-    paris.stop()
-    for site in (rennes, nantes):
-        assert read(site, manifest) == DATA
-
-
-def test_p9_a_slow_handoff_is_not_reported_as_damage(sites, caplog):
-    paris, *targets = sites
-    for target in targets:
-        target.agent.transfers.traffic.incoming.set_limits(
-            {'paris': RateSchedule(50_000)}
-        )
-    paris.create(DATA)
-    paris.agent.storage.drain.begin()
-    wait(
-        lambda: any(
-            any(reported_chunk_counts(target, target.name))
-            for target in targets
-        )
-    )
-    assert not is_safe(paris)
-    assert not any(target.agent.status().store.damaged for target in targets)
+def test_p9_a_slow_handoff_is_not_reported_as_damage(cloud, caplog):
+    """The new home site lacks data that it never had."""
+    paris, *others = cloud
+    for node in others:
+        node.reload(transfer_rate='20K')
+    paris.images.create(DATA)
+    start_drain(paris)
+    cloud.sleep(40)
+    assert any(node.status().store.used_bytes for node in others)
+    assert not paris.status().drain.safe
+    assert not any(node.status().store.damaged for node in others)
     assert 'is damaged' not in caplog.text
 
 
-def test_p8_a_draining_site_grants_no_leases(sites):
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA)
-    wait(lambda: rennes.records.get('image', IMAGE))
-    read(rennes, manifest)
-    rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    (replica,) = rennes.agent.chunks.evictor.evictable()
-    # Rennes evicts its replica under a lease from paris.
-    rennes.agent.chunks.evictor.evict(replica)
-    paris.agent.storage.drain.begin()
-    # Paris must now hand the image off, and grants no new leases.
-    wait(lambda: is_safe(paris), 60)
-    assert has_complete_replica(rennes, manifest) or has_complete_replica(
-        nantes, manifest
-    )
-    assert 'is draining' in request_lease(
-        rennes.agent.peers['paris'], IMAGE, manifest
-    )
+def test_p8_a_site_grants_no_leases_until_its_drain_is_cancelled(cloud):
+    paris, rennes, nantes = cloud
+    image = create_and_read(cloud, paris, DATA, rennes, nantes)
+    rennes.run('site', 'drain')
+    assert paris.status().leaving == ['rennes']
+    cloud.cut(nantes, paris)
+    with pytest.raises(CommandFailed, match='rennes is draining'):
+        nantes.run('image', 'evict', image)
+    rennes.run('site', 'drain', '--cancel')
+    assert rennes.status().drain is None
+    cloud.wait_for(lambda: nantes.status().leaving == [])
+    assert nantes.run('image', 'evict', image)['stored_bytes']
 
 
-def test_p8_a_leaving_site_hands_off_all_shards(sites, monkeypatch):
-    monkeypatch.setattr(agent_drain, '_IDLE_SECONDS', 0.5)
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA, geo_policy='spread')
-    result, by = drain.leave(Commands(paris), ignore_progress)
-    assert result.safe and by in ('rennes', 'nantes')
-    paris.stop()
-    assert not has_complete_replica(
-        rennes, manifest
-    ) or not has_complete_replica(nantes, manifest)
-    for site in (rennes, nantes):
-        assert read(site, manifest) == DATA
+def test_p8_a_site_hands_off_a_replica_on_which_it_granted_a_lease(cloud):
+    paris, rennes, nantes = cloud
+    image = create_and_read(cloud, paris, DATA, rennes)
+    rennes.run('image', 'evict', image)
+    paris.run('site', 'drain')
+    assert holders([rennes, nantes], image)
 
 
-def test_p8_two_draining_sites_do_not_rely_on_each_other(sites):
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA, geo_policy='everywhere')
-    for site in (paris, rennes):
-        site.agent.storage.drain.begin()
-    wait(lambda: is_safe(paris) and is_safe(rennes), 60)
-    assert has_complete_replica(nantes, manifest) and has_lease(
-        nantes, manifest
-    )
+def test_p8_a_leaving_site_hands_off_its_shards(cloud):
+    paris, *others = cloud
+    image = create_and_read(cloud, paris, DATA, geo_policy='spread')
+    paris.run('site', 'leave')
+    cloud.remove(paris)
+    assert all(node.images.download(image) == DATA for node in others)
 
 
-def test_a_partial_replica_needs_no_handoff_if_a_complete_one_exists(sites):
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA)
-    wait(lambda: rennes.records.get('image', IMAGE))
-    read(rennes, manifest, length=1000)
-    rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    assert not has_complete_replica(rennes, manifest)
-    # Paris is also leaving, but has not started its handoff.
-    membership.set_leaving(paris.records, 'paris', True)
-    paris.agent.sync_service.written()
-    wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
-    wait(lambda: reported_chunk_counts(rennes, 'paris'))
-    rennes.agent.storage.drain.begin()
-    wait(lambda: is_safe(rennes), 60)
-    assert not has_complete_replica(nantes, manifest)
+def test_p8_two_draining_sites_do_not_rely_on_each_other(cloud):
+    paris, rennes, nantes = cloud
+    image = create_and_read(cloud, paris, DATA, rennes)
+    drains = [
+        cloud.background(n.run, 'site', 'drain') for n in (paris, rennes)
+    ]
+    cloud.wait_for(lambda: all(drain.done() for drain in drains))
+    assert all(drain.result()['safe'] for drain in drains)
+    assert nantes.has(image) and leases(nantes)
 
 
-def test_local_placement_blocks_a_drain_until_the_policy_changes(sites):
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA, geo_policy='local')
-    result, by = drain.leave(Commands(paris), ignore_progress)
-    assert not result.safe and by is None
+def test_a_partial_replica_needs_no_handoff_if_a_complete_one_exists(cloud):
+    paris, rennes, _ = cloud
+    image = create_and_read(cloud, paris, DATA)
+    rennes.images.download(image, 0, 1000)
+    # The complete replica is at a site that is leaving too, and is stuck.
+    paris.run('transfer', 'pause')
+    start_drain(paris)
+    cloud.sleep(5)
+    assert rennes.run('site', 'drain')['safe']
+    assert holders(cloud, image) == [paris]
+
+
+def test_local_placement_blocks_a_drain_until_the_policy_changes(cloud):
+    paris, _, nantes = cloud
+    image = paris.images.create(DATA, geo_policy='local')
+    result = paris.attempt('site', 'leave')
     reason = (
         'geo_policy=local: the image data stays at paris: give it another '
         'geo_policy, or name another site in geo_sites'
     )
-    assert (
-        result.stuck == {IMAGE: reason}
-        and result.blocked_reason == f'1 image: {reason}'
-    )
-    assert not has_complete_replica(
-        rennes, manifest
-    ) and not has_complete_replica(nantes, manifest)
-
-    def refusal():
-        with pytest.raises(errors.PeerRefused) as refused:
-            paris.agent.storage.drain.leave()
-        return str(refused.value)
-
-    # No other site ever agrees to retire paris. Until its last writes have
-    # been replicated, those writes are the stated reason.
-    wait(lambda: 'would lose image data' in refusal())
-    paris.records.update(
-        'image',
-        IMAGE,
-        lambda present: {
-            'prop:geo_policy': {'value': 'sites', 'removed': False},
-            'prop:geo_sites': {'value': 'nantes', 'removed': False},
-        },
-    )
-    paris.agent.sync_service.written()
-    wait(lambda: is_safe(paris), 60)
-    assert has_complete_replica(nantes, manifest) and not has_complete_replica(
-        rennes, manifest
-    )
+    assert (result.status, result.output['retired_by']) == (1, None)
+    assert result.output['stuck'] == {image: reason}
+    assert result.output['blocked_reason'] == f'1 image: {reason}'
+    assert holders(cloud, image) == [paris]
+    paris.images.update(image, geo_policy='sites', geo_sites='nantes')
+    cloud.wait_for(lambda: paris.status().drain.safe)
+    assert holders(cloud, image) == [paris, nantes]
 
 
-def test_a_drain_waits_while_disconnected_and_resumes(sites):
-    paris, rennes, nantes = sites
-    for site in (rennes, nantes):
-        site.serving.stop()
-    wait(
-        lambda: (
-            not any(sync.peer.reachable for sync in paris.agent.syncs.values())
-        )
-    )
-    manifest = paris.create(DATA)
-    result = drain.drain(Commands(paris), ignore_progress, False)
-    assert not result.safe
-    wait(lambda: progress(paris).scanned)
-    assert progress(paris).pending[IMAGE] == 'no other site can be reached'
+def ask_to_leave(node):
+    """Run the last step of ``site leave`` without the command's checks."""
+    agent = local.local_agent(node.api.program.conf)
+    local_messages.LEAVE.call(agent, messages.Empty())
+
+
+def test_p8_no_site_retires_a_site_that_skips_its_drain(cloud):
+    paris, *_ = cloud
+    create_and_read(cloud, paris, DATA, geo_policy='local')
+    start_drain(paris)
+    cloud.sleep(15)
+    with pytest.raises(errors.PeerRefused, match='would lose image data'):
+        ask_to_leave(paris)
+    cloud.isolate(paris)
+    cloud.sleep(60)
     with pytest.raises(errors.PeerRefused, match='none can be reached'):
-        paris.agent.storage.drain.leave()
-    for site in (rennes, nantes):
-        site.serve(site.port)
-    wait(lambda: is_safe(paris), 60)
-    assert has_complete_replica(rennes, manifest) or has_complete_replica(
-        nantes, manifest
-    )
+        ask_to_leave(paris)
 
 
-def test_a_full_site_accepts_no_handoff(sites):
-    paris, rennes, nantes = sites
-    for site in (rennes, nantes):
-        site.store.limit = 1_000_000
-    manifest = paris.create(DATA)
-    paris.agent.storage.drain.begin()
-    wait(lambda: progress(paris) is not None and progress(paris).stuck)
-    result = drain.drain(Commands(paris), ignore_progress, True)
-    assert result.stuck == {
-        IMAGE: 'not enough free space for the image at site nantes, rennes'
+def test_a_drain_waits_while_disconnected_and_resumes(cloud):
+    paris, *others = cloud
+    cloud.isolate(paris)
+    image = paris.images.create(DATA)
+    cloud.sleep(60)
+    command = cloud.background(paris.attempt, 'site', 'drain')
+    cloud.sleep(10)
+    assert paris.status().drain.pending == {
+        image: 'no other site can be reached'
     }
-    for site in (rennes, nantes):
-        site.store.limit = 0
-    wait(lambda: is_safe(paris), 60)
-    assert has_complete_replica(nantes, manifest) or has_complete_replica(
-        rennes, manifest
-    )
+    paris.run('site', 'drain', '--cancel')
+    cloud.wait_for(command.done)
+    assert 'the drain was cancelled' in command.result().messages
+    start_drain(paris)
+    cloud.heal()
+    cloud.wait_for(lambda: paris.status().drain.safe)
+    assert holders(others, image)
 
 
-def test_a_drain_can_be_cancelled(sites):
-    paris, rennes, _ = sites
-    manifest = paris.create(DATA)
-    agent = Commands(paris)
-    drain.drain(agent, ignore_progress, True)
-    wait(lambda: membership.leaving(rennes.records.get('site', 'paris')))
-    drain.cancel(agent)
-    assert paris.agent.storage.drain.status() is None
-    wait(lambda: not membership.leaving(rennes.records.get('site', 'paris')))
-    assert has_complete_replica(paris, manifest)
-    assert request_lease(rennes.agent.peers['paris'], IMAGE, manifest) is True
+def test_a_full_site_accepts_no_handoff(cloud):
+    paris, rennes, nantes = cloud
+    for node in (rennes, nantes):
+        node.restart(geo_store_size_limit=1)
+    image = paris.images.create(DATA)
+    assert paris.attempt('site', 'drain').output['stuck'] == {
+        image: 'not enough free space for the image at site nantes, rennes'
+    }
+    nantes.restart(geo_store_size_limit=None)
+    cloud.wait_for(lambda: paris.status().drain.safe, 900)
+    assert nantes.has(image)
 
 
-def test_p8_leases_are_granted_in_batches(sites, monkeypatch):
-    paris, rennes, nantes = sites
-    monkeypatch.setattr(leases, 'MAX_LEASES', 7)
-    images = {
-        str(uuid.UUID(int=number, version=4)): uploads.create(
-            paris.records,
-            paris.store,
-            'paris',
-            str(uuid.UUID(int=number, version=4)),
-            bytes([number]) * 5000,
+def test_p8_every_image_is_leased_with_few_requests(cloud):
+    paris, rennes, _ = cloud
+    for number in range(30):
+        paris.images.create(
+            bytes([number]) * 5000, geo_policy='sites', geo_sites='rennes'
         )
-        for number in range(30)
-    }
-    paris.agent.sync_service.written()
-    paris.agent.storage.drain.begin()
-    wait(lambda: is_safe(paris), 60)
-    leased = {
-        lease[:2]
-        for site in (rennes, nantes)
-        for lease in site.store.refs.leases()
-    }
-    assert leased == {*images.items()}
+    cloud.sleep(20)
+    assert paris.run('site', 'drain')['images_handed_off'] == 30
+    assert leases(rennes) == 30 and rennes.requests.count('/v1/leases') < 5
 
 
-def test_p8_a_drain_waits_for_replica_verification(sites, monkeypatch):
-    paris, rennes, nantes = sites
-    manifest = paris.create(DATA, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: has_complete_replica(rennes, manifest))
-    monkeypatch.setattr(leases, 'WAIT_SECONDS', 0)
-    manager = rennes.agent.storage.leases
-    reads_well, resume = manager._is_intact, threading.Event()
-    monkeypatch.setattr(
-        manager,
-        '_is_intact',
-        lambda *arguments: resume.wait(20) and reads_well(*arguments),
+def test_p8_a_drain_waits_for_replica_verification(cloud, monkeypatch):
+    paris, rennes, _ = cloud
+    create_and_read(cloud, paris, DATA, geo_policy='sites', geo_sites='rennes')
+    verify = LocalChunkView.verify
+
+    def verify_on_a_slow_disk(*arguments):
+        time.sleep(60)
+        return verify(*arguments)
+
+    monkeypatch.setattr(LocalChunkView, 'verify', verify_on_a_slow_disk)
+    start_drain(paris)
+    cloud.sleep(30)
+    assert 'is still verifying' in paris.status().drain.blocked_reason
+    assert leases(rennes) == 0
+    cloud.wait_for(lambda: paris.status().drain.safe)
+    assert leases(rennes) == 1
+
+
+def test_a_queued_image_can_be_uploaded_elsewhere_after_a_drain(cloud):
+    paris, rennes, _ = cloud
+    image = paris.images.create()
+    paris.run('site', 'drain')
+    paris.stop()
+    cloud.sync()
+    rennes.images.upload(image, DATA)
+
+
+def test_a_drain_waits_an_hour_for_an_unfinished_upload(cloud):
+    paris, *_ = cloud
+    image = paris.images.create()
+    paris.api.db.image_update(
+        paris.images.context, image, {'status': 'saving'}
     )
-    paris.agent.storage.drain.begin()
-    wait(lambda: 'is still verifying its replica' in str(progress(paris)))
-    assert not is_safe(paris)
-    resume.set()
-    wait(lambda: is_safe(paris), 60)
-    assert has_lease(rennes, manifest)
-
-
-def test_an_image_without_data_can_be_uploaded_elsewhere(sites):
-    paris, rennes, nantes = sites
-    paris.records.create(
-        'image',
-        IMAGE,
-        lambda present: {
-            'name': 'x',
-            'home': 'paris',
-            'data': {'status': 'queued', 'bound': False, 'size': None},
-        },
-    )
-    paris.agent.sync_service.written()
-    paris.agent.storage.drain.begin()
-    wait(lambda: is_safe(paris), 60)
-    assert (
-        resolved_values(paris.records.get('image', IMAGE))['home'] != 'paris'
-    )
-    paris.records.update(
-        'image',
-        IMAGE,
-        lambda present: {
-            'home': 'paris',
-            'data': {'status': 'saving', 'bound': False, 'size': None},
-            'updated_at': time.time_ns() // 1000,
-        },
-    )
-    wait(lambda: not is_safe(paris))
-    reasons = []
-
-    def abandon_the_upload(reason):
-        reasons.append(reason)
-        paris.records.update('image', IMAGE, lambda present: {'updated_at': 1})
-
-    result = drain.drain(
-        Commands(paris), ignore_progress, True, abandon_the_upload
-    )
-    assert 'the upload at this site has not finished' in reasons[0]
-    assert 'saving for over an hour' in result.stuck[IMAGE]
-
-
-def test_a_drain_ends_when_another_command_cancels_it(sites):
-    paris, rennes, nantes = sites
-    for site in (rennes, nantes):
-        site.serving.stop()
-    paris.create(DATA)
-    commands = Commands(paris)
-    with pytest.raises(errors.GeoError, match='the drain was cancelled'):
-        drain.drain(
-            commands, ignore_progress, True, lambda _: drain.cancel(commands)
-        )
+    command = cloud.background(paris.attempt, 'site', 'drain')
+    cloud.sleep(10)
+    assert 'has not finished' in paris.status().drain.pending[image]
+    for node in cloud:
+        node.clock_error = 3601
+    cloud.wait_for(command.done)
+    assert 'saving for over an hour' in command.result().output['stuck'][image]

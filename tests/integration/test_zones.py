@@ -3,99 +3,65 @@
 
 import pytest
 
-from glance_geo.core import errors
-from glance_geo.core.decisions import zone_of
-from glance_geo.replication.api import chunk_handlers
-from tests.support import agents
-from tests.support.agents import (
-    IMAGE,
-    data_of,
-    has_complete_replica,
-    read,
-    wait,
-)
+from glance_geo.core import decisions, errors
+from glance_geo.core.images.image_info import read_image_info
+from tests.cloud.images import RequestFailed
+from tests.cloud.replicas import MB, create_and_read, holders
 
-authority = agents.authority  # fixtures
-sites = agents.sites
 ZONES = {'paris': 'eu-west', 'rennes': 'eu-north', 'nantes': 'us'}
 
 
 @pytest.fixture
-def zoned(sites):
-    """Return the sites once they know each other's zones."""
-    for site in sites:
-        site.reconfigure(zone=ZONES[site.name])
-        site.agent.sync_service.leader_tasks.announce()
-        site.agent.sync_service.written()
-    for site in sites:
-        wait(
-            lambda s=site: (
-                ZONES
-                == {
-                    record.id: zone_of(record)
-                    for record in s.records.list('site')
-                }
-            )
-        )
-    return sites
+def cloud(make_cloud):
+    cloud = make_cloud()
+    for node in cloud:
+        node.restart(zone=ZONES[node.site])
+    cloud.sync()
+    return cloud
 
 
-def request_chunks(site, other, manifest):
-    """Request chunks from another site, bypassing local placement checks."""
-    with site.agent.peers[other.name].chunks(
-        IMAGE, manifest, [manifest]
-    ) as frames:
-        return list(frames)
+def ignore_zones(node, monkeypatch):
+    """Compromise a site, so that it requests data that it may not have."""
+    denial = decisions.denial
+    monkeypatch.setattr(
+        decisions,
+        'denial',
+        lambda records, *rest: (
+            None if records.site == node.site else denial(records, *rest)
+        ),
+    )
 
 
 @pytest.mark.parametrize('zones', ['eu-*', 'eu-west,rennes'])
-def test_p7_image_data_reaches_only_sites_in_its_zones(zoned, zones):
-    paris, rennes, nantes = zoned
-    data = data_of(300_000)
-    manifest = paris.create(data, geo_zones=zones)
-    wait(lambda: nantes.records.get('image', IMAGE))
-    wait(lambda: rennes.records.get('image', IMAGE))
-    assert read(rennes, manifest) == data
-    with pytest.raises(errors.PlacementForbidden, match='geo_zones='):
-        read(nantes, manifest)
-    # No site sends chunks to a site that ignores the rule.
-    for other in (paris, rennes):
+def test_p7_image_data_reaches_only_sites_in_its_zones(cloud, zones):
+    paris, rennes, nantes = cloud
+    image = create_and_read(
+        cloud, paris, b'secret', geo_policy='everywhere', geo_zones=zones
+    )
+    assert holders(cloud, image) == [paris, rennes]
+    with pytest.raises(RequestFailed, match='HTTP 403.*geo_zones='):
+        nantes.images.download(image)
+    # No site sends chunks to a compromised site that ignores the rule.
+    (manifest,) = read_image_info(paris.records.get('image', image)).manifests
+
+    def request_chunks(site):
+        with nantes.agent.peers[site].chunks(image, manifest, [manifest]):
+            pass
+
+    for site in ('paris', 'rennes'):
         with pytest.raises(errors.PeerRefused, match='geo_zones='):
-            request_chunks(nantes, other, manifest)
+            nantes.agent_program.run(request_chunks, site)
+    assert not nantes.has(image)
 
 
-def test_zones_override_the_policy(zoned):
-    paris, rennes, nantes = zoned
-    manifest = paris.create(
-        data_of(300_000), geo_policy='everywhere', geo_zones='eu-*'
-    )
-    wait(lambda: has_complete_replica(rennes, manifest))
-    wait(lambda: nantes.records.get('image', IMAGE))
-    assert not nantes.store.replicas()
-
-
-def test_p7_nothing_is_sent_once_zones_are_narrower(zoned):
-    paris, _, nantes = zoned
-    manifest = paris.create(data_of(300_000))
-    wait(lambda: nantes.records.get('image', IMAGE))
-    assert request_chunks(nantes, paris, manifest) != [b'']
-    paris.place(geo_zones='eu-*')
-    # Nantes need not know of the change yet.
-    with pytest.raises(errors.PeerRefused, match='geo_zones=eu-'):
-        request_chunks(nantes, paris, manifest)
-
-
-def test_p7_narrower_zones_stop_a_running_response(zoned, monkeypatch):
-    monkeypatch.setattr(chunk_handlers, '_CHECK_SECONDS', 0.0)
-    paris = zoned[0]
-    manifest = paris.create(data_of(300_000))
-    handlers = paris.agent.chunk_handlers
-    request = handlers._authorize('nantes', IMAGE, manifest)
-    chunks = handlers._load(
-        request, [manifest] * 3 * chunk_handlers._LOAD_BATCH
-    )
-    assert next(chunks)
-    paris.place(geo_zones='eu-*')
-    rest = list(chunks)
-    assert len(rest) == 3 * chunk_handlers._LOAD_BATCH - 1
-    assert not any(rest[chunk_handlers._LOAD_BATCH - 1 :])
+def test_p7_narrower_zones_stop_a_running_transfer(cloud, rng, monkeypatch):
+    paris, _, nantes = cloud
+    cloud.environment.network.bytes_per_second = 200_000
+    image = create_and_read(cloud, paris, rng.randbytes(8 * MB))
+    ignore_zones(nantes, monkeypatch)
+    cloud.background(nantes.images.download, image)
+    cloud.sleep(5)
+    paris.images.update(image, geo_zones='eu-*')
+    cloud.sleep(50)  # The whole transfer would take 40 seconds.
+    assert not nantes.has(image)
+    assert MB / 2 < cloud.environment.network.bytes['paris', 'nantes'] < 5 * MB

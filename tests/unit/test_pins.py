@@ -16,8 +16,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
 from glance_geo.store.ipfs.pins import PinReferences
-from tests.support.agents import IMAGE
-from tests.support.chunks import OTHER
+from tests.support.chunks import IMAGE, OTHER
 from tests.support.report_helpers import watch
 
 CID = str(cids.of_leaf(b'x'))

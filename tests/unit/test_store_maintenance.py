@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
+from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.store.chunks import locks, packs, sweep
@@ -250,6 +251,34 @@ def test_a_removed_pack_does_not_stay_open(store):
 
 
 # -- limits ------------------------------------------------------------------
+@pytest.mark.parametrize('writers', [1, 5])
+@pytest.mark.parametrize('before', [0, 3], ids=['at first', 'meanwhile'])
+def test_p8_replicas_respect_even_a_small_reserve(
+    tmp_path, rng, writers, before
+):
+    """The reserve is small if other files fill the disk, possibly during the
+    transfer.
+    """
+    store, size = ChunkStore(tmp_path, upload_share=0.4), 20_000
+    sessions = [store.session(f'project{n}', True) for n in range(writers)]
+
+    def write(session):
+        data = rng.randbytes(size)
+        session.put(name_of(data), *compression.compress(data), size)
+
+    for session in sessions * before:
+        write(session)
+        session.flush()
+    store.limit = 2_000_000
+    with pytest.raises(errors.StoreFull, match='reserved for uploads'):
+        for session in sessions * 200:
+            write(session)
+    for session in sessions:
+        session.commit()
+    assert store.capacity().free_for_replicas > -2 * size * writers
+    store.close()
+
+
 def test_a_store_at_its_limit_takes_no_more(tmp_path):
     store = ChunkStore(tmp_path / 'c', limit=3_000_000)
     put(store, data_of(2_000_000, 1, False))
