@@ -3,6 +3,7 @@
 and direction.
 """
 
+import functools
 import itertools
 import os
 import signal
@@ -12,11 +13,16 @@ from geolab import processes
 
 from glance_geo.core import errors
 from glance_geo.core.records.authority import PURGED
+from glance_geo.core.topology import node_name
+from glance_geo.db.backends import open_backend
+from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import ca
-from tests.support import nodes, preloaded
+from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from tests.support import preloaded
 from tests.support.disks import SmallDisks
 from tests.support.links import Links
-from tests.support.servers import until
+from tests.support.servers import free_port, until
 
 UPLOAD_RESERVE = 40
 """Percentage of a chunk store that is reserved for uploads."""
@@ -28,33 +34,73 @@ row, and a shorter timeout would limit how slowly an agent may start."""
 
 # The long timeout tolerates a busy machine. The failure detector still notices
 # unresponsive peers quickly.
-_AGENT_CONFIG = """\
-advertise_address = none
+_CONF = """\
+[DEFAULT]
+config_source = glance_geo
+enabled_backends = geo:geo
+log_file = {directory}/agent.log
+[glance_store]
+default_backend = geo
+[glance_geo]
+driver = glance_geo
+site_name = {site}
+node_name = {site}
+metadata_backend = sqlite:///{directory}/metadata.db
+fence_dir = {directory}
+agent_socket = {directory}/agent.sock
+location_keys_file = {directory}/keys/location.keys
+ca_file = {directory}/keys/ca.crt
+cert_file = {directory}/keys/site.crt
+key_file = {directory}/keys/site.key
+listen = 127.0.0.1:{port}
+peers = {peers}
+sync_interval = 1
 peer_timeout = 20
-"""
-_STORE_CONFIG = f"""\
+advertise_address = none
+tombstone_gc_interval = 1
+{more}
 [geo]
-geo_upload_reserve = {UPLOAD_RESERVE}
+geo_store_datadir = {directory}/chunks
+geo_upload_reserve = {reserve}
 """
 
 
-class Node(nodes.RunningNode):
-    """A node whose agent starts quickly and can be restarted.
+class Node:
+    """The only node of a site, whose agent starts quickly.
 
-    :ivar of_store: additional store configuration
+    :ivar values: the values of the configuration file's template
     """
 
-    of_store = ''
-
-    def __init__(self, folder, authority, name):
-        super().__init__(folder, authority, name, name)
-        self._agent = nodes.LocalAgent(
+    def __init__(self, directory, authority, name):
+        self.site, self.name = name, node_name(name, name)
+        self.folder, self.port = directory / name, free_port()
+        ca.create_node(
+            authority, self.folder / 'keys', name, name, ['127.0.0.1']
+        )
+        (self.folder / 'chunks').mkdir()
+        self.values = {
+            'directory': self.folder,
+            'site': name,
+            'port': self.port,
+            'reserve': UPLOAD_RESERVE,
+        }
+        self.process = None
+        self.agent = self.source = LocalAgent(
             f'{self.folder}/agent.sock', STALL_SECONDS
         )
 
-    @property
+    @functools.cached_property
+    def records(self):
+        return RecordStore(
+            open_backend(f'sqlite:///{self.folder}/metadata.db'),
+            self.site,
+            self.source.changed,
+            fence_dir=str(self.folder),
+        )
+
+    @functools.cached_property
     def store(self):
-        store = super().store
+        store = ChunkStore(self.folder / 'chunks')
         store.request_space = self._make_room  # as its glance-api does
         return store
 
@@ -64,20 +110,24 @@ class Node(nodes.RunningNode):
         except errors.GeoError:
             return False
 
-    @property
-    def agent(self):
-        return self._agent
+    def holds(self, manifest, image):
+        """Return whether this node has a complete replica of an image."""
+        present, total, _ = self.store.view([image], manifest).chunk_counts()
+        return bool(total) and present == total
 
-    source = agent
-
-    def arguments(self):
-        """Write the node's configuration and return the agent's arguments."""
-        files = self.configure(), self.folder / 'store.conf'
-        files[1].write_text(_STORE_CONFIG + self.of_store)
-        return [f'--config-file={path}' for path in files]
+    def status(self):
+        """Return the agent's status, or None if it does not respond."""
+        try:
+            return self.agent.call('/status', {})
+        except errors.GeoError:
+            return None
 
     def start(self):
-        self.process = preloaded.start(['glance-geo-agent', *self.arguments()])
+        path = self.folder / 'glance-api.conf'
+        path.write_text(_CONF.format(**self.values))
+        self.process = preloaded.start(
+            ['glance-geo-agent', f'--config-file={path}']
+        )
 
     def _answers(self):
         if self.process.poll() is not None:
@@ -89,7 +139,7 @@ class Node(nodes.RunningNode):
         until(self._answers, _START_SECONDS, f'agent of {self.site}')
 
     def kill(self):
-        self.signal(signal.SIGKILL)
+        os.kill(self.process.pid, signal.SIGKILL)
         self.process.wait()
 
     def collect(self):
@@ -120,7 +170,7 @@ class Cloud:
             name: Node(folder, self.authority, name) for name in names
         }
         for node in self.nodes.values():
-            node.values['more'] = _AGENT_CONFIG + more
+            node.values['more'] = more
         self.links = {}
 
     def __getitem__(self, name):
@@ -161,7 +211,8 @@ class Cloud:
         for node in self.nodes.values():
             if node.process.poll() is None:
                 node.kill()
-            node.stop()
+            node.store.close()
+            node.records.backend.close()
         self._relays.stop()
 
 

@@ -1,49 +1,96 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Placement under faults (P1 to P4, P7, P8).
+"""Replicas match the placement policies once a fault has ended.
 
-Clients create, place, read and delete images at all sites. Acknowledged
-changes must converge and replicas must match the policies.
-``placement_rounds`` defines the workload and checks, and ``placement_faults``
-the faults. Each fault runs once with real processes; ``tests/model``
-repeats the faults with many seeds.
+Each fault is a context manager. ``tests/model`` combines faults at random.
 """
+
+import contextlib
 
 import pytest
 
-from tests.faults.placement_faults import ALL, disk_full, restored, two_decide
-from tests.faults.placement_rounds import Round, Sites
-from tests.faults.real_sites import ReusableSites
+from tests.cloud.replicas import holders
 
-pytestmark = pytest.mark.system
+ZONES = {'paris': 'west', 'rennes': 'west', 'nantes': 'east', 'brest': 'east'}
 
-
-@pytest.fixture(scope='module')
-def kept(tmp_path_factory):
-    sites = ReusableSites(tmp_path_factory, Sites)
-    yield sites
-    sites.stop()
-
-
-def _run_rounds(kept, rng, rounds, fault):
-    for number in range(rounds):
-        seed = rng.getrandbits(32)
-        print(f'Round {number + 1}, seed {seed}: {fault.__name__}')
-        Round(kept.get(), seed, 9 if rounds == 1 else 15).run(fault)
+# The properties of an image of paris, and the sites that must store it.
+PLACEMENTS = [
+    ({'geo_policy': 'local'}, {'paris'}),
+    ({'geo_policy': 'everywhere'}, {*ZONES}),
+    ({'geo_policy': 'everywhere', 'geo_zones': 'west'}, {'paris', 'rennes'}),
+    ({'geo_policy': 'sites', 'geo_sites': 'brest'}, {'paris', 'brest'}),
+    ({'geo_policy': 'replicas', 'geo_replicas': '4'}, {*ZONES}),
+    ({'geo_policy': 'replicas', 'geo_zones': 'west'}, {'paris', 'rennes'}),
+]
 
 
-@pytest.mark.parametrize('fault', ALL, ids=lambda fault: fault.__name__)
-def test_images_are_placed_while_something_fails(kept, rng, fault):
-    if fault is disk_full and not kept.get().has_disk:
-        pytest.skip('mounting a tmpfs needs root')
-    _run_rounds(kept, rng, 1, fault)
+@contextlib.contextmanager
+def partition(cloud):
+    """The other side elects its own coordinator for the images of paris."""
+    paris, _, nantes, _ = cloud
+    cloud.isolate(paris, nantes)
+    yield
+    cloud.heal()
 
 
-@pytest.mark.long
-def test_images_are_placed_while_two_homes_decide(kept, rng):
-    _run_rounds(kept, rng, 1, two_decide)
+@contextlib.contextmanager
+def one_way_links(cloud):
+    paris, *others = cloud
+    for other in others:
+        cloud.cut(other, paris, both_ways=False)
+    yield
+    cloud.heal()
 
 
-@pytest.mark.long
-def test_images_are_placed_while_sites_are_restored(kept, rng):
-    """The simulation has no backups, so this fault is repeated here."""
-    _run_rounds(kept, rng, 10, restored)
+@contextlib.contextmanager
+def wrong_clocks(cloud):
+    paris, rennes, *_ = cloud
+    paris.clock_error, rennes.clock_error = 3600, -3600
+    yield
+    paris.clock_error = rennes.clock_error = 0
+
+
+@contextlib.contextmanager
+def killed_agents(cloud):
+    paris, _, _, brest = cloud
+    paris.kill()
+    brest.kill()
+    yield
+    cloud.start()
+
+
+@pytest.mark.parametrize(
+    'fault', [partition, one_way_links, wrong_clocks, killed_agents]
+)
+def test_p8_images_are_placed_and_freed_after_a_fault(make_cloud, rng, fault):
+    cloud = make_cloud(*ZONES)
+    paris, rennes, *_ = cloud
+    for node in cloud:
+        node.restart(zone=ZONES[node.site])
+    expected = {
+        paris.images.create(rng.randbytes(50_000), geo_policy='local'): sites
+        for _, sites in PLACEMENTS
+    }
+    deleted = paris.images.create(b'deleted', geo_policy='everywhere')
+    cloud.sync()
+    with fault(cloud):
+        rennes.images.delete(deleted)
+        for image, (properties, sites) in zip(
+            list(expected), PLACEMENTS, strict=True
+        ):
+            rennes.images.update(image, **properties)
+            new = paris.images.create(rng.randbytes(50_000), **properties)
+            expected[new] = sites
+        cloud.sleep(75)
+
+    def placed():
+        return {i: {node.site for node in holders(cloud, i)} for i in expected}
+
+    cloud.wait_for(lambda: placed() == expected, 600)
+    cloud.sync()
+    for node in cloud:
+        assert node.images.list().keys() == expected.keys()
+    for image in expected:
+        paris.images.delete(image)
+    paris.run('trash', 'purge', '--all')
+    cloud.sync()
+    cloud.wait_for(lambda: not any(node.store.refs.all() for node in cloud))
