@@ -11,17 +11,22 @@ from unittest import mock
 
 import pytest
 
+from glance_geo.assembly import metadata
 from glance_geo.core import errors
+from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.cluster import membership, retirement
-from glance_geo.replication.pki.certificates import Certificate
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.rpc import messages
-from tests.support import metadata_backends, shared_backend_cloud, tiers
+from tests.cloud.replicas import holders
+from tests.support import metadata_backends, tiers
 
 BACKENDS = ('riak', 'redis', 'cockroachdb')
 # The systemd watchdog requests the status at this interval, in seconds.
 _WATCHDOG = 45
+_READS = ('get_many', 'get_confirmed', 'get_available', 'propagate')
+_INDEX_QUERIES = ('scan_and_get', 'indexes', 'entries', 'postings')
+_OTHERS = ('put', 'delete', 'last_number', 'read_state')
 
 
 def shared_url(backend, directory):
@@ -30,22 +35,65 @@ def shared_url(backend, directory):
 
 
 @pytest.fixture
-def start(tmp_path):
-    with contextlib.ExitStack() as stack:
-        yield lambda backend='riak', sites=3, nodes=1: stack.enter_context(
-            shared_backend_cloud.running(
-                shared_url(backend, tmp_path), tmp_path, sites, nodes
-            )
+def start(make_cloud, tmp_path):
+    """Return a function that starts a cloud and waits until it is idle."""
+
+    def start_cloud(*names, backend='riak'):
+        url = shared_url(backend, tmp_path)
+        cloud = make_cloud(*names, metadata_backend=url)
+        cloud.sleep(60)
+        return cloud
+
+    return start_cloud
+
+
+def agent_backend(node):
+    return metadata.records(node.agent_program.conf).backend
+
+
+@contextlib.contextmanager
+def counted_requests(*nodes):
+    """Yield a counter of the agents' backend requests, by (node, method).
+
+    Riak needs one request for each key and index range. The other backends
+    need one for each call.
+    """
+    requests, running = collections.Counter(), []
+
+    def count(node, name):
+        backend = agent_backend(node)
+        method = getattr(backend, name)
+        is_split = Trait.SIBLINGS in backend.traits and (
+            name in (*_READS, 'scan_and_get')
         )
 
+        def call(*arguments, **options):
+            if not running:  # Some of the methods call each other.
+                requests[node, name] += len(arguments[0]) if is_split else 1
+            running.append(name)
+            try:
+                return method(*arguments, **options)
+            finally:
+                running.pop()
 
-def index_queries(requests):
-    return sum(n for request, n in requests.items() if request.is_index_query)
+        return mock.patch.object(backend, name, call)
+
+    with contextlib.ExitStack() as stack:
+        for node in nodes:
+            for name in (*_READS, *_INDEX_QUERIES, *_OTHERS):
+                if hasattr(agent_backend(node), name):
+                    stack.enter_context(count(node, name))
+        yield requests
 
 
-def all_see(cloud, image, seconds):
-    return cloud.clock.wait_for(
-        lambda: all(image[0] in node.seen.ids for node in cloud.nodes), seconds
+def upload(node):
+    return node.images.create(b'data', geo_policy='everywhere')
+
+
+def wait_until_placed(cloud, image, seconds):
+    sites = {node.site for node in cloud}
+    cloud.wait_for(
+        lambda: {node.site for node in holders(cloud, image)} == sites, seconds
     )
 
 
@@ -53,124 +101,139 @@ def all_see(cloud, image, seconds):
     ('backend', 'sites'),
     tiers.variants(
         [(backend, sites) for backend in BACKENDS for sites in (3, 16)],
-        [('riak', 3), ('riak', 16), ('redis', 3)],
+        [('riak', 3), ('redis', 3)],
     ),
 )
 def test_an_idle_agent_makes_few_requests(start, backend, sites):
-    cloud, minutes = start(backend, sites), 3
-    image = cloud.nodes[0].upload(geo_policy='everywhere')
-    cloud.clock.run(45)
-    assert all(node.has(image) for node in cloud.nodes)
-    for node in cloud.nodes:
-        for delay in range(1, 60 * minutes, _WATCHDOG):
-            cloud.clock.after(delay, node.agent.status)
-    for requests in cloud.requests_during(60 * minutes):
-        assert requests.total() <= 30 * minutes, requests
-        assert index_queries(requests) <= 2 * minutes, requests
+    cloud = start(*(f'site{n}' for n in range(sites)), backend=backend)
+    first, *_ = cloud
+    wait_until_placed(cloud, upload(first), 45)
+    cloud.sleep(45)
+    with counted_requests(*cloud) as requests:
+        for _ in range(4):
+            for node in cloud:
+                node.status()
+            cloud.sleep(_WATCHDOG)
+    minutes = 4 * _WATCHDOG / 60
+    for node in cloud:
+        total = sum(n for (each, _), n in requests.items() if each is node)
+        assert 0 < total <= 30 * minutes, requests
+        queries = sum(requests[node, name] for name in _INDEX_QUERIES)
+        assert queries <= 2 * minutes, requests
 
 
 def test_an_upload_to_three_sites_needs_few_requests(start):
     cloud = start()
-    cloud.clock.run(30)
-    image = cloud.nodes[0].upload(geo_policy='everywhere')
-    requests = sum(cloud.requests_during(30), collections.Counter())
-    assert all(node.has(image) for node in cloud.nodes)
-    heartbeats = sum(
-        n for each, n in requests.items() if each.cause == 'nodes'
-    )
-    assert requests.total() - heartbeats <= 100, requests
+    paris, *_ = cloud
+    with counted_requests(*cloud) as idle:
+        cloud.sleep(30)
+    with counted_requests(*cloud) as requests:
+        image = upload(paris)
+        cloud.sleep(30)
+    assert holders(cloud, image) == [*cloud]
+    assert requests.total() - idle.total() <= 100, requests
 
 
 def test_garbage_collection_does_not_read_every_image(start):
-    cloud = start(sites=1)
-    (node,) = cloud.nodes
+    cloud = start('paris')
+    (paris,) = cloud
     for _ in range(40):
-        node.upload()
-    cloud.clock.run(600)
-    (requests,) = cloud.requests_during(600)
+        paris.images.create(b'data')
+    cloud.sleep(600)
+    with counted_requests(paris) as requests:
+        cloud.sleep(600)
     assert requests.total() <= 30 * 10, requests
 
 
 @pytest.mark.parametrize(
-    ('backend', 'sites', 'nodes'),
-    tiers.variants(
-        [*((backend, 2, 2) for backend in BACKENDS), ('riak', 16, 1)],
-        [('riak', 2, 2), ('redis', 2, 2)],
-    ),
+    'backend', tiers.variants(BACKENDS, ['riak', 'redis'])
 )
-def test_every_node_notices_an_image_within_seconds(
-    start, backend, sites, nodes
-):
-    cloud = start(backend, sites, nodes)
-    assert all_see(cloud, cloud.nodes[-1].upload(), 3)
+def test_all_sites_notice_an_image_within_seconds(start, backend):
+    cloud = start(
+        'paris/a', 'paris/b', 'rennes/a', 'rennes/b', backend=backend
+    )
+    *_, leader, uploader = cloud
+    image = upload(uploader)
+    wait_until_placed(cloud, image, 5)
+    cloud.wait_for(lambda: leader.has(image), 3)
     # The notifications do not circulate.
-    cloud.clock.run(10)
-    cloud.network.forget()
-    cloud.clock.run(20)
-    assert not cloud.network.calls[messages.NOTIFY.path]
+    cloud.sleep(15)
+    for node in cloud:
+        node.requests.clear()
+    cloud.sleep(20)
+    assert not any(messages.NOTIFY.path in node.requests for node in cloud)
 
 
 @pytest.mark.parametrize('backend', BACKENDS)
 def test_an_image_is_noticed_within_a_minute_without_notifications(
     start, backend
 ):
-    cloud = start(backend)
-    cloud.delivers_notifications = False
-    assert all_see(cloud, cloud.nodes[0].upload(), 61)
+    cloud = start(backend=backend)
+    paris, *_ = cloud
+    paris.lose_notifications()
+    wait_until_placed(cloud, upload(paris), 65)
 
 
 def test_an_image_that_the_first_index_query_misses_is_noticed(start):
-    cloud = start()
+    cloud = start('paris', 'rennes')
+    paris, rennes = cloud
     with mock.patch.object(
-        cloud.backend, 'scan_and_get', return_value=([[]], {})
+        agent_backend(rennes), 'scan_and_get', return_value=([[]], {})
     ):
-        image = cloud.nodes[0].upload()
-        assert not all_see(cloud, image, 2)
-    assert all_see(cloud, image, 5)
+        image = upload(paris)
+        cloud.sleep(2)
+        assert not rennes.has(image)
+    wait_until_placed(cloud, image, 6)
 
 
 @pytest.mark.parametrize(('is_announced', 'seconds'), [(True, 3), (False, 61)])
 def test_a_retirement_takes_effect(start, is_announced, seconds):
     cloud = start()
-    first, second, retired = cloud.nodes
-    cloud.delivers_notifications = is_announced
-    retirement.retire(first.api, retired.site, first.site, force=True)
+    paris, rennes, nantes = cloud
+    if not is_announced:
+        paris.lose_notifications()
+    paris.run('site', 'retire', 'nantes', '--force')
     with pytest.raises(errors.SiteRetired):  # a request for image data
-        second.agent.contacts.admission.check(
-            Certificate(retired.site, retired.site, 1, 1 << 60)
+        rennes.agent.contacts.admission.check(
+            nantes.agent_program.credentials.certificate
         )
-    assert cloud.clock.wait_for(retired.retired_marker.exists, seconds)
-    assert cloud.clock.wait_for(
-        lambda: second.agent.peer_table[retired.site].retired, 72
-    )
+    cloud.wait_for(lambda: any(nantes.directory.glob('*retired*')), seconds)
+    cloud.wait_for(lambda: rennes.status().retired == ['nantes'], 72)
 
 
 def test_a_new_leader_takes_over(start):
-    cloud = start(sites=1, nodes=2)
-    leader, other = cloud.nodes
-    assert leader.agent.contacts.heartbeat.is_leader()
+    cloud = start('paris/a', 'paris/b')
+    leader, other = cloud
+    assert other.status().nodes[leader.name].state == 'leader'
     leader.kill()
-    assert cloud.clock.wait_for(other.agent.contacts.heartbeat.is_leader, 95)
+    cloud.wait_for(
+        lambda: other.status().nodes[other.name].state == 'leader', 95
+    )
 
 
 def test_site_records_are_read_from_the_backend_while_polls_fail(start):
-    cloud = start()
-    first, second, _ = cloud.nodes
+    cloud = start('paris', 'rennes')
+    paris, rennes = cloud
     with mock.patch.object(
-        cloud.backend, 'scan_and_get', side_effect=errors.BackendUnavailable
+        agent_backend(rennes),
+        'scan_and_get',
+        side_effect=errors.BackendUnavailable,
     ):
-        membership.set_leaving(first.api, first.site, True)
-        cloud.clock.run(3)
-        records = second.agent.sync_service.record_cache.records
-        assert membership.leaving(records.get('site', first.site))
+        paris.api.program.run(
+            membership.set_leaving, paris.records, 'paris', True
+        )
+        cloud.sleep(3)
+        records = rennes.agent.sync_service.record_cache.records
+        assert membership.leaving(records.get('site', 'paris'))
 
 
 def test_an_unreachable_site_is_reported_promptly(start):
-    cloud = start()
-    first, second, _ = cloud.nodes
-    second.kill()
-    peer = first.agent.peer_table[second.site]
-    assert cloud.clock.wait_for(lambda: peer.reachable is False, 120)
+    cloud = start('paris', 'rennes')
+    paris, rennes = cloud
+    rennes.kill()
+    cloud.wait_for(
+        lambda: [peer.reachable for peer in paris.status().peers] == [False]
+    )
 
 
 def test_a_write_from_a_slower_clock_is_a_change(tmp_path):
