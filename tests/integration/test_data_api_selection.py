@@ -80,7 +80,7 @@ def last_line(result):
 
 
 def test_the_configuration_selects_the_geo_data_api(run):
-    result = run()
+    result = run(is_cold=True)
     assert result.stdout.split() == ['DataAPI'], result.stderr
 
 

@@ -40,7 +40,10 @@ def error_line(result):
 def test_a_library_is_named_with_its_version(
     run, tmp_path, name, version, program
 ):
-    result = run(program=fake_distribution(tmp_path, name, version) + program)
+    result = run(
+        is_cold=True,
+        program=fake_distribution(tmp_path, name, version) + program,
+    )
     assert f'{name} is {version}, and {name}' in error_line(result)
 
 
@@ -52,13 +55,17 @@ def test_a_library_is_named_with_its_version(
     ],
 )
 def test_python_and_sqlite_versions_are_checked(run, before, says):
-    assert says in error_line(run(program=f'{before}\n{COMMAND}'))
+    assert says in error_line(
+        run(is_cold=True, program=f'{before}\n{COMMAND}')
+    )
 
 
 @pytest.mark.parametrize('library', ['blake3', 'msgspec'])
 def test_a_library_that_does_not_load_never_leaves_glance_on_sql(run, library):
     broken = f'import sys; sys.modules["{library}"] = None\n'
-    assert library in error_line(run(program=broken + glance_programs.PROGRAM))
+    assert library in error_line(
+        run(is_cold=True, program=broken + glance_programs.PROGRAM)
+    )
 
 
 def test_a_redis_that_runs_no_scripts_is_named(run):
@@ -73,7 +80,7 @@ def test_a_redis_that_runs_no_scripts_is_named(run):
 def test_glance_starts_without_the_dependencies_of_the_agent(run, tmp_path):
     """Debian's tornado is too old, and is first on Glance's path."""
     old = fake_distribution(tmp_path, 'tornado', '6.4.2')
-    result = run(program=old + glance_programs.PROGRAM)
+    result = run(is_cold=True, program=old + glance_programs.PROGRAM)
     assert result.returncode == 0, result.stderr
 
 
@@ -86,7 +93,8 @@ def test_a_newer_glance_starts_and_missing_calls_are_reported(run, tmp_path):
         'config.parse_args',
     )
     result = run(
-        program=fake_distribution(tmp_path, 'glance', '99.0.0') + program
+        is_cold=True,
+        program=fake_distribution(tmp_path, 'glance', '99.0.0') + program,
     )
     assert result.stdout.split() == ['DataAPI']
     assert 'calls of its data API: image_teleport. ' in result.stderr

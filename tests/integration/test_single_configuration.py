@@ -4,16 +4,12 @@
 Other components that parse a glance-api.conf must not change that site.
 """
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.support import tiers
-
-pytestmark = pytest.mark.system
+from glance_geo.cmd import configuration
+from tests.support import preloaded, schema_commands, tiers
 
 CONF = """\
 [DEFAULT]
@@ -68,15 +64,11 @@ def run(tmp_path):
         )
     (tmp_path / 'stock.conf').write_text('[DEFAULT]\n')
 
-    def call(*lines, code=0, **environment):
-        result = subprocess.run(
-            [sys.executable, '-W', 'ignore', '-c', BEGIN + '\n'.join(lines)],
-            capture_output=True,
-            text=True,
-            cwd=tmp_path,
-            env={**os.environ, **environment},
+    def call(*lines, **environment):
+        result = preloaded.run_python(
+            BEGIN + '\n'.join(lines), tmp_path, **environment
         )
-        assert result.returncode == code, result.stdout + result.stderr
+        assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
     return call
@@ -100,18 +92,13 @@ def warnings(output):
 
 @pytest.mark.parametrize('reads', ['filter_reads', 'token_filter_reads'])
 @pytest.mark.parametrize(
-    'order',
-    tiers.variants(
-        ['before glance', 'before asking', 'after asking'],
-        ['before glance', 'after asking'],
-    ),
+    'at', [0, 1, 2], ids=['before glance', 'before asking', 'after asking']
 )
 def test_parsing_another_config_does_not_swap_the_data_api(
-    run, tmp_path, reads, order
+    run, tmp_path, reads, at
 ):
     lines = ['glance_reads("paris.conf")', 'served()']
     other = [f'{reads}("other.conf")'] * 3
-    at = ('before glance', 'before asking', 'after asking').index(order)
     output = run(*lines[:at], *other, *lines[at:], 'served()')
     assert set(served(output)) == {'paris'}
     assert not (tmp_path / 'other.db').exists()
@@ -241,17 +228,8 @@ def test_reading_a_configuration_opens_nothing(run, tmp_path, program):
 
 
 def test_a_command_opens_metadata_only_if_needed(run, tmp_path):
-    result = subprocess.run(
-        [
-            str(Path(sys.executable).with_name('glance-status')),
-            '--config-file',
-            str(tmp_path / 'paris.conf'),
-            'upgrade',
-            'check',
-        ],
-        capture_output=True,
-        text=True,
-        env={**os.environ, 'PYTHONWARNINGS': 'ignore'},
+    result = schema_commands.run(
+        'glance-status', tmp_path / 'paris.conf', 'upgrade', 'check'
     )
     assert 'Upgrade Check' in result.stdout, result.stderr
     assert not (tmp_path / 'paris.db').exists()
@@ -270,8 +248,6 @@ def test_our_commands_read_the_files_that_glance_api_reads(
     tmp_path, monkeypatch, present
 ):
     from glance.common import wsgi_app
-
-    from glance_geo.cmd import configuration
 
     for name in present:
         (tmp_path / name).write_text('[DEFAULT]\n')

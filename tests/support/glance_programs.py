@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.support import preloaded
+
 CONF = """\
 [DEFAULT]
 config_source = {source}
@@ -32,7 +34,12 @@ print(type(data_api).__name__, getattr(data_api, '__name__', ''))
 
 @pytest.fixture
 def run(tmp_path):
-    def call(text=None, program=PROGRAM, **values):
+    """Return a function that runs a Python program with a configuration.
+
+    With ``is_cold``, the program starts before any module is imported.
+    """
+
+    def call(text=None, program=PROGRAM, is_cold=False, **values):
         values = {
             'source': 'glance_geo',
             'driver': 'glance_geo',
@@ -44,17 +51,13 @@ def run(tmp_path):
         }
         path = tmp_path / 'glance-api.conf'
         path.write_text(CONF.format(**values) if text is None else text)
+        program = program.replace(
+            'parse_args([])', f'parse_args(["--config-file", "{path}"])'
+        )
+        if not is_cold:
+            return preloaded.run_python(program, tmp_path)
         return subprocess.run(
-            [
-                sys.executable,
-                '-W',
-                'ignore',
-                '-c',
-                program.replace(
-                    'parse_args([])',
-                    f'parse_args(["--config-file", "{path}"])',
-                ),
-            ],
+            [sys.executable, '-W', 'ignore', '-c', program],
             capture_output=True,
             text=True,
             cwd=tmp_path,

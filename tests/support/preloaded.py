@@ -142,10 +142,17 @@ def start(
     env=None,
     cwd=None,
     start_new_session=False,
+    preload_as=None,
 ):
-    """Like ``subprocess.Popen``, but use a fork server for known programs."""
-    name = Path(command[0]).name
+    """Like ``subprocess.Popen``, but use a fork server for known programs.
+
+    :param preload_as: the command is any Python script, and starts with the
+        modules of this known program
+    """
+    name = preload_as or Path(command[0]).name
     script = Path(sys.executable).with_name(name)
+    if preload_as:
+        script = Path(command[0])
     environment = dict(os.environ if env is None else env)
     if (
         name not in IMPORTS
@@ -191,6 +198,28 @@ def start(
             },
             files,
         )
+
+
+def run_python(source, directory, **variables):
+    """Run Python code in a directory, with Glance's modules preloaded.
+
+    :param variables: additional environment variables
+    :returns: a ``subprocess.CompletedProcess`` with text output
+    """
+    script, out, err = (directory / f'program.{x}' for x in ('py', '1', '2'))
+    script.write_text(source)
+    with out.open('w') as stdout, err.open('w') as stderr:
+        status = start(
+            [str(script)],
+            stdout=stdout,
+            stderr=stderr,
+            env={**os.environ, 'PYTHONWARNINGS': 'ignore', **variables},
+            cwd=directory,
+            preload_as='glance-manage',
+        ).wait()
+    return subprocess.CompletedProcess(
+        script, status, out.read_text(), err.read_text()
+    )
 
 
 @functools.cache
